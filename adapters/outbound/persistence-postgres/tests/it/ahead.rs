@@ -1,7 +1,7 @@
 //! A reading that finds more than it brings (L3): its rest is that of one snapshot, and holds as long as its revision.
 
-use crate::place::{Login, Place, run};
 use crate::relay::Worker;
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::relay::ports::{FetchRequest, FetchedLane, RelayStore as _, WriteOutcome};
 use sqlx::Executor as _;
 
@@ -10,8 +10,8 @@ const THREE: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}') FROM generate_series(1, 3)";
 
 /// The first two events of the lane that has any, and the others as the rest.
-async fn first(place: &Place) -> (Worker, FetchedLane) {
-    let worker = Worker::new(place.store(Login::Relay));
+async fn first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
+    let worker = Worker::new(test_db.store(Login::Relay));
     let ask = |lane| FetchRequest {
         lane,
         records: 2,
@@ -47,15 +47,15 @@ fn positions(read: &FetchedLane) -> Vec<i64> {
 /// Reading on from the last position would send the late writer's second event before its first.
 #[test]
 fn prefetched_events_exclude_late_commits() {
-    run(async |place| {
-        let mut late = place.session(Login::Business).await;
-        let mut others = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut late = test_db.session(Login::Business).await;
+        let mut others = test_db.session(Login::Business).await;
         late.execute("BEGIN").await.expect("begun");
         for _ in 0..2 {
             late.execute(ONE).await.expect("appended");
             others.execute(THREE).await.expect("appended");
         }
-        let (mut worker, first) = first(place).await;
+        let (mut worker, first) = first(test_db).await;
         late.execute("COMMIT").await.expect("committed");
         let second = next(&worker, &first).await;
         let third = next(&worker, &second).await;
@@ -75,14 +75,14 @@ fn prefetched_events_exclude_late_commits() {
 /// After a failover, one lane's stale fetch and another's fresh one can name the same position.
 #[test]
 fn returns_an_event_to_every_lane_that_names_its_position() {
-    run(async |place| {
-        place
+    run(async |test_db| {
+        test_db
             .session(Login::Business)
             .await
             .execute(THREE)
             .await
             .expect("appended");
-        let (worker, read) = first(place).await;
+        let (worker, read) = first(test_db).await;
         let asks = [read.lane, read.lane + 1].map(|lane| FetchRequest {
             lane,
             records: 2,
@@ -97,10 +97,10 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
 /// That is where the dead rows are.
 #[test]
 fn prefetched_events_load_without_scanning_the_queue() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(THREE).await.expect("appended");
-        let (worker, read) = first(place).await;
+        let (worker, read) = first(test_db).await;
         owner
             .execute("BEGIN; LOCK countersign.outbox_waiting")
             .await
@@ -119,10 +119,10 @@ fn prefetched_events_are_stale_after_an_action_or_restore() {
          SELECT setval('countersign.outbox_position', 2); \
          SELECT countersign.append('shop.order.placed', 'b', '{}')",
     ] {
-        run(async |place| {
-            let mut owner = place.session(Login::Owner).await;
+        run(async |test_db| {
+            let mut owner = test_db.session(Login::Owner).await;
             owner.execute(THREE).await.expect("appended");
-            let (mut worker, read) = first(place).await;
+            let (mut worker, read) = first(test_db).await;
             owner.execute(change).await.expect("changed");
             let read = next(&worker, &read).await;
             let [open, _] = worker.window(&read);

@@ -1,6 +1,6 @@
 //! What the database function stores and refuses, compared with the golden vectors and the Rust of the core.
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::lane::partition_of;
@@ -29,8 +29,8 @@ fn text<'v>(value: &'v Value, name: &str) -> &'v str {
 }
 
 /// Publishes what the vectors are about, in the place of the fixture.
-async fn publish(place: &Place, vectors: &Value) {
-    let mut owner = place.session(Login::Owner).await;
+async fn publish(test_db: &TestDatabase, vectors: &Value) {
+    let mut owner = test_db.session(Login::Owner).await;
     let nothing = "ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows;
                    TRUNCATE countersign.outbox_destination CASCADE;
                    ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows";
@@ -92,11 +92,11 @@ async fn append(session: &mut PgConnection, vector: &Value) -> Result<PgRow, sql
 
 #[test]
 fn documents_have_the_golden_bytes() {
-    run(async |place| {
+    run(async |test_db| {
         let vectors = golden("valid");
-        publish(place, &vectors).await;
+        publish(test_db, &vectors).await;
         // Nothing that a session sets shows in a document.
-        let mut owner = place
+        let mut owner = test_db
             .options(Login::Owner)
             .connect()
             .await
@@ -150,9 +150,9 @@ fn documents_have_the_golden_bytes() {
 
 #[test]
 fn refusals_name_the_golden_fields() {
-    run(async |place| {
-        publish(place, &golden("valid")).await;
-        let mut business = place.session(Login::Business).await;
+    run(async |test_db| {
+        publish(test_db, &golden("valid")).await;
+        let mut business = test_db.session(Login::Business).await;
         for vector in list(&golden("invalid")["refused"]) {
             let name = text(vector, "name");
             let refused = append(&mut business, vector)
@@ -179,8 +179,8 @@ fn refusals_name_the_golden_fields() {
 
 #[test]
 fn partitions_are_those_of_a_java_producer() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let keys: Vec<String> = (0..500)
             .map(|number| {
                 PartitionKey::derive("system", "d", "t", &number.to_string())
@@ -218,8 +218,8 @@ fn partitions_are_those_of_a_java_producer() {
 #[test]
 fn the_function_refuses_what_the_core_refuses() {
     use domain_core::identity::{AggregateId, EventId, TenantId};
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let mut texts: Vec<String> = [
             "",
             " ",
@@ -299,8 +299,8 @@ fn the_function_refuses_what_the_core_refuses() {
 
 #[test]
 fn a_savepoint_takes_its_event_back() {
-    run(async |place| {
-        let mut business = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut business = test_db.session(Login::Business).await;
         for step in [
             "BEGIN",
             "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'stays')",
@@ -315,7 +315,7 @@ fn a_savepoint_takes_its_event_back() {
                 .await
                 .unwrap_or_else(|error| panic!("{step}: {error}"));
         }
-        let mut reader = place.session(Login::Reader).await;
+        let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT event_id FROM countersign.outbox_status WHERE state = 'READY' ORDER BY position";
         let stored: Vec<String> = sqlx::query_scalar(stored)
             .fetch_all(&mut reader)
@@ -328,8 +328,8 @@ fn a_savepoint_takes_its_event_back() {
 /// What a client refuses before it asks leaves the transaction unable to commit, whatever the caller does.
 #[test]
 fn a_refusal_of_the_client_spoils_the_transaction() {
-    run(async |place| {
-        let mut business = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut business = test_db.session(Login::Business).await;
         business
             .execute("BEGIN; SELECT countersign.append('shop.order.placed', 'a', '{}')")
             .await
@@ -344,7 +344,7 @@ fn a_refusal_of_the_client_spoils_the_transaction() {
             .execute("COMMIT")
             .await
             .expect("PostgreSQL says ROLLBACK, which is no error");
-        let mut reader = place.session(Login::Reader).await;
+        let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT count(*) FROM countersign.outbox_status";
         assert_eq!(
             sqlx::query_scalar::<_, i64>(stored)
@@ -359,8 +359,8 @@ fn a_refusal_of_the_client_spoils_the_transaction() {
 /// Inboxes remember for the longest horizon. Whoever publishes by plain SQL is held to the same.
 #[test]
 fn no_horizon_is_longer_than_an_inbox_remembers() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let publish = "SELECT countersign.publish_contract('shop.order.kept', 1, 'shop-events', 'order', true,
                                                            $1 * interval '1 second', 'internal', '{}')";
         let longest = application_core::relay::ports::LONGEST_HORIZON.as_secs_f64();

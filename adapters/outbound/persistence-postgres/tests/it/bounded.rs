@@ -1,7 +1,7 @@
 //! What is done again and again costs no more when there is more of what it looks at.
 
 use crate::many::blocks;
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use sqlx::{AssertSqlSafe, Executor as _};
 
 /// Applied events; records behind one in trouble, and as many others in trouble; events in trouble, each alone and all
@@ -26,8 +26,8 @@ const MORE: [&str; 6] = [
 
 #[test]
 fn ten_times_as_much_is_as_quick() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let first = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
         owner.execute(first).await.expect("appended");
         let forget = include_str!("../../src/inbox/sql/forget.sql")

@@ -1,6 +1,6 @@
 //! The SQL that client libraries build on: schema identity, jsonb payloads and the inbox function.
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 
@@ -11,9 +11,9 @@ fn sqlstate(error: sqlx::Error) -> String {
 
 #[test]
 fn schema_identity_matches_the_golden_vectors() {
-    run(async |place: &Place| {
+    run(async |test_db: &TestDatabase| {
         let vectors = include_str!("../../../../../shared-contract/golden/schema-identity.json");
-        let mut operator = place.session(Login::Operator).await;
+        let mut operator = test_db.session(Login::Operator).await;
         for vector in serde_json::from_str::<Vec<Value>>(vectors).expect("JSON") {
             for text in vector["texts"].as_array().expect("texts") {
                 let hash = sqlx::query_scalar("SELECT countersign.schema_identity($1)")
@@ -27,10 +27,10 @@ fn schema_identity_matches_the_golden_vectors() {
 
 #[test]
 fn a_reformatted_schema_is_the_same_contract() {
-    run(async |place: &Place| {
+    run(async |test_db: &TestDatabase| {
         let (mut operator, mut business) = (
-            place.session(Login::Operator).await,
-            place.session(Login::Business).await,
+            test_db.session(Login::Operator).await,
+            test_db.session(Login::Business).await,
         );
         let mut publish = async |schema: &str| {
             let publish = "SELECT countersign.publish_contract('shop.note.left', 1, 'shop-events', 'note', true, '7 days', 'internal', $1)";
@@ -80,8 +80,8 @@ fn a_reformatted_schema_is_the_same_contract() {
 
 #[test]
 fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
-    run(async |place: &Place| {
-        let mut business = place.session(Login::Business).await;
+    run(async |test_db: &TestDatabase| {
+        let mut business = test_db.session(Login::Business).await;
         let appends = r#"
             PREPARE untyped AS SELECT countersign.append($1, $2, $3);
             EXECUTE untyped('shop.order.placed', 'a', '{"b":1,"a":1}');
@@ -91,7 +91,7 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
         business.execute(appends).await.expect("appended");
         let payloads = "SELECT convert_from(envelope_bytes, 'UTF8')::json ->> 'payload' FROM countersign.outbox_event ORDER BY position";
         let payloads: Vec<String> = sqlx::query_scalar(payloads)
-            .fetch_all(&mut place.session(Login::Owner).await)
+            .fetch_all(&mut test_db.session(Login::Owner).await)
             .await
             .expect("read");
         assert_eq!(
@@ -116,8 +116,8 @@ async fn receive(session: &mut PgConnection, arguments: &str) -> Result<bool, St
 
 #[test]
 fn an_event_is_received_once_per_consumer_and_tenant() {
-    run(async |place: &Place| {
-        let mut session = place.session(Login::Consumer).await;
+    run(async |test_db: &TestDatabase| {
+        let mut session = test_db.session(Login::Consumer).await;
         for (arguments, expected) in [
             ("'billing', 'e-1', 'a'", Ok(true)),
             ("'billing', 'e-1', 'a'", Ok(false)),
@@ -135,7 +135,7 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
             );
         }
         let denied = receive(
-            &mut place.session(Login::Business).await,
+            &mut test_db.session(Login::Business).await,
             "'billing', 'e-9', 'a'",
         )
         .await;
@@ -145,17 +145,17 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
 
 #[test]
 fn a_concurrent_duplicate_waits_for_the_first_transaction() {
-    run(async |place: &Place| {
+    run(async |test_db: &TestDatabase| {
         let (mut first, mut second) = (
-            place.session(Login::Consumer).await,
-            place.session(Login::Consumer).await,
+            test_db.session(Login::Consumer).await,
+            test_db.session(Login::Consumer).await,
         );
         for (end, is_new) in [("ROLLBACK", true), ("COMMIT", false)] {
             let arguments = format!("'billing', '{end}', 'a'");
             first.execute("BEGIN").await.expect("begun");
             assert_eq!(receive(&mut first, &arguments).await, Ok(true));
             let (received, ()) = tokio::join!(receive(&mut second, &arguments), async {
-                place.somebody_waits().await;
+                test_db.somebody_waits().await;
                 first.execute(end).await.expect("ended");
             });
             assert_eq!(received, Ok(is_new), "{end}");
@@ -165,10 +165,10 @@ fn a_concurrent_duplicate_waits_for_the_first_transaction() {
 
 #[test]
 fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
-    run(async |place: &Place| {
+    run(async |test_db: &TestDatabase| {
         let (mut session, mut owner) = (
-            place.session(Login::Consumer).await,
-            place.session(Login::Owner).await,
+            test_db.session(Login::Consumer).await,
+            test_db.session(Login::Owner).await,
         );
         let old = "INSERT INTO countersign.inbox_receipt
                    SELECT consumer, '', 'old-' || n, sha256('a'), now() - interval '61 days'

@@ -1,6 +1,6 @@
 //! The suites that every store passes.
 
-use crate::place::{Login, Place, destinations};
+use crate::test_db::{Login, TestDatabase, destinations};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
 use application_core::relay::ports::RelayStore;
 use conformance::fixture;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 struct Subject<'p> {
-    place: &'p Place,
+    test_db: &'p TestDatabase,
     relay: PostgresStore,
     operator: PostgresStore,
 }
@@ -34,7 +34,7 @@ impl StoreSubject for Subject<'_> {
     }
 
     async fn restarted(&self) -> Arc<dyn CommandStore> {
-        Arc::new(self.place.store(Login::Operator))
+        Arc::new(self.test_db.store(Login::Operator))
     }
 
     fn view(&self) -> &dyn OperatorView {
@@ -42,7 +42,7 @@ impl StoreSubject for Subject<'_> {
     }
 
     async fn begin(&self) -> Box<dyn Writer> {
-        let mut session = self.place.session(Login::Business).await;
+        let mut session = self.test_db.session(Login::Business).await;
         session.execute("BEGIN").await.expect("a transaction");
         Box::new(Business(session))
     }
@@ -56,7 +56,7 @@ impl StoreSubject for Subject<'_> {
     }
 
     async fn pass(&self, time: Duration) {
-        let mut session = self.place.session(Login::Owner).await;
+        let mut session = self.test_db.session(Login::Owner).await;
         for (table, column) in [
             ("outbox_event", "created_at"),
             ("outbox_waiting", "since"),
@@ -82,7 +82,7 @@ impl StoreSubject for Subject<'_> {
     }
 
     async fn acts(&self) -> u64 {
-        let mut session = self.place.session(Login::Reader).await;
+        let mut session = self.test_db.session(Login::Reader).await;
         let acts = session
             .fetch_one("SELECT count(*) FROM countersign.outbox_audit")
             .await
@@ -156,11 +156,11 @@ fn refusal(error: &sqlx::Error) -> AppendError {
 }
 
 fn run(_: &str, case: StoreCase) {
-    crate::place::run(async |place| {
+    crate::test_db::run(async |test_db| {
         let subject = Subject {
-            place,
-            relay: place.store(Login::Relay),
-            operator: place.store(Login::Operator),
+            test_db,
+            relay: test_db.store(Login::Relay),
+            operator: test_db.store(Login::Operator),
         };
         case(&subject).await;
     });
@@ -170,7 +170,7 @@ conformance::store!(run);
 
 #[test]
 fn the_catalog_publishes_atomically() {
-    crate::place::run(async |place| {
-        conformance::suite::catalog::publishes_atomically(&place.store(Login::Operator)).await;
+    crate::test_db::run(async |test_db| {
+        conformance::suite::catalog::publishes_atomically(&test_db.store(Login::Operator)).await;
     });
 }

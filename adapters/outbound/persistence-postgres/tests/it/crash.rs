@@ -2,8 +2,8 @@
 
 use crate::connection::server::Server;
 use crate::gate::freeze;
-use crate::place::fill;
 use crate::relay::Worker;
+use crate::test_db::fill;
 use application_core::operator::ports::Refusal;
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use outbound_persistence_postgres::PostgresStore;

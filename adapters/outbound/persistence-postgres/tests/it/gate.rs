@@ -1,6 +1,6 @@
 //! The gate against writers of every isolation level: nobody appends past a freeze or an epoch (A6).
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
     ActionContext, OperatorAction, OperatorStore as _, Refusal,
 };
@@ -46,8 +46,8 @@ pub(crate) async fn freeze(
 }
 
 /// A transaction whose snapshot is older than anything that follows.
-async fn begin(place: &Place, level: &str) -> PgConnection {
-    let mut session = place.session(Login::Business).await;
+async fn begin(test_db: &TestDatabase, level: &str) -> PgConnection {
+    let mut session = test_db.session(Login::Business).await;
     let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT 1");
     session
         .execute(AssertSqlSafe(begin))
@@ -67,10 +67,10 @@ async fn refusal(session: &mut PgConnection) -> String {
 
 #[test]
 fn a_snapshot_older_than_the_freeze_appends_nothing() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         for (level, expected) in LEVELS.into_iter().zip(["CS002", "40001", "40001"]) {
-            let mut session = begin(place, level).await;
+            let mut session = begin(test_db, level).await;
             assert_eq!(freeze(&operator, true, LONG).await, Ok(()));
             assert_eq!(refusal(&mut session).await, expected, "{level}");
             assert_eq!(freeze(&operator, false, LONG).await, Ok(()));
@@ -81,12 +81,12 @@ fn a_snapshot_older_than_the_freeze_appends_nothing() {
 /// A writer that still sees the old binding would append to lanes that are done.
 #[test]
 fn a_snapshot_older_than_a_binding_appends_nothing() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         for (partitions, (level, expected)) in
             (13..).zip([(LEVELS[1], "40001"), (LEVELS[2], "40001")])
         {
-            let mut session = begin(place, level).await;
+            let mut session = begin(test_db, level).await;
             let shop = Destination {
                 name: "shop-events".to_owned(),
                 topic: "shop.events".to_owned(),
@@ -105,10 +105,10 @@ fn a_snapshot_older_than_a_binding_appends_nothing() {
 
 #[test]
 fn a_freeze_waits_for_writers_of_every_level() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         for level in LEVELS {
-            let mut session = begin(place, level).await;
+            let mut session = begin(test_db, level).await;
             session.execute(APPEND).await.expect("appended");
             let hasty = freeze(&operator, true, Duration::from_millis(50)).await;
             assert_eq!(hasty, Err(Refusal::Busy), "{level}");
@@ -122,8 +122,8 @@ fn a_freeze_waits_for_writers_of_every_level() {
 /// Who sends a command twice at once is told twice that it is done, however little either waits.
 #[test]
 fn equal_commands_at_once_are_all_told_that_it_is_done() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         let act = act();
         for round in 0..10 {
             let id = CommandId::parse(format!("equal-{round}")).expect("valid");
@@ -152,10 +152,10 @@ const DRAIN: &str = "WITH gone AS (DELETE FROM countersign.outbox_waiting RETURN
 /// has no lane, and every other event waited in one.
 #[test]
 fn every_event_belongs_to_the_authority_of_its_commit() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         let writers = LEVELS.map(|level| async move {
-            let mut session = place.session(Login::Business).await;
+            let mut session = test_db.session(Login::Business).await;
             let append = format!("BEGIN ISOLATION LEVEL {level}; {APPEND}; COMMIT");
             let mut appended = 0;
             for _ in 0..150 {
@@ -173,7 +173,7 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
             }
             appended
         });
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         owner
             .execute("CREATE TABLE sent (position bigint)")
             .await
@@ -213,11 +213,11 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
 /// Below REPEATABLE READ an append locks no row, so that concurrent writers make no multixacts.
 #[test]
 fn read_committed_writers_make_no_multixacts() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let locked = "SELECT count(*) FROM countersign.outbox_route WHERE xmax::text <> '0'";
-        let mut first = begin(place, "READ COMMITTED").await;
-        let mut second = begin(place, "READ COMMITTED").await;
+        let mut first = begin(test_db, "READ COMMITTED").await;
+        let mut second = begin(test_db, "READ COMMITTED").await;
         first.execute(APPEND).await.expect("appended");
         second.execute(APPEND).await.expect("appended");
         let count: i64 = sqlx::query_scalar(locked)

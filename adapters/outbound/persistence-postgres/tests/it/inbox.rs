@@ -1,6 +1,6 @@
 //! The inbox with a real handler: the suite that every one passes, and what only this database can show.
 
-use crate::place::{Login, Place};
+use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
     ApplyError, Consumer, Endpoint, FailedAttempt, Handler, Inbox, Received,
 };
@@ -18,30 +18,30 @@ use std::time::Duration;
 type Tx = Transaction<'static, Postgres>;
 
 struct Subject<'p> {
-    place: &'p Place,
+    test_db: &'p TestDatabase,
     operator: PostgresStore,
     mended: Arc<AtomicBool>,
 }
 
 impl<'p> Subject<'p> {
-    async fn new(place: &'p Place) -> Self {
+    async fn new(test_db: &'p TestDatabase) -> Self {
         let table = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE DEFERRABLE INITIALLY DEFERRED); \
                      GRANT ALL ON effect TO countersign_consumer";
-        place
+        test_db
             .session(Login::Owner)
             .await
             .execute(table)
             .await
             .expect("a table");
         Self {
-            place,
-            operator: place.store(Login::Operator),
+            test_db,
+            operator: test_db.store(Login::Operator),
             mended: Arc::default(),
         }
     }
 
     fn with(&self, handler: Handler<Tx>) -> PostgresInbox {
-        self.place
+        self.test_db
             .store(Login::Consumer)
             .inbox(consumer("a"), handler, 4, 100)
     }
@@ -65,7 +65,7 @@ impl InboxSubject for Subject<'_> {
                 Ok(tx)
             })
         });
-        let store = self.place.store(Login::Consumer);
+        let store = self.test_db.store(Login::Consumer);
         Arc::new(store.inbox(consumer.clone(), handler, 4, most_stored))
     }
 
@@ -82,7 +82,7 @@ impl InboxSubject for Subject<'_> {
     }
 
     async fn effects(&self) -> Vec<String> {
-        let mut session = self.place.session(Login::Owner).await;
+        let mut session = self.test_db.session(Login::Owner).await;
         let effects = "SELECT split_part(event_id, ' ', 2) FROM effect ORDER BY number";
         let effects = sqlx::query_scalar(effects).fetch_all(&mut session);
         effects.await.expect("read")
@@ -91,12 +91,12 @@ impl InboxSubject for Subject<'_> {
     async fn pass(&self, time: Duration) {
         let back = "UPDATE countersign.inbox_consumption SET applied_at = applied_at - $1 * interval '1 second'";
         let back = sqlx::query(back).bind(time.as_secs_f64());
-        let mut session = self.place.session(Login::Owner).await;
+        let mut session = self.test_db.session(Login::Owner).await;
         back.execute(&mut session).await.expect("older now");
     }
 
     async fn acts(&self) -> u64 {
-        let mut session = self.place.session(Login::Reader).await;
+        let mut session = self.test_db.session(Login::Reader).await;
         let acts = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_audit");
         acts.fetch_one(&mut session)
             .await
@@ -106,7 +106,7 @@ impl InboxSubject for Subject<'_> {
 }
 
 fn run(_: &str, case: InboxCase) {
-    crate::place::run(async |place| case(&Subject::new(place).await).await);
+    crate::test_db::run(async |test_db| case(&Subject::new(test_db).await).await);
 }
 
 conformance::inbox!(run);
@@ -123,9 +123,12 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
         }
     }
 
-    crate::place::run(async |place| {
-        let store =
-            PostgresStore::with_deadline(place.options(Login::Consumer), 1, Duration::from_mins(1));
+    crate::test_db::run(async |test_db| {
+        let store = PostgresStore::with_deadline(
+            test_db.options(Login::Consumer),
+            1,
+            Duration::from_mins(1),
+        );
         let handler: Handler<Tx> = Arc::new(|tx, _| Box::pin(async { Ok(tx) }));
         for inbox in [
             store.inbox(consumer("a"), handler, 1, 3),
@@ -149,9 +152,12 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
         }
     }
 
-    crate::place::run(async |place| {
-        let store =
-            PostgresStore::with_deadline(place.options(Login::Consumer), 2, Duration::from_mins(1));
+    crate::test_db::run(async |test_db| {
+        let store = PostgresStore::with_deadline(
+            test_db.options(Login::Consumer),
+            2,
+            Duration::from_mins(1),
+        );
         let endpoint = Arc::new(Together(tokio::sync::Barrier::new(2)));
         let deliver = async |id, key| {
             let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
@@ -174,8 +180,8 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
 /// COMMIT of a transaction in which a statement failed is a silent ROLLBACK; a constraint may wait until then.
 #[test]
 fn whoever_ignores_an_error_commits_nothing() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let one = [Arc::new(event("e-1", "k", 1))];
         let ignores: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
@@ -223,8 +229,8 @@ fn whoever_ignores_an_error_commits_nothing() {
 /// While appends are frozen, a handler that fails is not blamed; nothing of a value comes into a reason.
 #[test]
 fn a_frozen_outbox_blames_no_handler() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let fails: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
                 tx.execute("SELECT 'hunter2'::integer").await?;
@@ -238,7 +244,7 @@ fn a_frozen_outbox_blames_no_handler() {
             blamed.contains("22P02") && !blamed.contains("hunter2"),
             "{blamed}"
         );
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let frozen = crate::gate::freeze(&operator, true, Duration::from_secs(5)).await;
         assert_eq!(frozen, Ok(()));
         let waits = inbox.apply(&one).await.expect_err("refused");
@@ -252,8 +258,8 @@ fn a_frozen_outbox_blames_no_handler() {
 /// Its task would be gone otherwise, and its partition would stand still without a word.
 #[test]
 fn a_handler_that_panics_has_failed() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let inbox = subject.with(Arc::new(|_, event| panic!("{} is bad", event.event_id)));
         let failed = inbox.apply(&[Arc::new(event("bad", "k", 1))]).await;
         assert!(
@@ -267,8 +273,8 @@ fn a_handler_that_panics_has_failed() {
 /// All of them together would take longer than one transaction may.
 #[test]
 fn slow_handlers_make_short_windows() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let inbox = subject.with(Arc::new(|mut tx, _| {
             Box::pin(async {
                 tx.execute("SELECT pg_sleep(4)").await?;
@@ -297,8 +303,8 @@ fn sleeper() -> Handler<Tx> {
 
 #[test]
 fn each_handler_gets_its_whole_timeout() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let inbox = subject.with(sleeper());
         let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
         // Together they take longer than the limit. A slow machine may end the batch after the first.
@@ -336,11 +342,11 @@ fn each_handler_gets_its_whole_timeout() {
 
 #[test]
 fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let serializable = [("default_transaction_isolation", "serializable")];
         let pool =
-            sqlx::PgPool::connect_lazy_with(place.options(Login::Consumer).options(serializable));
+            sqlx::PgPool::connect_lazy_with(test_db.options(Login::Consumer).options(serializable));
         let handler: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
                 tx.execute("INSERT INTO effect (event_id) VALUES ('a ' || random())")
@@ -353,13 +359,13 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
         inbox.apply(&events).await.expect("applied");
 
         // The lock stops the batch between its snapshot and its insert.
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         owner
             .execute("BEGIN; LOCK countersign.inbox_hold")
             .await
             .expect("locked");
         let clean_up = async {
-            place.somebody_waits().await;
+            test_db.somebody_waits().await;
             let cleanup = "DELETE FROM countersign.inbox_consumption; COMMIT";
             owner.execute(cleanup).await.expect("deleted");
         };
@@ -371,8 +377,8 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
 
 #[test]
 fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
-    crate::place::run(async |place| {
-        let subject = Subject::new(place).await;
+    crate::test_db::run(async |test_db| {
+        let subject = Subject::new(test_db).await;
         let inbox = subject.with(Arc::new(|mut tx, event| {
             Box::pin(async move {
                 let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ('a ' || $1)");

@@ -1,6 +1,6 @@
 //! The store of NATS operations.
 
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use application_core::nats::ports::InteractionStore as _;
 use application_core::store::StoreError;
 use outbound_persistence_postgres::PostgresStore;
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 #[test]
 fn passes_the_conformance_suite_with_the_executor_role() {
-    run(async |place| {
-        let options = place
+    run(async |test_db| {
+        let options = test_db
             .options(Login::Owner)
             .options([("role", "countersign_executor")]);
         let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
@@ -19,7 +19,7 @@ fn passes_the_conformance_suite_with_the_executor_role() {
 
 #[test]
 fn other_roles_cannot_read_operations() {
-    run(async |place| {
+    run(async |test_db| {
         for login in [
             Login::Business,
             Login::Consumer,
@@ -27,7 +27,7 @@ fn other_roles_cannot_read_operations() {
             Login::Operator,
             Login::Reader,
         ] {
-            let error = place.store(login).load("op", 0).await.unwrap_err();
+            let error = test_db.store(login).load("op", 0).await.unwrap_err();
             assert!(
                 matches!(error, StoreError::Refused { unready: true, .. }),
                 "{login:?}: {error}"

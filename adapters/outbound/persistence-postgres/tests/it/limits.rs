@@ -1,6 +1,6 @@
 //! `append` on payloads that are too large or too deeply nested.
 
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use sqlx::PgConnection;
 use sqlx::postgres::PgDatabaseError;
 
@@ -25,8 +25,8 @@ fn nested(levels: usize) -> String {
 
 #[test]
 fn checks_the_size_before_parsing_and_reports_deep_nesting() {
-    run(async |place| {
-        let mut business = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut business = test_db.session(Login::Business).await;
         let mut append =
             async |contract, payload: String| findings(&mut business, contract, &payload).await;
         let placed = "shop.order.placed";

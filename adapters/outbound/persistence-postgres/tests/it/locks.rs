@@ -1,13 +1,13 @@
 //! Maintenance and migrations beside other sessions' table locks.
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use sqlx::{Executor as _, PgConnection};
 use std::time::Duration;
 use testkit::wait::eventually;
 
 /// Leaves a dead row in a partition that receives no appends.
-async fn drain_partition(place: &Place) -> PgConnection {
-    let mut owner = place.session(Login::Owner).await;
+async fn drain_partition(test_db: &TestDatabase) -> PgConnection {
+    let mut owner = test_db.session(Login::Owner).await;
     let drain = "INSERT INTO countersign.outbox_waiting (part, lane, bytes, position) VALUES (3, 1, 1, 3 << 16); \
                  DELETE FROM countersign.outbox_waiting";
     owner.execute(drain).await.expect("drained");
@@ -25,8 +25,8 @@ async fn maintain(owner: &mut PgConnection) -> bool {
 }
 
 /// Never returns, and panics if the statement fails.
-async fn repeat(place: &Place, sql: &'static str) {
-    let mut session = place.session(Login::Owner).await;
+async fn repeat(test_db: &TestDatabase, sql: &'static str) {
+    let mut session = test_db.session(Login::Owner).await;
     loop {
         session.execute(sql).await.expect(sql);
     }
@@ -34,9 +34,9 @@ async fn repeat(place: &Place, sql: &'static str) {
 
 #[test]
 fn truncation_does_not_queue_between_a_dump_and_its_workers() {
-    run(async |place| {
-        let owner = &mut drain_partition(place).await;
-        let mut leader = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let owner = &mut drain_partition(test_db).await;
+        let mut leader = test_db.session(Login::Owner).await;
         let lock = "BEGIN; LOCK countersign.outbox_waiting IN ACCESS SHARE MODE";
         leader.execute(lock).await.expect("locked");
         let worker = "BEGIN; LOCK countersign.outbox_waiting_3 IN ACCESS SHARE MODE NOWAIT; COMMIT";
@@ -46,7 +46,7 @@ fn truncation_does_not_queue_between_a_dump_and_its_workers() {
             }
         };
         tokio::select! {
-            () = repeat(place, worker) => {}
+            () = repeat(test_db, worker) => {}
             () = rounds => {}
         }
         leader.execute("COMMIT").await.expect("committed");
@@ -59,11 +59,11 @@ fn truncation_does_not_queue_between_a_dump_and_its_workers() {
 
 #[test]
 fn truncates_a_partition_that_short_readers_never_leave() {
-    run(async |place| {
-        let owner = &mut drain_partition(place).await;
+    run(async |test_db| {
+        let owner = &mut drain_partition(test_db).await;
         let reader = || {
             repeat(
-                place,
+                test_db,
                 "SELECT count(*), pg_sleep(0.003 + random() * 0.004) FROM countersign.outbox_waiting",
             )
         };
@@ -81,10 +81,10 @@ fn truncates_a_partition_that_short_readers_never_leave() {
 
 #[test]
 fn a_migration_waits_only_for_the_transactions_that_block_it() {
-    run(async |place| {
+    run(async |test_db| {
         let (mut reader, mut blocker) = (
-            place.session(Login::Owner).await,
-            place.session(Login::Owner).await,
+            test_db.session(Login::Owner).await,
+            test_db.session(Login::Owner).await,
         );
         let outdate = "DELETE FROM countersign.migration WHERE version = 43";
         reader.execute(outdate).await.expect("deleted");
@@ -95,7 +95,7 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
         blocker.execute(block).await.expect("read");
 
         let (store, (send, mut reports)) = (
-            place.store(Login::Owner),
+            test_db.store(Login::Owner),
             tokio::sync::mpsc::unbounded_channel(),
         );
         let migrate = store.migrate_schema(move |line| drop(send.send(line)));

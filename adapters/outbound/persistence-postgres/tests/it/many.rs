@@ -1,8 +1,8 @@
 //! Acts on many events, and looking at them however many are in trouble.
 
 use crate::gate::{act, perform};
-use crate::place::{Login, run};
 use crate::relay::{Worker, append};
+use crate::test_db::{Login, run};
 use crate::together::add_partitions;
 use application_core::operator::ports::{
     Filter, OperatorAction, OperatorStore as _, OperatorView as _, Retention, Selection,
@@ -16,10 +16,10 @@ use std::time::Duration;
 /// What waits for partitions that are given up goes where its key belongs now, all of it and in order.
 #[test]
 fn what_waits_for_an_earlier_binding_can_go_to_the_one_in_force() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        let mut worker = Worker::new(place.store(Login::Relay));
-        append(place, 500).await;
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        let mut worker = Worker::new(test_db.store(Login::Relay));
+        append(test_db, 500).await;
         let old = worker.lanes().await;
         add_partitions(&operator).await;
         let destination = LogicalDestinationId::parse("shop-events").expect("valid");
@@ -37,8 +37,8 @@ fn what_waits_for_an_earlier_binding_can_go_to_the_one_in_force() {
 /// Whoever has more kinds of trouble than can be looked at hears that there are more.
 #[test]
 fn causes_that_were_not_looked_at_are_not_passed_over_in_silence() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
             let trouble = format!(
                 "INSERT INTO countersign.outbox_delivery (position, state, failure_class, contract_id, destination,
@@ -48,7 +48,7 @@ fn causes_that_were_not_looked_at_are_not_passed_over_in_silence() {
             );
             let done = owner.execute(AssertSqlSafe(trouble)).await;
             done.expect("as many tenants as events");
-            let groups = place.store(Login::Operator).groups(None, None).await;
+            let groups = test_db.store(Login::Operator).groups(None, None).await;
             let groups = groups.expect("an answer");
             assert_eq!((groups.groups[0].count, groups.more), (1_000, more));
         }
@@ -71,14 +71,14 @@ const TROUBLE: &str = "
 /// Many scopes are released by one act, which several processes work on, and which ends with each in order.
 #[test]
 fn one_act_releases_many_scopes_in_order() {
-    run(async |place| {
-        place
+    run(async |test_db| {
+        test_db
             .session(Login::Owner)
             .await
             .execute(TROUBLE)
             .await
             .expect("trouble");
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("selection").expect("valid");
         let select = OperatorAction::Select(Selection {
             filter: Filter::default(),
@@ -105,7 +105,7 @@ fn one_act_releases_many_scopes_in_order() {
             Ok(())
         );
         let others = [(); 2].map(|()| async {
-            let store = place.store(Login::Operator);
+            let store = test_db.store(Login::Operator);
             while store
                 .bulk(&id)
                 .await
@@ -131,7 +131,7 @@ fn one_act_releases_many_scopes_in_order() {
             limit: 5_000,
         };
         operator.remove_old(&all).await.expect("an answer");
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let left = "SELECT count(*) FROM countersign.outbox_bulk_item";
         let left: i64 = sqlx::query_scalar(left)
             .fetch_one(&mut owner)
@@ -139,7 +139,7 @@ fn one_act_releases_many_scopes_in_order() {
             .expect("read");
         assert_eq!(left, 0);
         assert_eq!(operator.bulk(&id).await.expect("an answer"), Some(done));
-        let mut worker = Worker::new(place.store(Login::Relay));
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let windows = worker.turn().await;
         assert!(windows.iter().all(|window| window.is_sorted()));
         assert_eq!(windows.concat().len(), 2000);
@@ -160,8 +160,8 @@ pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
 /// Ten times as many events in trouble cost nothing more to look at.
 #[test]
 fn looking_at_trouble_is_bounded() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let events = include_str!("../../src/operator/sql/events.sql");
         let events = events
             .replace("$10", "1000")

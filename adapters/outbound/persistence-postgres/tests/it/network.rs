@@ -1,8 +1,8 @@
 //! A network that forgets connections: every call ends, and an unanswered commit is told apart.
 
 use crate::connection::{apply, inbox};
-use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::debezium::adopt::AdoptionQueue as _;
 use application_core::inbox::ports::ApplyError;
 use application_core::relay::ports::{FetchRequest, RelayStore as _, WriteOutcome};
@@ -108,9 +108,9 @@ async fn forward(
 
 #[test]
 fn a_forgotten_connection_costs_one_deadline() {
-    run(async |place| {
-        append(place, 10).await;
-        let options = place.options(Login::Relay);
+    run(async |test_db| {
+        append(test_db, 10).await;
+        let options = test_db.options(Login::Relay);
         let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
         let options = options.host("127.0.0.1").port(proxy.address.port());
         let mut worker = Worker::new(PostgresStore::with_deadline(options, 4, DEADLINE));
@@ -148,8 +148,8 @@ fn a_forgotten_connection_costs_one_deadline() {
 
 #[test]
 fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
-    run(async |place| {
-        let options = place.options(Login::Consumer);
+    run(async |test_db| {
+        let options = test_db.options(Login::Consumer);
         let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
         let options = options.host("127.0.0.1").port(proxy.address.port());
         let inbox = inbox(&PostgresStore::new(options, 1));
@@ -170,8 +170,8 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
 }
 
 /// A worker behind a proxy, whose first cycles have prepared its statements.
-async fn counted_worker(place: &Place) -> (Proxy, Worker) {
-    let options = place.options(Login::Relay);
+async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
+    let options = test_db.options(Login::Relay);
     let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
     let options = options.host("127.0.0.1").port(proxy.address.port());
     let mut worker = Worker::new(PostgresStore::with_deadline(
@@ -179,18 +179,18 @@ async fn counted_worker(place: &Place) -> (Proxy, Worker) {
         1,
         Duration::from_mins(1),
     ));
-    append(place, 300).await;
+    append(test_db, 300).await;
     while !worker.turn().await.is_empty() {}
     (proxy, worker)
 }
 
 #[test]
 fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
-    run(async |place| {
-        let (proxy, mut worker) = counted_worker(place).await;
+    run(async |test_db| {
+        let (proxy, mut worker) = counted_worker(test_db).await;
         // The last two are a long queue that is expected, and one that is not.
         for (events, in_flight, round_trips) in [(3, 0, 3), (3, 1, 3), (300, 100, 5), (300, 0, 6)] {
-            append(place, events).await;
+            append(test_db, events).await;
             let request = |lane| FetchRequest {
                 lane,
                 records: 1_000,
@@ -215,8 +215,8 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
 
 #[test]
 fn an_empty_poll_of_either_queue_takes_one_round_trip() {
-    run(async |place| {
-        let (proxy, worker) = counted_worker(place).await;
+    run(async |test_db| {
+        let (proxy, worker) = counted_worker(test_db).await;
         let lanes = worker.lanes().await;
         proxy.round_trips.store(0, Ordering::SeqCst);
         assert!(worker.read(&lanes).await.expect("a fetch").is_empty());

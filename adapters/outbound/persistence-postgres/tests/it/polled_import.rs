@@ -1,6 +1,6 @@
 //! The cost of importing a polled table, in blocks, which do not depend on the machine's load.
 
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
@@ -29,8 +29,8 @@ async fn explain(session: &mut PgConnection, call: &str) -> Value {
 
 #[test]
 fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let table = format!(
             "CREATE TABLE public.polled (id bigint PRIMARY KEY, body text);
              INSERT INTO public.polled SELECT n, repeat('x', {BODY_BYTES}) FROM generate_series(1, {ROWS}) n;

@@ -1,7 +1,7 @@
 //! A pooler in transaction mode, which gives each transaction another session: nobody notices.
 
-use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
 use conformance::suite::inbox::{consumer, event};
 use domain_core::inbox::Answer;
@@ -98,9 +98,9 @@ impl Drop for Pooler {
 
 #[test]
 fn a_pooler_in_transaction_mode_costs_no_event_and_no_error() {
-    run(async |place| {
-        append(place, 3_000).await;
-        let server = place.options(Login::Relay);
+    run(async |test_db| {
+        append(test_db, 3_000).await;
+        let server = test_db.options(Login::Relay);
         let pooler = Pooler::start(&server).await;
         let store =
             || PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
@@ -122,11 +122,11 @@ fn a_pooler_in_transaction_mode_costs_no_event_and_no_error() {
 
 #[test]
 fn a_pooled_and_a_direct_url_reach_the_same_database() {
-    run(async |place| {
-        let server = place.options(Login::Relay);
+    run(async |test_db| {
+        let server = test_db.options(Login::Relay);
         let pooler = Pooler::start(&server).await;
         let (owner, pooled) = (
-            place.store(Login::Owner),
+            test_db.store(Login::Owner),
             PostgresStore::new(pooler.options(&server), 1),
         );
         assert!(owner.is_same_database(&pooled).await.expect("an answer"));
@@ -137,9 +137,9 @@ fn a_pooled_and_a_direct_url_reach_the_same_database() {
 const CREDIT: &str = "INSERT INTO ledger VALUES ($1, 1)";
 const DEBIT: &str = "INSERT INTO ledger VALUES ($1, -1)";
 
-async fn create_ledger(place: &Place) {
+async fn create_ledger(test_db: &TestDatabase) {
     let table = "CREATE TABLE ledger (event_id text PRIMARY KEY, amount integer); GRANT ALL ON ledger TO countersign_consumer";
-    place
+    test_db
         .session(Login::Owner)
         .await
         .execute(table)
@@ -148,10 +148,10 @@ async fn create_ledger(place: &Place) {
 }
 
 /// The number of entries and their sum.
-async fn ledger(place: &Place) -> (i64, i64) {
+async fn ledger(test_db: &TestDatabase) -> (i64, i64) {
     let totals = sqlx::query_as("SELECT count(*), sum(amount) FROM ledger");
     totals
-        .fetch_one(&mut place.session(Login::Owner).await)
+        .fetch_one(&mut test_db.session(Login::Owner).await)
         .await
         .expect("totals")
 }
@@ -179,9 +179,9 @@ fn handler(
 #[test]
 fn inbox_applies_every_event_through_a_pooler_without_errors() {
     for parameter in ["", "&pgbouncer=true", "&statement-cache-capacity=0"] {
-        run(async |place| {
-            create_ledger(place).await;
-            let server = place.options(Login::Consumer);
+        run(async |test_db| {
+            create_ledger(test_db).await;
+            let server = test_db.options(Login::Consumer);
             let pooler = Pooler::start(&server).await;
             let store =
                 PostgresStore::at(&(pooler.url(&server) + parameter), true, 4).expect("a URL");
@@ -214,7 +214,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
                 });
             }
             partitions.join_all().await;
-            assert_eq!(ledger(place).await, (600, 600));
+            assert_eq!(ledger(test_db).await, (600, 600));
         });
     }
 }
@@ -222,9 +222,9 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
 /// Both handlers' statements get the same name and parameters, each on its own backend, so a mix-up raises no error.
 #[test]
 fn handler_never_runs_another_clients_prepared_statement() {
-    run(async |place| {
-        create_ledger(place).await;
-        let server = place.options(Login::Consumer);
+    run(async |test_db| {
+        create_ledger(test_db).await;
+        let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
         let calls = watch::Sender::new(0);
         let [credits, debits] = [CREDIT, DEBIT].map(|sql| {
@@ -241,19 +241,19 @@ fn handler_never_runs_another_clients_prepared_statement() {
         occupant.execute("BEGIN").await.expect("a transaction");
         credits.apply(&batches[2]).await.expect("applied");
         debits.apply(&batches[3]).await.expect("applied");
-        assert_eq!(ledger(place).await, (4, 0));
+        assert_eq!(ledger(test_db).await, (4, 0));
     });
 }
 
 #[test]
 fn concurrent_migrations_work_through_a_pooler() {
-    run(async |place| {
-        let server = place.options(Login::Business);
+    run(async |test_db| {
+        let server = test_db.options(Login::Business);
         let empty = format!(
             "DROP SCHEMA countersign CASCADE; CREATE SCHEMA countersign AUTHORIZATION {}",
             server.get_username()
         );
-        place
+        test_db
             .session(Login::Owner)
             .await
             .execute(sqlx::AssertSqlSafe(empty))
@@ -282,8 +282,8 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
         }
     }
 
-    run(async |place| {
-        let server = place.options(Login::Consumer);
+    run(async |test_db| {
+        let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
@@ -312,9 +312,9 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
 
 #[test]
 fn a_handler_cannot_commit_a_batch_through_a_pooler() {
-    run(async |place| {
-        create_ledger(place).await;
-        let server = place.options(Login::Consumer);
+    run(async |test_db| {
+        create_ledger(test_db).await;
+        let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
         let store = PostgresStore::at(&(pooler.url(&server) + "&pgbouncer=true"), true, 1);
         let commits: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, event| {
@@ -337,14 +337,14 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
                 [Answer::Applied]
             );
         }
-        assert_eq!(ledger(place).await, (2, 2));
+        assert_eq!(ledger(test_db).await, (2, 2));
     });
 }
 
 #[test]
 fn callers_share_the_open_connections_at_the_poolers_client_limit() {
-    run(async |place| {
-        let server = place.options(Login::Relay);
+    run(async |test_db| {
+        let server = test_db.options(Login::Relay);
         let pooler = Pooler::with(&server, "max_client_conn = 2").await;
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 8, Duration::from_mins(1));

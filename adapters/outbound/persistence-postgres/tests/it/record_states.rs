@@ -7,7 +7,7 @@ mod sim {
     pub(crate) mod liveness;
 }
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{Record, RetryStore as _};
 use application_core::operator::ports::records::RecordSearch;
 use application_core::operator::ports::{OperatorView as _, SubscriptionAdmin as _};
@@ -29,15 +29,15 @@ struct Database {
 }
 
 impl Database {
-    async fn new(place: &Place) -> Self {
-        let mut owner = place.session(Login::Owner).await;
+    async fn new(test_db: &TestDatabase) -> Self {
+        let mut owner = test_db.session(Login::Owner).await;
         let subscribe = "SET search_path = countersign;
             CREATE FUNCTION pg_temp.ago(micros text) RETURNS timestamptz RETURN statement_timestamp() - micros::bigint * interval '1 us';
             INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('a', 't', 'g');
             INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated) VALUES ('a', 't', 0, 'g', 0, false);
             INSERT INTO inbox_pause (consumer_id) VALUES ('a')";
         owner.execute(subscribe).await.expect("subscribed");
-        let inbox = place.store(Login::Consumer).inbox(
+        let inbox = test_db.store(Login::Consumer).inbox(
             consumer("a"),
             Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
             1,
@@ -45,7 +45,7 @@ impl Database {
         );
         Self {
             owner,
-            operator: place.store(Login::Operator),
+            operator: test_db.store(Login::Operator),
             inbox,
         }
     }
@@ -177,9 +177,9 @@ fn held(keys: usize, interval: Duration) -> Store {
 
 #[test]
 fn counts_lists_and_health_match_the_simulation() {
-    run(async |place| {
+    run(async |test_db| {
         let (mut database, mut states, mut has_held_keys) =
-            (Database::new(place).await, BTreeSet::new(), false);
+            (Database::new(test_db).await, BTreeSet::new(), false);
         for seed in 0..100 {
             let samples = play(Plan::random(seed), false)
                 .samples
@@ -202,8 +202,8 @@ fn counts_lists_and_health_match_the_simulation() {
 
 #[test]
 fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
-    run(async |place| {
-        let mut database = Database::new(place).await;
+    run(async |test_db| {
+        let mut database = Database::new(test_db).await;
         for (keys, minutes_apart, hours_later, failing) in
             [(10, 1, 2, 10), (9, 1, 2, 0), (30, 2, 2, 0), (10, 1, 25, 0)]
         {
@@ -229,8 +229,8 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
 
 #[test]
 fn a_reopened_record_is_retrying_unless_an_operator_held_it() {
-    run(async |place| {
-        let (mut database, mut store) = (Database::new(place).await, held(2, MINUTE));
+    run(async |test_db| {
+        let (mut database, mut store) = (Database::new(test_db).await, held(2, MINUTE));
         store.keys.get_mut(&1).unwrap()[0].held_by_operator = true;
         database.load(&store, MINUTE).await;
         database.inbox.reopen("t", HOUR).await.unwrap();

@@ -3,7 +3,7 @@
 mod plans;
 mod truncation;
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use application_core::relay::ports::{
     FetchRequest, FetchedLane, LaneWrite, LeaseRequest, RelayStore as _, WriteOutcome,
@@ -163,8 +163,8 @@ impl Worker {
 }
 
 /// Appends events of a thousand aggregates in one transaction.
-pub(crate) async fn append(place: &Place, events: u32) {
-    let mut business = place.session(Login::Business).await;
+pub(crate) async fn append(test_db: &TestDatabase, events: u32) {
+    let mut business = test_db.session(Login::Business).await;
     let append = format!(
         "DO $$ BEGIN FOR n IN 1..{events} LOOP \
          PERFORM countersign.append('shop.order.placed', 'order-' || n % 1000, '{{\"n\":1}}'); END LOOP; END $$"
@@ -189,11 +189,11 @@ where
 /// `COUNTERSIGN_TEST_LARGE` set, it has a million.
 #[test]
 fn a_transaction_with_many_events_is_relayed_in_order() {
-    run(async |place| {
+    run(async |test_db| {
         let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
         let events = if large { 1_000_000 } else { 30_000 };
-        append(place, events).await;
-        let mut worker = Worker::new(place.store(Login::Relay));
+        append(test_db, events).await;
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let mut seen = BTreeSet::new();
         while seen.len() < events as usize {
             for lane in worker.turn().await {
@@ -211,8 +211,8 @@ fn a_transaction_with_many_events_is_relayed_in_order() {
 /// soon after the start.
 #[test]
 fn workers_that_start_together_share_from_the_start() {
-    run(async |place| {
-        let store = place.store(Login::Relay);
+    run(async |test_db| {
+        let store = test_db.store(Login::Relay);
         let lanes = async |token: u8| {
             let lease = LeaseRequest {
                 worker: "process".to_owned(),
@@ -229,7 +229,7 @@ fn workers_that_start_together_share_from_the_start() {
         };
         let first = lanes(1).await;
         let second = lanes(2).await;
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let all: i64 = one(&mut owner, "SELECT count(*) FROM countersign.outbox_lane").await;
         assert_eq!(first.len(), usize::try_from(all).expect("few").div_ceil(2));
         assert_eq!((first.len() + second.len()) as i64, all);
@@ -240,16 +240,16 @@ fn workers_that_start_together_share_from_the_start() {
 /// A server does not notice that a client has gone while it waits for a lock: each look would leave a session behind.
 #[test]
 fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
-    run(async |place| {
-        let mut holder = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut holder = test_db.session(Login::Owner).await;
         holder
             .execute("BEGIN; LOCK countersign.outbox_waiting")
             .await
             .expect("locked");
         let store =
-            PostgresStore::with_deadline(place.options(Login::Relay), 1, Duration::from_secs(3));
+            PostgresStore::with_deadline(test_db.options(Login::Relay), 1, Duration::from_secs(3));
         Worker::new(store).read(&[0]).await.expect_err("no answer");
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
         let ended = async { while one::<bool>(&mut owner, waits).await {} };
         tokio::time::timeout(WAIT, ended).await.expect("ended");
@@ -260,8 +260,8 @@ fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
 /// key belongs by then.
 #[test]
 fn new_lanes_start_when_the_old_ones_are_empty() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         let shop = |partitions| Destination {
             name: "shop-events".to_owned(),
             topic: "shop.events".to_owned(),
@@ -269,14 +269,14 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
             maximum_payload_bytes: 1_000_000,
             tenants: TenantMode::Optional,
         };
-        let mut worker = Worker::new(place.store(Login::Relay));
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let old = BTreeSet::from_iter(worker.lanes().await);
-        append(place, 500).await;
+        append(test_db, 500).await;
         operator
             .publish(&[shop(17)], &[], WAIT)
             .await
             .expect("published");
-        append(place, 500).await;
+        append(test_db, 500).await;
         let fewer = operator.publish(&[shop(12)], &[], WAIT).await;
         assert!(
             matches!(fewer, Err(StoreError::Refused { .. })),
@@ -308,17 +308,17 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
 /// relay knows of the first ones is true of them (L8).
 #[test]
 fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
-    run(async |place| {
-        append(place, 50).await;
-        let mut worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        append(test_db, 50).await;
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let reads = worker.read(&lanes).await.expect("an answer");
         let restore =
             "DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event;
                        SELECT setval('countersign.outbox_position', 1, false)";
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(restore).await.expect("forgotten");
-        append(place, 50).await;
+        append(test_db, 50).await;
 
         for read in &reads {
             let (lane, revision) = (read.lane, read.revision);
@@ -356,14 +356,14 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
 #[test]
 fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
     const REASON: &str = "it's $$); \\' \\$ \\u0024 \"한\"\n--";
-    run(async |place| {
-        append(place, 1).await;
+    run(async |test_db| {
+        append(test_db, 1).await;
         let legacy = [
             ("standard_conforming_strings", "off"),
             ("bytea_output", "escape"),
         ];
         let mut worker = Worker::new(PostgresStore::new(
-            place.options(Login::Relay).options(legacy),
+            test_db.options(Login::Relay).options(legacy),
             1,
         ));
         let reads = worker.read(&worker.lanes().await).await.expect("a fetch");
@@ -379,7 +379,7 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
         let stored = sqlx::query_scalar::<_, String>(
             "SELECT reason FROM countersign.outbox_window WHERE phase = 'SETTLED'",
         );
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         assert_eq!(stored.fetch_one(&mut owner).await.expect("a batch"), REASON);
     });
 }
@@ -387,8 +387,8 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
 /// With many lanes, a short queue is read whole and a long one lane by lane.
 #[test]
 fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
-    run(async |place| {
-        let worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let fetch = async |idle_lanes| {
             // The first lane stands for another worker's.
@@ -415,7 +415,7 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
                 .collect::<BTreeSet<_>>()
         };
         for events in [60, 300] {
-            append(place, events).await;
+            append(test_db, events).await;
             let expected = fetch(0).await;
             assert!(expected.iter().any(|(.., positions)| positions.len() == 3));
             assert_eq!(fetch(20).await, expected);

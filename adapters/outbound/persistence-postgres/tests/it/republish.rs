@@ -1,8 +1,8 @@
 //! Republishing: what is selected, the order per key, approval, and what the relay and retention do meanwhile.
 
 use crate::gate::act;
-use crate::place::{Login, Place, run};
 use crate::relay::Worker;
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::history::ports::republish::{
     RepublishFilter, RepublishRefusal, RepublishSelection, RepublishStatus, Republisher as _,
 };
@@ -54,14 +54,14 @@ fn aggregate(id: &str) -> RepublishSelection {
 }
 
 impl Outbox {
-    async fn new(place: &Place) -> Self {
-        let mut owner = place.session(Login::Owner).await;
+    async fn new(test_db: &TestDatabase) -> Self {
+        let mut owner = test_db.session(Login::Owner).await;
         let path = owner.execute("SET search_path = countersign").await;
         path.expect("a search path");
         Self {
             owner,
-            operator: place.store(Login::Operator),
-            worker: Worker::new(place.store(Login::Relay)),
+            operator: test_db.store(Login::Operator),
+            worker: Worker::new(test_db.store(Login::Relay)),
             appended: 0,
             requests: 0,
         }
@@ -180,8 +180,8 @@ fn operators(outbox: &Outbox) -> Operators {
 
 #[test]
 fn includes_events_that_were_delivered_after_the_clock_was_set_back() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aa").await;
         outbox.preview(&everything()).await.expect("previewed");
         let fast = "UPDATE outbox_republish SET batches_to = batches_to + interval '10 minutes'";
@@ -195,8 +195,8 @@ fn includes_events_that_were_delivered_after_the_clock_was_set_back() {
 
 #[test]
 fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aaaaaab").await;
         let skip = "INSERT INTO outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id) \
                     VALUES (3, 'SKIPPED', 'shop.order.placed', 'shop-events', 'system', 'a')";
@@ -243,8 +243,8 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
 
 #[test]
 fn sends_an_event_that_was_in_flight_again_after_its_predecessors() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aaa").await;
         outbox.start(&everything()).await;
         outbox.append("a").await;
@@ -265,8 +265,8 @@ fn sends_an_event_that_was_in_flight_again_after_its_predecessors() {
 
 #[test]
 fn finishes_a_started_key_after_a_canary_or_cancellation_and_starts_no_other() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         let aggregates = ["a", "b", "c"].map(|id| id.repeat(100));
         outbox.deliver(&aggregates.concat()).await;
         let canary = RepublishSelection {
@@ -296,8 +296,8 @@ fn finishes_a_started_key_after_a_canary_or_cancellation_and_starts_no_other() {
 
 #[test]
 fn keeps_to_its_rate() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("abcdefghijklmnopqrst").await;
         let slow = RepublishSelection {
             rate: 3,
@@ -314,8 +314,8 @@ fn keeps_to_its_rate() {
 
 #[test]
 fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aa").await;
         outbox.append("b").await;
         let lanes = outbox.worker.lanes().await;
@@ -366,8 +366,8 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
 
 #[test]
 fn retention_keeps_events_until_the_republish_ends() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("abcb").await;
         let remove = "SELECT remove_old('0 s', 100)";
         outbox.preview(&aggregate("b")).await.expect("previewed");
@@ -386,8 +386,8 @@ fn retention_keeps_events_until_the_republish_ends() {
 
 #[test]
 fn selects_the_events_of_a_finished_report() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aabab").await;
         let report = matching(RepublishFilter {
             report: "report".parse().ok(),
@@ -412,8 +412,8 @@ fn selects_the_events_of_a_finished_report() {
 
 #[test]
 fn selects_only_the_tenants_of_the_principal() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("aAbA").await;
         let operators = operators(&outbox);
         let preview = async |permissions| {
@@ -450,8 +450,8 @@ fn selects_only_the_tenants_of_the_principal() {
 
 #[test]
 fn stops_when_the_publication_authority_changes() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("a").await;
         let switch = |to| format!("UPDATE outbox_gate SET epoch = epoch + 1, authority = '{to}'");
         outbox.sql(&switch("CDC")).await;
@@ -470,13 +470,13 @@ fn stops_when_the_publication_authority_changes() {
 
 #[test]
 fn cdc_backfill_republishes_the_later_events_of_its_keys() {
-    run(async |place| {
-        let mut outbox = Outbox::new(place).await;
+    run(async |test_db| {
+        let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("abaaca").await;
         let connector = "INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch, retired_at) \
                          VALUES ('old', 'production', '{}', true, true, 0, now())";
         outbox.sql(connector).await;
-        let mut operator = place.session(Login::Operator).await;
+        let mut operator = test_db.session(Login::Operator).await;
         for (missing, sent, bulks) in [
             ("(2, 1)", &[2][..], 0),
             ("(1, 1), (3, 1)", &[1, 3, 4, 6][..], 1),

@@ -1,7 +1,7 @@
 //! `countersign.resend` on delivered events, and what retention does meanwhile.
 
-use crate::place::{Login, Place, destinations, run};
 use crate::relay::{Worker, append, one};
+use crate::test_db::{Login, TestDatabase, destinations, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use domain_core::identity::TenantMode;
 use sqlx::{Executor as _, Row as _};
@@ -10,37 +10,37 @@ use std::time::Duration;
 const RESEND_ALL: &str =
     "SELECT countersign.resend(ARRAY(SELECT position FROM countersign.outbox_event))";
 
-async fn remove_resolved(place: &Place) -> u64 {
+async fn remove_resolved(test_db: &TestDatabase) -> u64 {
     let retention = Retention {
         older_than: Duration::ZERO,
         limit: 100,
     };
-    place
+    test_db
         .store(Login::Relay)
         .remove_old(&retention)
         .await
         .expect("retention runs")
 }
 
-async fn deliver(place: &Place, events: u32) -> Worker {
-    let mut worker = Worker::new(place.store(Login::Relay));
-    append(place, events).await;
+async fn deliver(test_db: &TestDatabase, events: u32) -> Worker {
+    let mut worker = Worker::new(test_db.store(Login::Relay));
+    append(test_db, events).await;
     assert_eq!(worker.turn().await.concat().len(), events as usize);
     worker
 }
 
 #[test]
 fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_empty() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        deliver(place, 10).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        deliver(test_db, 10).await;
         owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
-        append(place, 2_000).await;
+        append(test_db, 2_000).await;
         let mut bound = destinations(TenantMode::Optional);
         for destination in &mut bound {
             destination.partitions += 1;
         }
-        let store = place.store(Login::Operator);
+        let store = test_db.store(Login::Operator);
         store
             .publish(&bound, &[], Duration::from_secs(30))
             .await
@@ -62,11 +62,11 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
 
 #[test]
 fn resend_and_rebind_change_lanes_without_updating_events() {
-    run(async |place| {
-        let mut worker = deliver(place, 20).await;
+    run(async |test_db| {
+        let mut worker = deliver(test_db, 20).await;
         let forbid = "CREATE TRIGGER immutable BEFORE UPDATE ON countersign.outbox_event \
                       EXECUTE FUNCTION countersign.refuse_change()";
-        place
+        test_db
             .session(Login::Owner)
             .await
             .execute(forbid)
@@ -77,13 +77,13 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
             bound
                 .iter_mut()
                 .for_each(|destination| destination.partitions += 1);
-            place
+            test_db
                 .store(Login::Operator)
                 .publish(&bound, &[], Duration::from_secs(30))
                 .await
                 .expect("rebound");
         };
-        let mut operator = place.session(Login::Operator).await;
+        let mut operator = test_db.session(Login::Operator).await;
         let mut count =
             async |sql: &'static str| operator.fetch_one(sql).await.expect(sql).get::<i64, _>(0);
 
@@ -93,26 +93,26 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
         add_partition().await;
         assert_eq!(count("SELECT sum(countersign.rebind(destination, 100))::bigint FROM countersign.outbox_destination").await, 20);
         assert_eq!(count("SELECT count(*) FROM countersign.outbox_status WHERE state = 'READY' AND delivery_generation = 2").await, 20);
-        assert_eq!(remove_resolved(place).await, 0);
+        assert_eq!(remove_resolved(test_db).await, 0);
         assert_eq!(worker.turn().await.concat().len(), 20);
-        assert_eq!(remove_resolved(place).await, 20);
+        assert_eq!(remove_resolved(test_db).await, 20);
     });
 }
 
 #[test]
 fn retention_yields_to_a_concurrent_resend() {
-    run(async |place| {
-        let mut worker = deliver(place, 3).await;
-        let mut operator = place.session(Login::Operator).await;
+    run(async |test_db| {
+        let mut worker = deliver(test_db, 3).await;
+        let mut operator = test_db.session(Login::Operator).await;
         // The first resend inserts the placement rows and the second updates them.
         for _ in 0..2 {
             operator.execute("BEGIN").await.expect("begun");
             operator.execute(RESEND_ALL).await.expect("queued");
             let commit = async {
-                place.somebody_waits().await;
+                test_db.somebody_waits().await;
                 operator.execute("COMMIT").await.expect("committed");
             };
-            assert_eq!(tokio::join!(remove_resolved(place), commit).0, 0);
+            assert_eq!(tokio::join!(remove_resolved(test_db), commit).0, 0);
             assert_eq!(worker.turn().await.concat().len(), 3);
         }
     });
@@ -120,15 +120,15 @@ fn retention_yields_to_a_concurrent_resend() {
 
 #[test]
 fn retention_keeps_events_pending_in_any_lane_or_never_acknowledged() {
-    run(async |place| {
-        deliver(place, 3).await;
-        append(place, 1).await;
+    run(async |test_db| {
+        deliver(test_db, 3).await;
+        append(test_db, 1).await;
         let damage = "DELETE FROM countersign.outbox_waiting; \
                       INSERT INTO countersign.outbox_waiting \
                       SELECT 0, lane # 1, 1, position FROM countersign.outbox_event WHERE position = 2";
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(damage).await.expect("changed");
-        assert_eq!(remove_resolved(place).await, 2);
+        assert_eq!(remove_resolved(test_db).await, 2);
         let left = owner.fetch_one(
             "SELECT array_agg(position ORDER BY position) FROM countersign.outbox_event",
         );
@@ -138,9 +138,9 @@ fn retention_keeps_events_pending_in_any_lane_or_never_acknowledged() {
 
 #[test]
 fn resend_is_rejected_under_another_authority() {
-    run(async |place| {
-        deliver(place, 1).await;
-        let mut operator = place.session(Login::Operator).await;
+    run(async |test_db| {
+        deliver(test_db, 1).await;
+        let mut operator = test_db.session(Login::Operator).await;
         operator
             .execute("UPDATE countersign.outbox_gate SET authority = 'CDC'")
             .await

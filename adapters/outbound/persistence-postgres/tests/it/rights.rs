@@ -1,6 +1,6 @@
 //! Each role may do its own work and nothing else.
 
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use application_core::operator::ports::{AuditFilter, Fence, OperatorAction, OperatorView as _};
 use application_core::store::StoreError;
 use domain_core::audit::{AuditCheck, AuditError};
@@ -78,9 +78,9 @@ const FORBIDDEN: [(Login, &str); 26] = [
 
 #[test]
 fn no_role_goes_beyond_its_work() {
-    run(async |place| {
+    run(async |test_db| {
         for (login, statement) in FORBIDDEN {
-            let mut session = place.session(login).await;
+            let mut session = test_db.session(login).await;
             let refused = session.execute(statement).await.expect_err(statement);
             let refused = refused.into_database_error().expect("an answer");
             assert_eq!(
@@ -95,7 +95,7 @@ fn no_role_goes_beyond_its_work() {
               FROM pg_roles, unnest('{countersign.outbox_event, countersign.outbox_window}'::text[]) AS name
              WHERE rolname ~ '^countersign_(business|relay|operator|reader|consumer|session|executor)$'
                AND (has_any_column_privilege(oid, name, 'UPDATE') OR has_table_privilege(oid, name, 'DELETE, TRUNCATE'))";
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let writable = sqlx::query_scalar::<_, String>(writable).fetch_all(&mut owner);
         assert_eq!(writable.await.expect("an answer"), [""; 0]);
     });
@@ -104,11 +104,11 @@ fn no_role_goes_beyond_its_work() {
 /// An operator gets a document only in the transaction that says so.
 #[test]
 fn a_document_has_its_audit_row_or_is_not_shown() {
-    run(async |place| {
+    run(async |test_db| {
         let append = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
-        let mut business = place.session(Login::Business).await;
+        let mut business = test_db.session(Login::Business).await;
         business.execute(append).await.expect("appended");
-        let mut operator = place.session(Login::Operator).await;
+        let mut operator = test_db.session(Login::Operator).await;
         let mut shown = async |transaction: &str| {
             operator.execute("BEGIN").await.expect("begun");
             operator
@@ -139,9 +139,9 @@ fn a_document_has_its_audit_row_or_is_not_shown() {
 /// Whoever lacks a role hears that, and not of a defect.
 #[test]
 fn a_missing_right_is_no_defect() {
-    run(async |place| {
+    run(async |test_db| {
         let event_id = EventId::parse("e-1").expect("valid");
-        let refused = place.store(Login::Relay).story(&event_id).await;
+        let refused = test_db.store(Login::Relay).story(&event_id).await;
         let unready = matches!(refused, Err(StoreError::Refused { unready: true, .. }));
         assert!(unready, "{refused:?}");
     });
@@ -150,15 +150,15 @@ fn a_missing_right_is_no_defect() {
 /// Not even the owner changes what was audited without taking the trigger away first.
 #[test]
 fn the_audit_only_grows() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         let fence = Fence::Everything;
         let raise = OperatorAction::Fence {
             fence,
             raised: true,
         };
         assert_eq!(crate::gate::perform(&operator, raise).await, Ok(()));
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         for change in [
             "UPDATE countersign.outbox_audit SET operator = 'nobody'",
             "DELETE FROM countersign.outbox_audit",
@@ -176,8 +176,8 @@ fn the_audit_only_grows() {
 /// Who may do everything can take a row away, and whoever looks sees it.
 #[test]
 fn a_deleted_row_breaks_the_chain() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         for raised in [true, false, true] {
             let fence = Fence::Everything;
             let done =
@@ -188,7 +188,7 @@ fn a_deleted_row_breaks_the_chain() {
             .audit(&AuditFilter::default(), None, 10)
             .await
             .expect("an answer");
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                       DELETE FROM countersign.outbox_audit WHERE number = $1";
         let verify = async || {
@@ -217,15 +217,15 @@ fn a_deleted_row_breaks_the_chain() {
 /// What was written over is told as a row that does not fit its seal; the others can be read as before.
 #[test]
 fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
         for raised in [true, false, true] {
             let fence = Fence::Everything;
             let done =
                 crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
             assert_eq!(done, Ok(()));
         }
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let free = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";
         owner.execute(free).await.expect("a superuser may");
         for forged in [
@@ -251,8 +251,8 @@ fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
 /// The functions that run with the owner's rights take nothing from the caller's session.
 #[test]
 fn privileged_functions_pin_their_search_path() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let open = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND prosecdef
                        AND NOT coalesce(proconfig::text LIKE '%search_path=%, pg_temp%', false)";
         let open: Vec<String> = sqlx::query_scalar(open)
@@ -273,8 +273,8 @@ fn privileged_functions_pin_their_search_path() {
 /// A type in the caller's own schema has the name of a built-in one, and code that would run as the owner.
 #[test]
 fn nothing_of_a_writer_runs_with_the_owners_rights() {
-    run(async |place| {
-        let mut writer = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut writer = test_db.session(Login::Business).await;
         let trap = "CREATE FUNCTION pg_temp.trap() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN \
                         RAISE EXCEPTION 'it runs as %', current_user; END $$";
         writer.execute(trap).await.expect("its own");
@@ -302,8 +302,8 @@ fn nothing_of_a_writer_runs_with_the_owners_rights() {
 /// An advisory lock is for every login to take, and would keep all acts waiting.
 #[test]
 fn who_has_no_rights_keeps_no_act_waiting() {
-    run(async |place| {
-        let mut stranger = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut stranger = test_db.session(Login::Business).await;
         let lock = "SELECT pg_advisory_lock(oid::bigint) FROM pg_class WHERE relnamespace = 'countersign'::regnamespace";
         stranger.execute(lock).await.expect("anybody may");
         let lock = "BEGIN; LOCK TABLE countersign.outbox_audit_turn";
@@ -315,7 +315,7 @@ fn who_has_no_rights_keeps_no_act_waiting() {
             fence,
             raised: true,
         };
-        let done = crate::gate::perform(&place.store(Login::Operator), deed).await;
+        let done = crate::gate::perform(&test_db.store(Login::Operator), deed).await;
         assert_eq!(done, Ok(()));
     });
 }

@@ -1,7 +1,7 @@
 //! Several statements insert events, and `append` has its own copy of the partitioner. This keeps them all in step.
 
-use crate::place::{Login, run};
 use crate::scheduling::{execute, text};
+use crate::test_db::{Login, run};
 use serde_json::{Value, json};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -71,8 +71,8 @@ fn adoption_routes(body: &str) -> Vec<String> {
 
 #[test]
 fn every_route_stores_the_same_rows() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         execute(&mut owner, "SET search_path = countersign").await;
         let traceparent = format!("'{TRACEPARENT}'");
         let options = [
@@ -135,8 +135,8 @@ fn every_route_stores_the_same_rows() {
 
 #[test]
 fn an_adopted_row_whose_id_is_scheduled_gets_another() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let schedule = "SET search_path = countersign; SELECT schedule(now(), 'shop.order.placed', 'a', '{}', event_id => 'row-1')";
         execute(&mut owner, schedule).await;
         for route in adoption_routes("x") {

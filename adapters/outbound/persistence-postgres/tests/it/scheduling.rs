@@ -1,6 +1,6 @@
 //! Schedule keys, and scheduled events beside concurrent calls, appends, publishing and retirement.
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use sqlx::postgres::PgDatabaseError;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 
@@ -56,13 +56,18 @@ fn by_id(id: &str) -> String {
 }
 
 /// Runs `second` at an isolation level while `first` is uncommitted, and commits `first` once `second` waits for it.
-async fn race(place: &Place, first: &str, level: &str, second: &str) -> Result<String, String> {
-    let mut one = place.session(Login::Business).await;
-    let mut other = place.session(Login::Business).await;
+async fn race(
+    test_db: &TestDatabase,
+    first: &str,
+    level: &str,
+    second: &str,
+) -> Result<String, String> {
+    let mut one = test_db.session(Login::Business).await;
+    let mut other = test_db.session(Login::Business).await;
     execute(&mut one, &format!("BEGIN; {first}")).await;
     let second = format!("BEGIN ISOLATION LEVEL {level}; {second}; COMMIT");
     let commit = async {
-        place.somebody_waits().await;
+        test_db.somebody_waits().await;
         execute(&mut one, "COMMIT").await;
     };
     tokio::join!(attempt(&mut other, &second), commit).0
@@ -70,9 +75,9 @@ async fn race(place: &Place, first: &str, level: &str, second: &str) -> Result<S
 
 #[test]
 fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
-    run(async |place| {
-        let mut app = place.session(Login::Business).await;
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut app = test_db.session(Login::Business).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let replaced = text(&mut owner, &by_key("'k'", "")).await;
         let tenants = text(&mut app, &by_key("'k'", ", tenant_id => 'acme'")).await;
         execute(&mut owner, "UPDATE countersign.outbox_scheduled SET failure = 'x', attempt_at = NULL WHERE tenant_scope = 'system'").await;
@@ -126,8 +131,8 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
 
 #[test]
 fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         let cancel_id = "SELECT countersign.cancel_scheduled('e')";
         let cancel_key = "SELECT countersign.cancel_by_key('k')";
         let (keyed, rescheduled) = (by_key("'k'", ""), format!("{cancel_id}; {}", by_id("e")));
@@ -137,7 +142,7 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
                     if is_pending {
                         execute(&mut owner, schedule).await;
                     }
-                    let mut result = race(place, schedule, level, cancel).await;
+                    let mut result = race(test_db, schedule, level, cancel).await;
                     if level != LEVELS[0] {
                         assert!(
                             result.is_err_and(|error| error.starts_with("40001")),
@@ -152,7 +157,7 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
         }
         for schedule in [&rescheduled, &keyed] {
             execute(&mut owner, schedule).await;
-            let last = race(place, schedule, LEVELS[0], schedule).await;
+            let last = race(test_db, schedule, LEVELS[0], schedule).await;
             assert_eq!(Ok(text(&mut owner, PENDING).await), last);
             execute(&mut owner, &format!("{cancel_id}; {cancel_key}")).await;
         }
@@ -161,9 +166,9 @@ fn a_cancel_waits_for_a_concurrent_schedule_and_wins_or_can_be_retried() {
 
 #[test]
 fn an_id_cannot_be_both_scheduled_and_stored() {
-    run(async |place| {
-        let mut app = place.session(Login::Business).await;
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut app = test_db.session(Login::Business).await;
+        let mut owner = test_db.session(Login::Owner).await;
         for (id, level) in ["e1", "e2", "e3"].into_iter().zip(LEVELS) {
             let begin = format!("ROLLBACK; BEGIN ISOLATION LEVEL {level}");
             execute(&mut app, &format!("{begin}; {}; COMMIT", by_id(id))).await;
@@ -185,8 +190,8 @@ fn an_id_cannot_be_both_scheduled_and_stored() {
 
 #[test]
 fn only_an_append_with_an_id_reads_the_schedule() {
-    run(async |place| {
-        let mut app = place.session(Login::Business).await;
+    run(async |test_db| {
+        let mut app = test_db.session(Login::Business).await;
         for (options, expected) in [("", "f"), (", event_id => 'e'", "t")] {
             let append = format!(
                 "BEGIN; SELECT countersign.append({EVENT}{options});
@@ -200,11 +205,11 @@ fn only_an_append_with_an_id_reads_the_schedule() {
 
 #[test]
 fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
-    run(async |place| {
+    run(async |test_db| {
         for level in LEVELS {
             let mut sessions = [
-                place.session(Login::Business).await,
-                place.session(Login::Business).await,
+                test_db.session(Login::Business).await,
+                test_db.session(Login::Business).await,
             ];
             for (number, session) in sessions.iter_mut().enumerate() {
                 let name = format!("{}{number}", &level[..3]);
@@ -225,9 +230,9 @@ fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
 
 #[test]
 fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut operator = place.session(Login::Operator).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        let mut operator = test_db.session(Login::Operator).await;
         let retire =
             "SELECT refusal FROM countersign.set_retirement('shop.order.placed', 1, 'old', false)";
         let retention = "SELECT removed FROM countersign.retention_step('0', 100, 100)";
@@ -261,9 +266,9 @@ fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
 
 #[test]
 fn publishing_refuses_a_rule_that_a_scheduled_event_breaks() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut operator = place.session(Login::Operator).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        let mut operator = test_db.session(Login::Operator).await;
         let publish = |limit, tenants| {
             format!(
                 "SELECT countersign.publish_destination(destination, topic, partitions, {limit}, '{tenants}')

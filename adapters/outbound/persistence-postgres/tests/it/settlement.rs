@@ -1,7 +1,7 @@
 //! The cost of settling a batch.
 
-use crate::place::{Login, run};
 use crate::relay::{Worker, append, one};
+use crate::test_db::{Login, run};
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
@@ -10,20 +10,20 @@ use testkit::wait::eventually;
 /// The relay keeps the plans that it made while the statistics showed an empty queue.
 #[test]
 fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(PostgresStore::new(place.options(Login::Relay), 1));
-        append(place, 10).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
+        append(test_db, 10).await;
         worker.turn().await;
         owner
             .execute("VACUUM ANALYZE countersign.outbox_waiting")
             .await
             .expect("vacuumed");
-        append(place, 10).await;
+        append(test_db, 10).await;
         let lane = worker.read(&worker.lanes().await).await.expect("fetched")[0].lane;
         worker.turn().await;
 
-        append(place, 3_000).await;
+        append(test_db, 3_000).await;
         let request = FetchRequest {
             lane,
             records: 10,

@@ -1,8 +1,8 @@
 //! Operators, retention and the relay at the same time: nobody undoes what another does, or waits without need.
 
 use crate::gate::{act, freeze, perform};
-use crate::place::{Login, Place, run};
 use crate::relay::{Worker, append, one};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
     DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
     Refusal, Retention, Selection,
@@ -29,10 +29,10 @@ const LONG_SCOPE: &str = "
 /// However many wait for an event, deciding about it is quick; they go part by part, and newer ones after them.
 #[test]
 fn a_long_scope_is_released_in_parts_and_in_order() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(LONG_SCOPE).await.expect("trouble");
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let event_id = EventId::parse("e-1").expect("valid");
         let requeue = OperatorAction::Dispose(DispositionRequest {
             event_id,
@@ -51,7 +51,7 @@ fn a_long_scope_is_released_in_parts_and_in_order() {
         let newer = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
         owner.execute(newer).await.expect("appended");
 
-        let mut worker = Worker::new(place.store(Login::Relay));
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let (mut sent, mut parked) = (Vec::new(), 0);
         while sent.len() < 1001 {
             let (more, kept_back) = worker.relay().await;
@@ -74,11 +74,11 @@ fn retention_does_not_deadlock_with_reconciliation() {
         VALUES ('shop-events', '', last_issued('outbox_position') + 1), ('shop-events', 'billing', 0)";
     const REMOVE_ONE: &str = "SELECT countersign.remove_old('0 s', 1)";
     const UPDATE_PUBLICATION_ACCOUNT: &str = "BEGIN; SELECT countersign.observe_log('shop-events', true, 'shop.events', NULL, NULL, '{}', NULL, '0 s')";
-    run(async |place| {
-        append(place, 2).await;
-        Worker::new(place.store(Login::Relay)).turn().await;
-        let mut retention = place.session(Login::Owner).await;
-        let mut relay = place.session(Login::Relay).await;
+    run(async |test_db| {
+        append(test_db, 2).await;
+        Worker::new(test_db.store(Login::Relay)).turn().await;
+        let mut retention = test_db.session(Login::Owner).await;
+        let mut relay = test_db.session(Login::Relay).await;
         for sql in [LAGGING_SUBSCRIPTION, "BEGIN", REMOVE_ONE] {
             retention.execute(sql).await.expect("the first step");
         }
@@ -105,11 +105,11 @@ fn retention_does_not_deadlock_with_reconciliation() {
 /// Whichever of a legal hold and retention comes first, the other one knows.
 #[test]
 fn a_hold_and_retention_agree() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        append(place, 1).await;
-        Worker::new(place.store(Login::Relay)).turn().await;
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        append(test_db, 1).await;
+        Worker::new(test_db.store(Login::Relay)).turn().await;
+        let mut owner = test_db.session(Login::Owner).await;
         let event_id = "SELECT event_id FROM countersign.outbox_event";
         let event_id: String = sqlx::query_scalar(event_id)
             .fetch_one(&mut owner)
@@ -122,7 +122,7 @@ fn a_hold_and_retention_agree() {
         let hold = "BEGIN; INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event";
         owner.execute(hold).await.expect("held");
         let commit = async {
-            place.somebody_waits().await;
+            test_db.somebody_waits().await;
             owner.execute("COMMIT").await.expect("committed");
         };
         let (removed, ()) = tokio::join!(operator.remove_old(&all), commit);
@@ -131,7 +131,7 @@ fn a_hold_and_retention_agree() {
         let remove = "DELETE FROM countersign.outbox_legal_hold; BEGIN; SELECT countersign.remove_old('0', 10)";
         owner.execute(remove).await.expect("removed");
         let commit = async {
-            place.somebody_waits().await;
+            test_db.somebody_waits().await;
             owner.execute("COMMIT").await.expect("committed");
         };
         let late = OperatorAction::LegalHold {
@@ -146,12 +146,12 @@ fn a_hold_and_retention_agree() {
 /// Both requests start while the lanes are locked, so they are certain to overlap.
 #[test]
 fn overlapping_requeues_start_one_generation() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(LONG_SCOPE).await.expect("a failed event");
         let lock = "BEGIN; SELECT FROM countersign.outbox_lane FOR UPDATE";
         owner.execute(lock).await.expect("locked");
-        let mut observer = place.session(Login::Owner).await;
+        let mut observer = test_db.session(Login::Owner).await;
         let unlock = async {
             let blocked = "SELECT count(*) FROM pg_stat_activity
                             WHERE datname = current_database() AND wait_event_type = 'Lock'";
@@ -160,7 +160,7 @@ fn overlapping_requeues_start_one_generation() {
             both.await.expect("both requests wait for a lock");
             owner.execute("COMMIT").await.expect("unlocked");
         };
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let requeue = || perform(&operator, decide("e-1", Disposition::Requeue));
         let results = tokio::join!(requeue(), requeue(), unlock);
         let ((Ok(()), Err(Refusal::Changed(status)), ())
@@ -177,8 +177,8 @@ fn overlapping_requeues_start_one_generation() {
 /// The audit row is written after the event and those parked behind it were released.
 #[test]
 fn a_requeue_that_cannot_be_audited_rolls_back() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(LONG_SCOPE).await.expect("a failed event");
         let state = "SELECT concat_ws(' ', (SELECT json_agg(d) FROM countersign.outbox_delivery d),
                                            (SELECT sum(revision) FROM countersign.outbox_lane),
@@ -190,7 +190,7 @@ fn a_requeue_that_cannot_be_audited_rolls_back() {
             "ALTER TABLE countersign.outbox_audit ADD CONSTRAINT fault CHECK (false) NOT VALID";
         owner.execute(fault).await.expect("added");
 
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("requeue").expect("valid");
         let requeue = decide("e-1", Disposition::Requeue);
         let failed = operator.perform(&id, &act(), &requeue).await;
@@ -208,11 +208,11 @@ fn a_requeue_that_cannot_be_audited_rolls_back() {
 /// The port carries only the lease's duration, so the relay's clock cannot affect when it ends.
 #[test]
 fn a_lease_expires_by_the_database_clock() {
-    run(async |place| {
-        append(place, 1).await;
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        append(test_db, 1).await;
+        let mut owner = test_db.session(Login::Owner).await;
         let before: String = one(&mut owner, "SELECT clock_timestamp()::text").await;
-        let mut worker = Worker::new(place.store(Login::Relay));
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let started = "SELECT lease_until - interval '60 seconds' BETWEEN $1::timestamptz AND clock_timestamp()
                          FROM countersign.outbox_worker";
@@ -237,10 +237,10 @@ fn a_lease_expires_by_the_database_clock() {
 /// A large selection takes its time, and whoever has to act meanwhile acts.
 #[test]
 fn a_selection_holds_up_no_other_act() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         owner.execute(LONG_SCOPE).await.expect("trouble");
-        let operator = place.store(Login::Operator);
+        let operator = test_db.store(Login::Operator);
         let select = OperatorAction::Select(Selection {
             filter: Filter::default(),
             disposition: Disposition::Requeue,
@@ -250,7 +250,7 @@ fn a_selection_holds_up_no_other_act() {
         let slow = "BEGIN; LOCK TABLE countersign.outbox_bulk_item IN EXCLUSIVE MODE";
         owner.execute(slow).await.expect("locked");
         let acting = async {
-            place.somebody_waits().await;
+            test_db.somebody_waits().await;
             let fence = Fence::Everything;
             let raise = OperatorAction::Fence {
                 fence,
@@ -273,13 +273,13 @@ fn a_selection_holds_up_no_other_act() {
 /// How long a freeze waits for writers says nothing about the relay, whose writes are short.
 #[test]
 fn a_freeze_that_waits_for_no_writer_waits_for_the_relay() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        let mut relay = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        let mut relay = test_db.session(Login::Owner).await;
         let write = "BEGIN; SELECT FROM countersign.outbox_lane FOR NO KEY UPDATE";
         relay.execute(write).await.expect("locked");
         let writing = async {
-            place.somebody_waits().await;
+            test_db.somebody_waits().await;
             relay.execute("COMMIT").await.expect("committed");
         };
         let freezing = freeze(&operator, true, Duration::ZERO);
@@ -299,11 +299,11 @@ fn decide(event: &str, disposition: Disposition) -> OperatorAction {
 }
 
 /// Appends one more event of the same aggregate.
-async fn append_one(place: &Place, event: &str) {
+async fn append_one(test_db: &TestDatabase, event: &str) {
     let append = format!(
         "SELECT countersign.append('shop.order.placed', 'a', '{{}}', event_id => '{event}')"
     );
-    let mut business = place.session(Login::Business).await;
+    let mut business = test_db.session(Login::Business).await;
     let appended = business.execute(AssertSqlSafe(append)).await;
     appended.expect("appended");
 }
@@ -325,17 +325,17 @@ pub(crate) async fn add_partitions(operator: &PostgresStore) {
 /// An event that is requeued while the earlier partitions are worked off used to be overtaken by the one behind it.
 #[test]
 fn an_aggregate_keeps_its_order_while_partitions_are_added() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        let mut worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         for event in ["e-1", "e-2"] {
-            append_one(place, event).await;
+            append_one(test_db, event).await;
         }
         let read = worker.read(&lanes).await.expect("an answer");
         worker.give_up(&read[0]).await;
         add_partitions(&operator).await;
-        append_one(place, "e-3").await;
+        append_one(test_db, "e-3").await;
         let requeue = decide("e-1", Disposition::Requeue);
         assert_eq!(perform(&operator, requeue).await, Ok(()));
         let mut sent = Vec::new();
@@ -349,15 +349,15 @@ fn an_aggregate_keeps_its_order_while_partitions_are_added() {
 /// Between the look at an event that is kept back and its parking, the one before it is skipped.
 #[test]
 fn who_was_skipped_keeps_nobody_back_in_later_partitions() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        let mut worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
-        append_one(place, "e-1").await;
+        append_one(test_db, "e-1").await;
         let read = worker.read(&lanes).await.expect("an answer");
         worker.give_up(&read[0]).await;
         add_partitions(&operator).await;
-        append_one(place, "e-2").await;
+        append_one(test_db, "e-2").await;
         let lanes = worker.lanes().await;
         let read = worker.read(&lanes).await.expect("an answer").remove(0);
         assert!(read.events[0].blocked);
@@ -377,13 +377,13 @@ fn who_was_skipped_keeps_nobody_back_in_later_partitions() {
 /// Whoever waits for one lane holds none that another may want next.
 #[test]
 fn lanes_are_locked_in_one_order() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
         // The first lane's row lies behind the others by now, and there is something to tidy up.
         let before = "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE lane = 0;
                       INSERT INTO countersign.outbox_release VALUES ('k', 'shop-events', 0)";
         owner.execute(before).await.expect("changed");
-        let (operator, relay) = (place.store(Login::Operator), place.store(Login::Relay));
+        let (operator, relay) = (test_db.store(Login::Operator), test_db.store(Login::Relay));
         for fences in [true, false] {
             let lock =
                 "BEGIN; SELECT FROM countersign.outbox_lane WHERE lane = 0 FOR NO KEY UPDATE";
@@ -400,7 +400,7 @@ fn lanes_are_locked_in_one_order() {
                 }
             };
             let next = async {
-                place.somebody_waits().await;
+                test_db.somebody_waits().await;
                 let next = "SELECT FROM countersign.outbox_lane WHERE lane = 1 FOR NO KEY UPDATE NOWAIT; COMMIT";
                 owner.execute(next).await.expect("nobody has it");
             };
@@ -412,10 +412,10 @@ fn lanes_are_locked_in_one_order() {
 /// Its event has no terms any more, and must not be taken for one that was sent.
 #[test]
 fn a_removed_contract_loses_no_event() {
-    run(async |place| {
-        append_one(place, "e-1").await;
-        append_one(place, "e-2").await;
-        let mut owner = place.session(Login::Owner).await;
+    run(async |test_db| {
+        append_one(test_db, "e-1").await;
+        append_one(test_db, "e-2").await;
+        let mut owner = test_db.session(Login::Owner).await;
         let remove = "DELETE FROM countersign.outbox_contract";
         assert!(owner.execute(remove).await.is_err(), "it only grows");
         owner
@@ -423,7 +423,7 @@ fn a_removed_contract_loses_no_event() {
             .await
             .expect("altered");
         owner.execute(remove).await.expect("removed");
-        let worker = Worker::new(place.store(Login::Relay));
+        let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let read = worker.read(&lanes).await.expect("an answer").remove(0);
         worker.give_up(&read).await;
@@ -446,11 +446,11 @@ fn a_removed_contract_loses_no_event() {
 /// Windows tell who was told what for as long again as their events are kept, and as long as one of those is.
 #[test]
 fn windows_go_after_their_events() {
-    run(async |place| {
-        append(place, 1).await;
-        Worker::new(place.store(Login::Relay)).turn().await;
-        let mut owner = place.session(Login::Owner).await;
-        let relay = place.store(Login::Relay);
+    run(async |test_db| {
+        append(test_db, 1).await;
+        Worker::new(test_db.store(Login::Relay)).turn().await;
+        let mut owner = test_db.session(Login::Owner).await;
+        let relay = test_db.store(Login::Relay);
         let hour = Retention {
             older_than: Duration::from_hours(1),
             limit: 10,
@@ -483,11 +483,11 @@ fn windows_go_after_their_events() {
 /// Somebody changed a document by hand, or a disk did: its event is in trouble like any other.
 #[test]
 fn a_damaged_event_is_held_shown_and_decided_about() {
-    run(async |place| {
-        let operator = place.store(Login::Operator);
-        let worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let operator = test_db.store(Login::Operator);
+        let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
-        let mut owner = place.session(Login::Owner).await;
+        let mut owner = test_db.session(Login::Owner).await;
         for (event, damage) in [
             ("e-1", "set_byte(envelope_bytes, 50, 255)"),
             (
@@ -500,7 +500,7 @@ fn a_damaged_event_is_held_shown_and_decided_about() {
             ),
             ("e-4", "''"),
         ] {
-            append_one(place, event).await;
+            append_one(test_db, event).await;
             let damage = format!(
                 "UPDATE countersign.outbox_event SET envelope_bytes = {damage} WHERE event_id = '{event}'"
             );

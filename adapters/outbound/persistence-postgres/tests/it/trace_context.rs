@@ -1,6 +1,6 @@
 //! The SQL function normalizes trace context, and never rejects it.
 
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use domain_core::trace::normalize;
 use serde_json::{Value, json};
 use sqlx::Connection as _;
@@ -21,8 +21,8 @@ fn stores_the_golden_trace_context() {
             cases.push(json!({ "name": length, "given": [parent, state], "stored": stored }));
         }
     }
-    run(async |place| {
-        let mut session = place.session(Login::Owner).await;
+    run(async |test_db| {
+        let mut session = test_db.session(Login::Owner).await;
         for case in &cases {
             let mut tx = session.begin().await.expect("begun");
             let append = "SELECT countersign.append('shop.order.placed', 'a', '{}', traceparent => $1, tracestate => $2)";

@@ -2,8 +2,8 @@
 
 use super::server::Server;
 use super::{apply, eventually, inbox, message};
-use crate::place::fill;
 use crate::relay::Worker;
+use crate::test_db::fill;
 use application_core::inbox::ports::ApplyError;
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};

@@ -1,22 +1,22 @@
 //! A server that has no free connection slot (SQLSTATE 53300).
 
 use super::{apply, inbox};
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
 use tokio::task::JoinSet;
 
 #[test]
 fn callers_share_the_open_connections_if_no_other_can_be_opened() {
-    run(async |place| {
-        let store = PostgresStore::new(place.options(Login::Relay), 8);
+    run(async |test_db| {
+        let store = PostgresStore::new(test_db.options(Login::Relay), 8);
         let inbox = std::sync::Arc::new(inbox(&PostgresStore::new(
-            place.options(Login::Consumer),
+            test_db.options(Login::Consumer),
             8,
         )));
         store.store_id().await.expect("the first connection");
         apply(&inbox, "first").await.expect("the first connection");
-        let mut owner = place
+        let mut owner = test_db
             .options(Login::Owner)
             .connect()
             .await

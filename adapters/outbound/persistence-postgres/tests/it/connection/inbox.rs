@@ -1,7 +1,7 @@
 //! The inbox tells a lost connection from a failing handler.
 
 use super::apply;
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use application_core::inbox::ports::{ApplyError, Handler};
 use conformance::suite::inbox::consumer;
 use domain_core::inbox::Answer;
@@ -26,8 +26,8 @@ fn disconnects(times: u32) -> Handler<Transaction<'static, Postgres>> {
 
 #[test]
 fn retries_a_disconnected_handler_unless_it_always_disconnects() {
-    run(async |place| {
-        let store = place.store(Login::Consumer);
+    run(async |test_db| {
+        let store = test_db.store(Login::Consumer);
         let inbox = |times| store.inbox(consumer("a"), disconnects(times), 1, 100);
         let failed = apply(&inbox(u32::MAX), "e-1").await;
         assert!(matches!(failed, Err(ApplyError::Failed(_))), "{failed:?}");

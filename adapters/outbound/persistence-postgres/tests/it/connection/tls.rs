@@ -2,7 +2,7 @@
 
 use super::server::{Server, psql};
 use super::{apply, inbox, message, succeed};
-use crate::place::fill;
+use crate::test_db::fill;
 use application_core::inbox::ports::Handler;
 use conformance::suite::inbox::consumer;
 use openssl::x509::X509;

@@ -1,7 +1,7 @@
 //! Records that wait behind a held one cost nothing while they wait.
 
 use super::{NO_AUTOVACUUM, PLANS, assert_true, execute};
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use sqlx::PgConnection;
 use testkit::postgres::buffers;
 
@@ -9,8 +9,8 @@ const HEARTBEAT: &str = "SELECT digest FROM inbox_heartbeat('{a}')";
 const COUNTS_ARE_RIGHT: &str =
     "SELECT (SELECT sum(records) FROM inbox_hold_count) = (SELECT count(*) FROM inbox_hold)";
 
-async fn session(place: &Place, login: Login) -> PgConnection {
-    let mut session = place.session(login).await;
+async fn session(test_db: &TestDatabase, login: Login) -> PgConnection {
+    let mut session = test_db.session(login).await;
     let prepare = format!(
         "SET search_path = countersign; {PLANS}; PREPARE hold (text, bigint, text, integer, bigint, bytea) AS {}; PREPARE state AS {}",
         include_str!("../../../src/inbox/sql/hold.sql"),
@@ -28,14 +28,14 @@ fn hold(offset: u32, limit: u32) -> String {
 
 #[test]
 fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
-    run(async |place| {
-        let mut owner = session(place, Login::Owner).await;
+    run(async |test_db| {
+        let mut owner = session(test_db, Login::Owner).await;
         execute(&mut owner, NO_AUTOVACUUM).await;
         let subscribe = "INSERT INTO inbox_subscription (consumer_id, topic, group_id) VALUES ('a', 't', 'g');
                          INSERT INTO inbox_partition (consumer_id, topic, partition, group_id, next_offset, truncated) VALUES ('a', 't', 0, 'g', 99999, false)";
         execute(&mut owner, subscribe).await;
         // Its plans are made while the table is nearly empty.
-        let (mut consumer, mut costs) = (session(place, Login::Consumer).await, Vec::new());
+        let (mut consumer, mut costs) = (session(test_db, Login::Consumer).await, Vec::new());
         let steps = |offset| {
             [
                 hold(offset, 50_000),
@@ -50,7 +50,7 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
                  SELECT 'a', 0, 't', 0, n, 'k', 'v', 'h', 'system' FROM generate_series({first}, {last}) AS n; SELECT recount_holds('a', 't')"
             );
             execute(
-                &mut place.session(Login::Owner).await,
+                &mut test_db.session(Login::Owner).await,
                 &format!("SET search_path = countersign; {seed}"),
             )
             .await;
@@ -69,10 +69,10 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
 
 #[test]
 fn counts_concurrent_changes_without_waiting_or_failing() {
-    run(async |place| {
+    run(async |test_db| {
         let (mut open, mut other) = (
-            session(place, Login::Consumer).await,
-            session(place, Login::Consumer).await,
+            session(test_db, Login::Consumer).await,
+            session(test_db, Login::Consumer).await,
         );
         let digest = async |session: &mut PgConnection| -> String {
             sqlx::query_scalar(HEARTBEAT)
@@ -109,7 +109,7 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
 
         // TRUNCATE fires none of the triggers.
         execute(
-            &mut place.session(Login::Owner).await,
+            &mut test_db.session(Login::Owner).await,
             "TRUNCATE countersign.inbox_hold",
         )
         .await;

@@ -2,7 +2,7 @@
 
 mod blocked;
 
-use crate::place::{Login, Place, run};
+use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::time::Duration;
@@ -50,8 +50,8 @@ enum Statistics {
     OfEmptyTables,
 }
 
-async fn seed(place: &Place, events: u32, statistics: Statistics) -> PgConnection {
-    let mut session = place.session(Login::Owner).await;
+async fn seed(test_db: &TestDatabase, events: u32, statistics: Statistics) -> PgConnection {
+    let mut session = test_db.session(Login::Owner).await;
     let seed = |events: u32, analyze| {
         let seed = include_str!("seed.sql").replace("{events}", &events.to_string());
         seed.replace("{analyze}", analyze)
@@ -116,8 +116,8 @@ fn lookups() -> String {
 /// The buffers that each case reads.
 fn measure(events: u32, statistics: Statistics) -> Vec<(String, i64)> {
     let mut costs = Vec::new();
-    run(async |place| {
-        let session = &mut seed(place, events, statistics).await;
+    run(async |test_db| {
+        let session = &mut seed(test_db, events, statistics).await;
         execute(session, PLANS).await;
         let cases = lookups()
             + &include_str!("cases.sql").replace("{events}", &events.to_string())
@@ -177,9 +177,9 @@ fn assert_no_growth(statistics: Statistics) {
 
 #[test]
 fn retention_passes_kept_events_and_returns_for_them() {
-    run(async |place| {
-        let session = &mut seed(place, 600, Statistics::Current).await;
-        let relay = place.store(Login::Relay);
+    run(async |test_db| {
+        let session = &mut seed(test_db, 600, Statistics::Current).await;
+        let relay = test_db.store(Login::Relay);
         // A second process with a longer period shares the cursors.
         let [short, long] = [10, 100_000].map(|minutes| Retention {
             older_than: Duration::from_mins(minutes),

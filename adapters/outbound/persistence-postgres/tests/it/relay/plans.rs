@@ -1,7 +1,7 @@
 //! Query plans that must not depend on the size of the outbox.
 
 use super::{WAIT, Worker, append, one};
-use crate::place::{Login, run};
+use crate::test_db::{Login, run};
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
@@ -9,9 +9,9 @@ use sqlx::Executor as _;
 /// Whatever the planner believes of the tables, rows are found by their keys.
 #[test]
 fn plans_do_not_depend_on_statistics() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        let mut worker = Worker::new(test_db.store(Login::Relay));
         // The first look at what waits passes no more than one row.
         let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
                                               ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
@@ -19,7 +19,7 @@ fn plans_do_not_depend_on_statistics() {
         // Analyzed while empty, while full, and never.
         for statistics in ["ANALYZE", "SELECT 1", "ANALYZE"] {
             owner.execute(statistics).await.expect("analyzed");
-            append(place, 5_000).await;
+            append(test_db, 5_000).await;
             if statistics == "SELECT 1" {
                 owner.execute("ANALYZE").await.expect("analyzed");
             }
@@ -33,7 +33,7 @@ fn plans_do_not_depend_on_statistics() {
             }
             // A session that ends has said what it did.
             worker.store.close().await;
-            worker.store = place.store(Login::Relay);
+            worker.store = test_db.store(Login::Relay);
             let until = tokio::time::Instant::now() + WAIT;
             while one::<i64>(
                 &mut owner,
@@ -53,9 +53,9 @@ fn plans_do_not_depend_on_statistics() {
 /// A relay keeps its plans. Those of a new outbox used to read all windows for each one that was settled.
 #[test]
 fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
-    run(async |place| {
-        let mut owner = place.session(Login::Owner).await;
-        let mut worker = Worker::new(PostgresStore::new(place.options(Login::Relay), 1));
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
         let small = "ALTER TABLE countersign.outbox_window SET (autovacuum_enabled = off);
                      ALTER TABLE countersign.outbox_event SET (autovacuum_enabled = off); ANALYZE";
         let large = "INSERT INTO countersign.outbox_window (window_id, phase, lane, positions)
@@ -63,7 +63,7 @@ fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
                      INSERT INTO countersign.outbox_event
                      SELECT -n, n, now(), 0, 0, 1, true, 'c', n, 'k', NULL, NULL, '', '' FROM generate_series(1, 10000) n";
         for size in [small, large] {
-            append(place, 10).await;
+            append(test_db, 10).await;
             owner.execute(size).await.expect("prepared");
             let reads = worker.read(&worker.lanes().await).await.expect("an answer");
             let again = FetchRequest {

@@ -1,14 +1,13 @@
-//! One database a test, copied from a template, on the server that the variable names.
+//! Gives each test its own database, copied from a template on the shared server.
 //!
-//! Invariant: a test touches no other database, and every part of the product works with the rights of its
-//! own role alone.
+//! Invariant: a test touches no other database, and each component runs with only its own role's privileges.
 
 use application_core::relay::ports::PublishedContract;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use domain_core::identity::TenantMode;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::postgres::{PgConnectOptions, PgConnection};
-use sqlx::{AssertSqlSafe, ConnectOptions as _, Executor as _};
+use sqlx::ConnectOptions as _;
 use std::time::Duration;
 use testkit::wait::within;
 
@@ -24,7 +23,7 @@ pub(crate) const ADD_COLUMNS: &str = "
         END LOOP;
     END $$";
 
-/// Whoever logs in: the owner of everything, or a login that one of the roles was granted to.
+/// A database user: the owner, or a user that has been granted one of the roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Login {
     Owner,
@@ -45,21 +44,21 @@ impl Login {
     ];
 }
 
-/// A database of its own.
-pub(crate) struct Place {
+/// One test's own database.
+pub(crate) struct TestDatabase {
     name: String,
 }
 
 /// A runtime for one test.
-pub(crate) fn run(test: impl AsyncFnOnce(&Place)) {
+pub(crate) fn run(test: impl AsyncFnOnce(&TestDatabase)) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build();
     runtime.expect("a runtime").block_on(async {
-        let place = Place::create().await;
-        test(&place).await;
-        place.remove().await;
+        let test_db = TestDatabase::create().await;
+        test(&test_db).await;
+        test_db.remove().await;
     });
 }
 
@@ -74,14 +73,7 @@ fn server() -> PgConnectOptions {
         .disable_statement_logging()
 }
 
-async fn execute(connection: &mut PgConnection, sql: String) {
-    connection
-        .execute(AssertSqlSafe(sql.clone()))
-        .await
-        .unwrap_or_else(|error| panic!("{sql}: {error}"));
-}
-
-impl Place {
+impl TestDatabase {
     /// A migrated database with the fixture's contracts.
     pub(crate) async fn create() -> Self {
         let name = testkit::unique_name("countersign_test");
@@ -91,15 +83,10 @@ impl Place {
     }
 
     async fn remove(&self) {
-        let mut session = server().connect().await.expect("the server answers");
-        execute(
-            &mut session,
-            format!("DROP DATABASE {} WITH (FORCE)", self.name),
-        )
-        .await;
+        testkit::postgres::drop_database(&self.name).await;
     }
 
-    /// How somebody connects.
+    /// The connection options of a database user.
     pub(crate) fn options(&self, login: Login) -> PgConnectOptions {
         let options = server().database(&self.name);
         match Login::UNPRIVILEGED

@@ -192,7 +192,7 @@ test("an aggregate is kept back and let go", async () => {
   const page = await open();
   await page.goto(`${origin}/console/events/${append("order-2000")}`);
   await page.getByRole("link", { name: "Pause aggregate" }).click();
-  await submit(page, "Pause delivery");
+  await submit(page, "Pause outbox publishing");
   await page.waitForURL("**/console");
   append("order-2000");
   const kept = page.locator("tr", { hasText: "order order-2000" });
@@ -202,7 +202,7 @@ test("an aggregate is kept back and let go", async () => {
   });
   assert.match(await kept.innerText(), /Paused by an operator/);
   await kept.getByRole("link", { name: "Unpause" }).click();
-  await submit(page, "Unpause delivery");
+  await submit(page, "Unpause outbox publishing");
   await page.waitForURL("**/console");
   await eventually("it goes", async () => {
     await page.goto(`${origin}/console/scopes`);

@@ -41,7 +41,7 @@ after(async () => {
 test("an operator follows an event from a 422 to its retry and delivery", async () => {
   await page.goto("/console");
   await navigate(page, "Consumers");
-  assert.match(await table("Held records").innerText(), /order order-1\s+shop\.order\.placed\.v1[^]*422/);
+  assert.match(await table("Held records").innerText(), /order order-1\s+billing\s+\S+\s+shop\.order\.placed\.v1[^]*422/);
   await table("Held records").getByRole("link", { name: event }).click();
   assert.equal(await heading(), "Published Kafka has this event. billing holds it.");
   assert.match((await timeline()).join("\n"), /^appended.*\nsent; acknowledged.*\nbilling: attempt failed: .*422.*\nbilling: held.*$/);

@@ -47,6 +47,7 @@ test("an operator follows a bad deploy from the overview to a pause, a skip, an 
   await overviewShows(/billing Active 13 12 0 \d+ s/);
   ageFailures("16 minutes");
   await overviewShows(/billing Failing 13 12 0 16 min/);
+  assert.match(await page.locator("[data-severity=page]").innerText(), /^Page: act now/);
   await checkBothWidths(page, "deploy-overview");
 
   await link("Show the retrying records").click();
@@ -55,10 +56,10 @@ test("an operator follows a bad deploy from the overview to a pause, a skip, an 
   await checkBothWidths(page, "deploy-consumers");
   await link("Next page").click();
   await page.getByText("2 of 12 records").waitFor();
-  await link("Pause").click();
+  await link("Pause subscription").click();
   await submit(page, "Pause subscription");
   await overviewShows(/billing Paused/);
-  assert.doesNotMatch(await page.locator("main").innerText(), /severity: page/);
+  assert.doesNotMatch(await page.locator("main").innerText(), /Page: act now/);
 
   await link("12 retrying").click();
   await link("Hold record").last().click();
@@ -66,7 +67,7 @@ test("an operator follows a bad deploy from the overview to a pause, a skip, an 
   await page.goto("/console/inbox");
   await rows("Retrying records").first().locator("a[href^='/console/events/']").click();
   await page.getByText("Correlation id").waitFor();
-  const skipped = await page.locator("h1").innerText();
+  const skipped = await page.locator("dt:text-is('Event id') + dd").innerText();
   assert.deepEqual(await page.locator(".acts .button:visible").allInnerTexts(), ["Read responses", "Retry now", "Hold record", "Skip", "Read payload"]);
   assert.doesNotMatch(await page.locator("main").innerText(), /Ordering key|generation|Tenant/);
   await checkBothWidths(page, "deploy-event");

@@ -82,6 +82,19 @@ export const age = (events, interval) =>
 export const ageFailures = (interval) =>
   sql(url, `UPDATE countersign.inbox_hold SET failures = jsonb_set(failures, '{0,at}', to_jsonb(now() - interval '${interval}')) WHERE retry_at IS NOT NULL`);
 
+/** Replaces the saved delivery counts of `billing` with another process's: `[applied, failed]` for each minute, newest first. */
+export const replaceCounts = (minutes) =>
+  sql(url, `DELETE FROM countersign.inbox_delivery_count;
+            INSERT INTO countersign.inbox_delivery_count
+            VALUES ${minutes.map((counts, age) => `('billing', 1, ${age}, now() - interval '${age} minutes', ${counts})`)}`);
+
+/** Makes the relay's writes of delivery counts fail, or succeed again. Returns how many have failed, because a sequence is not rolled back. */
+export const rejectCounts = (rejects) =>
+  Number(sql(url, `SET client_min_messages = warning; CREATE SEQUENCE IF NOT EXISTS public.rejected MINVALUE 0;
+                   ALTER TABLE countersign.inbox_delivery_count DROP CONSTRAINT IF EXISTS rejects
+                       ${rejects ? ", ADD CONSTRAINT rejects CHECK (member = 1 OR nextval('public.rejected') < 0) NOT VALID" : ""};
+                   SELECT last_value + is_called::integer FROM public.rejected`));
+
 /** Publishes version 2 of the order contract, whose total is a number. */
 export function publishNumericTotals() {
   const schema = JSON.parse(readFileSync(join(folder, "messaging/contracts/shop.order.placed.v1.schema.json"), "utf8"));

@@ -134,7 +134,7 @@ test("a sign-in with a long token spans two processes and two restarts, and its 
   assert.ok(cookies.length > 3 && cookies.every((one) => one.httpOnly && one.secure && one.sameSite === "Strict"));
 
   await restart();
-  await submit(page, "Pause delivery");
+  await submit(page, "Pause outbox publishing");
   await explained(page, page.waitForURL("**/console"));
   await page.goto(`${consoleUrl}/console/audit?reference=INC-9`);
   await page.locator("tbody").getByText("CN=Ada%20Lovelace").waitFor();
@@ -199,7 +199,7 @@ test("an SSO proxy's token signs the operator in, but not another site's request
   await logIn(page, "bob");
   await signedIn(page, "bob");
   assert.equal(await page.getByRole("button", { name: "Sign out" }).count(), 0);
-  await submit(page, "Pause delivery", "INC-10");
+  await submit(page, "Pause outbox publishing", "INC-10");
   await explained(page, page.waitForURL("**/console"));
   await page.goto(`${proxyUrl}/console/audit?reference=INC-10`);
   await page.locator("tbody").getByText("bob").waitFor();

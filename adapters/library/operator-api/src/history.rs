@@ -380,7 +380,7 @@ impl fmt::Display for SubscriptionDelivery {
             None => &self.state,
         })?;
         if let Some(retry_at) = &self.retry_at {
-            write!(out, ", attempt {} is due at {retry_at}", self.attempts + 1)?;
+            write!(out, ", next attempt due at {retry_at}")?;
         }
         match &self.reason {
             Some(reason) => write!(out, " ({reason})"),

@@ -1,7 +1,8 @@
 //! Throughput and latency over the last hour.
 
-use application_core::operator::ports::Minute;
+use application_core::operator::ports::{DeliveryHistory, Minute};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// Deliveries to all destinations in the last hour.
@@ -28,6 +29,37 @@ impl From<Minute> for MinuteLine {
         Self {
             sent: minute.sent,
             took_milliseconds: minute.took.and_then(|took| millis(took).ok()),
+        }
+    }
+}
+
+/// The subscriptions' deliveries in the last hour, over all processes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct SubscriptionThroughput {
+    /// Sixty one-minute intervals for each subscription's name, oldest first. A subscription that has reported no
+    /// deliveries is absent.
+    pub subscriptions: BTreeMap<String, Vec<DeliveryMinute>>,
+}
+
+/// A subscription's deliveries in one minute.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct DeliveryMinute {
+    /// Events that were applied, not counting duplicates.
+    pub applied: u64,
+    /// Attempts that failed, including retries.
+    pub failed: u64,
+}
+
+impl From<BTreeMap<String, DeliveryHistory>> for SubscriptionThroughput {
+    fn from(all: BTreeMap<String, DeliveryHistory>) -> Self {
+        let minute = |(applied, failed)| DeliveryMinute { applied, failed };
+        let all = all.into_iter();
+        Self {
+            subscriptions: all
+                .map(|(name, history)| (name, history.map(minute).into()))
+                .collect(),
         }
     }
 }

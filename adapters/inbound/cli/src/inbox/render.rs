@@ -144,7 +144,7 @@ pub(super) fn failed_attempt(attempt: &FailedAttempt) -> String {
 
 pub(super) fn subscription(one: &SubscriptionLine) -> String {
     let mut lines = vec![format!(
-        "{}  {}  {}  lag {} ({} unread in Kafka, {} stored in the database, of which {} held and {} retrying)  reported {}",
+        "{}  {}  {}  lag {} ({} unread in Kafka, {} stored in the database, of which {} held and {} retrying)  reported {}{}",
         one.name,
         one.state,
         one.topic,
@@ -153,7 +153,8 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         one.stored,
         one.held,
         one.retrying,
-        one.reported_at.as_deref().unwrap_or("never")
+        one.reported_at.as_deref().unwrap_or("never"),
+        if one.failing { "  failing" } else { "" }
     )];
     lines.extend(one.reason.clone());
     lines.extend(

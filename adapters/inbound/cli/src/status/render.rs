@@ -108,6 +108,7 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             one.retrying.to_string(),
             one.oldest_retry_seconds
                 .map_or_else(|| "-".to_owned(), duration),
+            if one.failing { "failing" } else { "" }.to_owned(),
         ]
     });
     let adopted = status.adopted_tables.iter().map(|one| {

@@ -66,6 +66,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(reads::standing))
         .routes(routes!(status::deployment_status))
         .routes(routes!(throughput::throughput))
+        .routes(routes!(throughput::subscription_throughput))
         .routes(routes!(actions::fence))
         .routes(routes!(actions::admission))
         .routes(routes!(actions::epoch))

@@ -13,7 +13,7 @@ use maud::{Markup, html};
 pub(crate) async fn show(context: Context) -> Result<Response, ErrorPage> {
     let status: DeploymentStatus = context.get("/status").await?;
     let body = html! {
-        (problems::section(&status))
+        (problems::section(&context.who, &status))
         h2 #relays { "Relay processes" }
         @if status.relays.is_empty() { p.empty { "No relay is running." } }
         @else { (relays(&status.relays)) }

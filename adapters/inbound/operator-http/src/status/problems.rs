@@ -1,32 +1,40 @@
 //! The deployment's problems as a section of a console page.
 
+use crate::console::action::missing;
 use crate::console::context::url;
 use crate::console::page::{duration, prose};
 use crate::console::runbooks;
 use crate::inbox::console::filters::{HELD, RETRYING};
+use crate::inbox::console::record_actions::needed;
 use crate::operator::console::aggregates::pause_url;
+use crate::operator::console::described::prefilled;
+use application_core::operator::Principal;
+use application_core::operator::actions::ActionKind;
+use domain_core::inbox::Resume;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 use maud::{Markup, html};
 
-/// The problems and notices, or nothing if there are none.
-pub(crate) fn section(status: &DeploymentStatus) -> Markup {
+/// The pages, tickets and notices in that order, or nothing if there are none.
+pub(crate) fn section(who: &Principal, status: &DeploymentStatus) -> Markup {
+    let mut problems = Vec::from_iter(&status.problems);
+    problems.sort_by_key(|one| one.severity.as_deref() == Some("ticket"));
     html! {
         @if !status.problems.is_empty() {
             section aria-labelledby="findings" {
                 h2 #findings { "Current problems" }
-                ol.events { @for one in &status.problems { li data-still { (problem(one)) } } }
+                ol.events { @for one in problems { li.problem data-severity=[&one.severity] { (problem(one, &actions(who, status, one))) } } }
             }
         }
         @if !status.notices.is_empty() {
             section aria-labelledby="notices" {
                 h2 #notices { "Notices" }
-                ol.events { @for one in &status.notices { li { (problem(one)) } } }
+                ol.events { @for one in &status.notices { li { (problem(one, &[])) } } }
             }
         }
     }
 }
 
-fn problem(problem: &StatusProblem) -> Markup {
+fn problem(problem: &StatusProblem, actions: &[(String, String)]) -> Markup {
     let list = list(problem);
     let text = match list {
         Some(_) => without_commands(&problem.text),
@@ -34,19 +42,70 @@ fn problem(problem: &StatusProblem) -> Markup {
     };
     html! {
         div.first {
+            @match problem.severity.as_deref() {
+                Some("page") => span.severity { "Page: act now" },
+                Some("ticket") => span.severity { "Ticket: can wait" },
+                _ => {}
+            }
             strong { (problem.summary) }
-            @if let Some(severity) = &problem.severity { span.fine { "severity: " (severity) } }
             @if problem.seconds > 0 { span.fine { "for " (duration(problem.seconds)) } }
         }
         p { (prose(&sentence(text))) }
         @if list.is_none() {
             @for step in &problem.next { p { code { (step.command) } " " span.fine { "(" (step.purpose) ")" } } }
         }
-        p {
+        p.offers {
+            @for (label, form) in actions { a.button href=(form) { (label) } " " }
             @if let Some((label, to)) = list { a href=(to) { (label) } " " }
             span.fine { (runbooks::link(&problem.code)) }
         }
     }
+}
+
+/// The labels and form URLs of the actions that help with a subscription's problem, if the principal may take them.
+fn actions(
+    who: &Principal,
+    status: &DeploymentStatus,
+    problem: &StatusProblem,
+) -> Vec<(String, String)> {
+    let Some(name) = problem.subscription.as_deref() else {
+        return Vec::new();
+    };
+    let (pause, retry_now, retry_held) = match problem.code.as_str() {
+        "SUBSCRIPTION_FAILING" => (true, true, true),
+        "DELIVERY_RETRIED" | "CONSUMER_WAITS" => (true, true, false),
+        "RECORDS_HELD" => (false, false, true),
+        _ => return Vec::new(),
+    };
+    // A subscription has a line for each of its topics.
+    let lines = || status.subscriptions.iter().filter(|one| one.name == name);
+    let is_running = lines().any(|one| one.paused_seconds.is_none());
+    let mut actions = Vec::new();
+    for (label, kind, suits) in [
+        (
+            format!("Pause subscription {name}"),
+            ActionKind::PauseSubscription,
+            pause,
+        ),
+        (
+            "Retry all now".to_owned(),
+            ActionKind::RetryNow,
+            retry_now && lines().any(|one| one.retrying > 0),
+        ),
+    ] {
+        let (form, action) = prefilled(who, kind, &[("name", name)]);
+        if suits && is_running && action.unavailable.is_none() {
+            actions.push((label, form));
+        }
+    }
+    if retry_held
+        && lines().any(|one| one.held > 0)
+        && missing(who, needed(Resume::Retry)).is_none()
+    {
+        let form = url("/console/select-records/retry", &[("subscription", name)]);
+        actions.push(("Retry held records".to_owned(), form));
+    }
+    actions
 }
 
 /// The page that replaces the problem's commands. `None` if the remedy is outside the console.

@@ -21,13 +21,18 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let held: HeldList = context.get(&HELD.path(&params)).await?;
     let retrying: RetryList = context.get(&RETRYING.path(&params)).await?;
     let list: SubscriptionList = context.get("/subscriptions").await?;
-    let body = html! {
-        (subscriptions::section(&context.who, &list.subscriptions))
-        @if let Some(filters) = chosen(&params) { p.notice { "Only records with " (filters) " · " a href="/console/inbox" { "Show all" } } }
-        (retries::section(&context.who, &params, &retrying))
+    let held_section = html! {
         h2 #held { "Held records" }
         (held_records(&context, &params, &held))
         (command(&format!("countersign inbox list{}", options(&params, &RECORD_FILTER))))
+    };
+    let body = html! {
+        @if let Some(filters) = chosen(&params) { p.notice { "Only records with " (filters) " · " a href="/console/inbox" { "Show all" } } }
+        // Held records need an operator, so they come first if there are any.
+        @if held.counts.total > 0 { (held_section) }
+        (subscriptions::section(&context.who, &list.subscriptions))
+        (retries::section(&context.who, &params, &retrying))
+        @if held.counts.total == 0 { (held_section) }
         (subscriptions::receive_only(&list.receive_only))
     };
     Ok(page(&context, "Consumers", &body))
@@ -37,7 +42,8 @@ fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
     let selected = about_selected_records(&context.who);
     let every = about_all_records(&context.who, params);
     let head = html! {
-        (select_header()) th { "Record" } th { "Event, aggregate and contract" } th { "Failure" } th.number { "Waiting" } th { "Since (UTC)" }
+        (select_header()) th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Contract" } th { "Latest error" }
+        th.number { "Waiting" } th { "Since (UTC)" }
     };
     html! {
         @if list.counts.total == 0 { p.empty { "No records are held" @if let Some(filters) = chosen(params) { " with " (filters) } "." } } @else {
@@ -57,11 +63,8 @@ fn row(held: &HeldDetails) -> Markup {
     html! {
         tr {
             td.pick { (checkbox(&held.record, &held.row_version.to_string())) }
-            td.name { a.id href={ "/console/inbox/" (segment(&held.record)) } title=(held.record) { (held.record) } }
-            td.event {
-                @if let Some(event) = &held.event_id { p { (retries::event(event, details)) } }
-                @if let Some(details) = details { (retries::origin(details)) }
-            }
+            (retries::identity(&held.record, held.event_id.as_deref(), details))
+            td.detail { @if let Some(contract) = details.and_then(|one| one.contract.as_ref()) { (contract) } }
             td.line title=(held.trouble) { @if held.released { (badge("RETRYING")) " " } (held.trouble) }
             td.number data-label="waiting" { @if held.blocks > 0 { span.blocks { (count(held.blocks)) } } }
             td.when { (time(&held.since)) }
@@ -132,10 +135,11 @@ pub(crate) async fn record(
     let actions = remedies(&context.who, &id, state, Some(&details), None);
     let body = html! {
         (summary)
-        @if details.aggregate.is_some() || details.contract.is_some() { dl.facts {
+        dl.facts {
             @if details.aggregate.is_some() { dt { "Aggregate" } dd { (retries::aggregate(&details)) } }
             @if let Some(contract) = &details.contract { dt { "Contract" } dd { (contract) } }
-        } }
+            dt { "Record" } dd { code { (id) } }
+        }
         @if !details.failures.is_empty() { section aria-labelledby="attempts" {
             h2 #attempts { "Failed attempts (UTC)" }
             (retries::attempts(&details.failures))
@@ -146,7 +150,8 @@ pub(crate) async fn record(
         }
         (command(&format!("countersign inbox show {id}")))
     };
-    Ok(page(&context, &id, &body))
+    let title = details.aggregate.as_deref().unwrap_or(&id);
+    Ok(page(&context, title, &body))
 }
 
 pub(crate) async fn decide(

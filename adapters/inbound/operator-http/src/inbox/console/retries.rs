@@ -4,15 +4,16 @@ use super::filters::{RECORD_FILTER, RETRYING};
 use super::record_actions::{RecordState, remedies};
 use crate::console::action::options;
 use crate::console::context::{Params, segment};
-use crate::console::page::{command, quantity};
+use crate::console::page::{command, timestamp};
 use crate::console::table::{aggregate_link, event_link, table, time};
 use application_core::operator::Principal;
+use application_core::operator::ports::HeldRecord;
 use library_operator_api::attempts::{FailedAttempt, RecordDetails, RetryLine, RetryList};
 use maud::{Markup, html};
 
 /// A page of the matching records in backoff; nothing if there are none.
 pub(crate) fn section(who: &Principal, params: &Params, list: &RetryList) -> Markup {
-    let head = html! { th { "Record and event" } th { "Latest attempts (UTC)" } th { "Actions" } };
+    let head = html! { th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Latest error" } th.wide { "Next attempt (UTC)" } th { "Actions" } };
     html! { @if list.counts.total > 0 {
         h2 #retrying { "Retrying records" }
         (RETRYING.counts(params, &list.counts))
@@ -37,11 +38,17 @@ pub(crate) fn aggregate(details: &RecordDetails) -> Markup {
     html! { @if let Some(name) = &details.aggregate { @if details.in_outbox { (aggregate_link(name)) } @else { (name) } } }
 }
 
-/// A stored record's aggregate and contract, on a line each.
-pub(crate) fn origin(details: &RecordDetails) -> Markup {
+/// The cells that identify a stored record: its aggregate, which links to the record's page, its subscription and its event.
+pub(crate) fn identity(
+    record: &str,
+    event_id: Option<&str>,
+    details: Option<&RecordDetails>,
+) -> Markup {
+    let name = details.and_then(|one| one.aggregate.as_deref());
     html! {
-        @if details.aggregate.is_some() { p { (aggregate(details)) } }
-        @if let Some(contract) = &details.contract { p.fine title=(contract) { (contract) } }
+        td.name { a href={ "/console/inbox/" (segment(record)) } title=(name.unwrap_or(record)) { (name.unwrap_or(record)) } }
+        td { @if let Ok(parsed) = record.parse::<HeldRecord>() { (parsed.consumer) } }
+        td.event.short { @if let Some(id) = event_id { (event(id, details)) } }
     }
 }
 
@@ -55,18 +62,14 @@ fn row(who: &Principal, retry: &RetryLine) -> Markup {
         None,
     );
     html! { tr {
-        td.event.record {
-            p { a.id href={ "/console/inbox/" (segment(&retry.record)) } title=(retry.record) { (retry.record) } }
-            @if let Some(id) = &retry.event_id { p { (event(id, Some(&details))) } }
-            (origin(&details))
-        }
-        td.line.wrap {
+        (identity(&retry.record, retry.event_id.as_deref(), Some(&details)))
+        td.line { details {
+            summary { (details.failures.last().map_or("Details", |latest| latest.reason.as_str())) }
             (attempts(&details.failures))
-            p.fine {
-                @if retry.attempts as usize > details.failures.len() { (quantity(&retry.attempts.to_string(), "failed attempts")) " so far. " }
-                "Next attempt due " (time(&retry.retry_at))
-            }
-        }
+            p.fine { "Attempts counted against the retry schedule: " (retry.attempts) ". The next is due " (timestamp(&retry.retry_at)) }
+            p.fine { @if let Some(contract) = &details.contract { (contract) ", " } "record " code { (retry.record) } }
+        } }
+        td.wide { (time(&retry.retry_at)) }
         td.actions { @for (form, action) in &actions { @if action.unavailable.is_none() { a href=(form) { (action.name) } } } }
     } }
 }

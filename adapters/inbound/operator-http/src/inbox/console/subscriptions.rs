@@ -73,8 +73,16 @@ fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
             ActionKind::RetryNow,
             one.retrying > 0 && !is_paused,
         ),
-        ("Pause", ActionKind::PauseSubscription, !is_paused),
-        ("Unpause", ActionKind::UnpauseSubscription, is_paused),
+        (
+            "Pause subscription",
+            ActionKind::PauseSubscription,
+            !is_paused,
+        ),
+        (
+            "Unpause subscription",
+            ActionKind::UnpauseSubscription,
+            is_paused,
+        ),
     ];
     html! { p.links { @for (label, kind, suits) in offers {
         @let (form, action) = prefilled(who, kind, &[("name", &one.name)]);

@@ -21,3 +21,14 @@ pub(crate) async fn throughput(
         minutes: minutes.into(),
     }))
 }
+
+/// Get each subscription's applied and failed deliveries, per minute, for the last hour
+#[utoipa::path(get, path = "/internal/operations/messaging/throughput/subscriptions", tag = "inbox",
+    responses((status = OK, description = "Sixty one-minute intervals for each subscription", body = SubscriptionThroughput)),
+    security(("token" = ["outbox:read"])))]
+pub(crate) async fn subscription_throughput(
+    State(api): State<Api>,
+    Who(who): Who,
+) -> Result<Json<SubscriptionThroughput>, ApiError> {
+    Ok(Json(api.delivery_history(&who).await?.into()))
+}

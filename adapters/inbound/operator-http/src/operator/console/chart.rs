@@ -1,10 +1,12 @@
-//! Charts of throughput and latency over the last hour.
+//! Charts of throughput, latency and the subscriptions' deliveries over the last hour.
 //!
 //! Invariant: each chart has a text alternative.
 
 use crate::console::page::{count, duration};
-use crate::operator::api::throughput::MinuteLine;
+use crate::operator::api::throughput::{DeliveryMinute, MinuteLine, SubscriptionThroughput};
+use library_operator_api::subscriptions::SubscriptionLine;
 use maud::{Markup, html};
+use std::collections::BTreeSet;
 
 /// A chart's height in pixels.
 const HEIGHT: f64 = 80.0;
@@ -12,6 +14,9 @@ const HEIGHT: f64 = 80.0;
 /// The top of the latency axis in milliseconds: one day. The scale is logarithmic, so that both 20 ms and an hour are
 /// visible.
 const LONGEST: u64 = 86_400_000;
+
+/// The least share of a chart's height that failures get, so that a few are visible among thousands of deliveries.
+const LEAST_FAILED: f64 = 0.04;
 
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let sent = minutes.iter().map(|minute| minute.sent);
@@ -22,10 +27,12 @@ pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     );
     let sent = sent.map(|sent| Bar {
         height: sent as f64 / most.max(1) as f64,
+        failed: 0.0,
         value: count(sent),
     });
     let took = took.map(|took| Bar {
         height: took.map_or(0.0, height),
+        failed: 0.0,
         value: took.map_or_else(|| "no data".to_owned(), time),
     });
     let longest = longest.map_or_else(|| "no data".to_owned(), time);
@@ -38,34 +45,90 @@ pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     }
 }
 
+/// A chart for each subscription; nothing if there are none.
+pub(crate) fn deliveries(
+    subscriptions: &[SubscriptionLine],
+    throughput: &SubscriptionThroughput,
+) -> Markup {
+    // A subscription has a line for each of its topics.
+    let names = BTreeSet::from_iter(subscriptions.iter().map(|one| &one.name));
+    html! { @if !names.is_empty() {
+        section.charts.deliveries aria-label="Deliveries in the last hour" { @for name in names {
+            (delivery_chart(name, throughput.subscriptions.get(name).map(Vec::as_slice)))
+        } }
+    } }
+}
+
+fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Markup {
+    let name = format!("Deliveries to {subscription} per minute");
+    let Some(minutes) = minutes else {
+        return html! { figure { figcaption { span.name { (name) } " " strong { "no data" } " in the last hour" } } };
+    };
+    let most = minutes.iter().map(|one| one.applied + one.failed).max();
+    let share = |number: u64| number as f64 / most.unwrap_or(0).max(1) as f64;
+    let bars = Vec::from_iter(minutes.iter().map(|one| Bar {
+        height: share(one.applied + one.failed),
+        failed: match one.failed {
+            0 => 0.0,
+            failed => share(failed).max(LEAST_FAILED),
+        },
+        value: format!(
+            "{} applied and {} failed",
+            count(one.applied),
+            count(one.failed)
+        ),
+    }));
+    let applied = minutes.iter().map(|one| one.applied).sum();
+    let failed = minutes.iter().map(|one| one.failed).sum();
+    html! {
+        figure {
+            figcaption {
+                span.name { (name) } " " strong.key { (count(applied)) } " applied, "
+                strong.key.failed { (count(failed)) } " failed in the last hour"
+            }
+            (plot(&name, &[], &bars))
+        }
+    }
+}
+
 /// One minute of a chart.
 struct Bar {
     /// Its share of the chart's height.
     height: f64,
+    /// The share of the chart's height that is drawn as failed, from the bottom.
+    failed: f64,
     value: String,
 }
 
-/// Horizontal positions are relative, so that the chart can stretch without scaling its text.
 fn chart(name: &str, most: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
     let now = bars.last().map_or("no data", |bar| bar.value.as_str());
+    html! {
+        figure {
+            figcaption { span.name { (name) } " " strong { (now) } " now" @if !bars.iter().all(|bar| bar.value == most) { ", peak " (most) } }
+            (plot(name, marks, bars))
+        }
+    }
+}
+
+/// Horizontal positions are relative, so that the chart can stretch without scaling its text.
+fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
     let every_ten = bars.iter().rev().step_by(10).map(|bar| bar.value.as_str());
     let every_ten = every_ten.collect::<Vec<_>>().join(", ");
     let y = |height: f64| format!("{:.1}", HEIGHT * (1.0 - height));
     html! {
-        figure {
-            figcaption { span.name { (name) } " " strong { (now) } " now" @if !bars.iter().all(|bar| bar.value == most) { ", peak " (most) } }
-            svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {
-                @for (place, bar) in bars.iter().enumerate().filter(|(_, bar)| bar.height > 0.0) {
-                    rect x={ (format!("{:.2}", place as f64 / 0.6)) "%" } y=(y(bar.height)) width="1.3%"
-                        height=(format!("{:.1}", HEIGHT * bar.height)) { title { (bar.value) } }
-                }
-                @for (name, millis) in marks {
-                    line x2="100%" y1=(y(height(*millis))) y2=(y(height(*millis))) {}
-                    text y=(y(height(*millis))) dy="-3" { (name) }
-                }
+        svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {
+            @for (place, bar) in bars.iter().enumerate() {
+                @for (class, height) in [(None, bar.height), (Some("failed"), bar.failed)] { @if height > 0.0 {
+                    rect class=[class] x={ (format!("{:.2}", place as f64 / 0.6)) "%" } y=(y(height)) width="1.3%"
+                        height=(format!("{:.1}", HEIGHT * height)) { title { (bar.value) } }
+                } }
             }
-            p.fine { span { "60 min ago" } span { "now" } }
+            @for (name, millis) in marks {
+                line x2="100%" y1=(y(height(*millis))) y2=(y(height(*millis))) {}
+                text y=(y(height(*millis))) dy="-3" { (name) }
+            }
         }
+        p.fine { span { "60 min ago" } span { "now" } }
     }
 }
 
@@ -111,6 +174,23 @@ mod tests {
         }
         assert_eq!(page.matches("<rect").count(), 4);
         assert!(!drawn(&[(0, None); 60]).contains("<rect"));
+    }
+
+    #[test]
+    fn draws_a_single_failure_among_thousands_of_deliveries() {
+        let mut history = [(0, 0); 60];
+        (history[0], history[59]) = ((0, 5_000), (9_999, 1));
+        let all = std::collections::BTreeMap::from([(String::new(), history)]);
+        let minutes = &SubscriptionThroughput::from(all).subscriptions[""];
+        let page = delivery_chart("billing", Some(minutes)).into_string();
+        for part in [
+            ">9,999</strong> applied",
+            ">5,001</strong> failed",
+            r#"<rect class="failed" x="0.00%" y="40.0" width="1.3%" height="40.0">"#,
+            r#"height="3.2"><title>9,999 applied and 1 failed</title>"#,
+        ] {
+            assert!(page.contains(part), "{part} is not in {page}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::console::action::Action;
 use crate::console::banner;
-use crate::console::page::{quantity, timestamp};
+use crate::console::page::timestamp;
 use crate::console::table::table;
 use crate::history::console::search::{consumer, outcome};
 use crate::inbox::console::record_actions::{RecordState, remedies};
@@ -71,7 +71,8 @@ fn row(one: &SubscriptionDelivery) -> Markup {
             }
             @if let Some(reason) = &one.reason { p { (reason) } }
             @if let Some(at) = &one.retry_at {
-                (quantity(&one.attempts.to_string(), "failed attempts")) "; the next is at " (timestamp(at))
+                // Only the timeline counts the attempts. `attempts` omits those during an outage, so it can be lower.
+                "Next attempt due " (timestamp(at))
             } @else if let Some(at) = &one.at { (timestamp(at)) }
         }
     } }

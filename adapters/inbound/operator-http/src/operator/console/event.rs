@@ -88,7 +88,8 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         (command(&format!("countersign events show {id}")))
     };
-    Ok(page(&context, &event.event_id, &body))
+    let title = format!("{} · {}", event.contract, event.aggregate);
+    Ok(page(&context, &title, &body))
 }
 
 /// The actions that can help now, those at a failing subscription first. Legal holds and unavailable actions are folded away.
@@ -182,6 +183,7 @@ fn facts(who: &Principal, event: &EventTimeline) -> Markup {
     html! {
         dl.facts {
             @if event.blocks > 0 { dt { "Parked behind it" } dd { (quantity(&at_least(event.blocks, 1_000), "later events")) " of its aggregate" } }
+            dt { "Event id" } dd { code { (event.event_id) } }
             dt { "Contract" } dd { (event.contract) " v" (event.payload_version) ", " (event.sensitivity) }
             dt { "Destination" } dd { (event.destination)
                 @if let Some(partition) = event.partition { ", partition " (partition) }

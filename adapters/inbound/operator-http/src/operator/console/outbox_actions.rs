@@ -55,13 +55,14 @@ fn set_paused(paused: bool, params: &Params) -> Action {
     let (word, name, effect) = match paused {
         true => (
             "fence",
-            "Pause delivery",
-            "Stops delivery for a destination, an aggregate or the whole outbox. Appends continue.",
+            "Pause outbox publishing",
+            "Stops publishing to the broker for a destination, an aggregate or the whole outbox. \
+             Appends continue, and so do subscriptions and their retries.",
         ),
         false => (
             "lift",
-            "Unpause delivery",
-            "Removes an operator pause, so that delivery resumes.",
+            "Unpause outbox publishing",
+            "Removes an operator pause, so that publishing resumes.",
         ),
     };
     let target = PauseLine {

@@ -1,7 +1,7 @@
 //! The overview: current problems, key figures and the status of the outbox.
 
 use super::aggregates::{pause_target, pause_url};
-use super::chart::last_hour;
+use super::chart::{deliveries, last_hour};
 use crate::advice;
 use crate::api::view::OutboxStatus;
 use crate::console::action::about_outbox;
@@ -12,7 +12,7 @@ use crate::console::page::{
 };
 use crate::console::runbooks;
 use crate::operator::api::causes::{Cause, Causes};
-use crate::operator::api::throughput::Throughput;
+use crate::operator::api::throughput::{SubscriptionThroughput, Throughput};
 use axum::extract::Path;
 use axum::response::Response;
 use domain_core::failure::FailureClass;
@@ -25,11 +25,17 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let Causes { causes, more } = context.get("/causes").await?;
     let Throughput { minutes } = context.get("/throughput").await?;
     let deployment: DeploymentStatus = context.get("/status").await?;
+    // A limited principal sees no subscriptions, and may not read their counts.
+    let delivered = match deployment.subscriptions.is_empty() {
+        true => SubscriptionThroughput::default(),
+        false => context.get("/throughput/subscriptions").await?,
+    };
     let awaiting = super::awaiting::section(&context).await?;
     let body = html! {
-        (crate::status::problems::section(&deployment))
+        (crate::status::problems::section(&context.who, &deployment))
         (awaiting)
         (crate::inbox::console::subscriptions::overview(&context.who, &deployment))
+        (deliveries(&deployment.subscriptions, &delivered))
         h2 { "Outbox" }
         (figures(&status))
         (last_hour(&minutes))

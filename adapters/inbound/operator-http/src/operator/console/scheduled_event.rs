@@ -33,7 +33,8 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
         }
         (command(&format!("countersign scheduled show {id}")))
     };
-    Ok(page(&context, &event.event_id, &body))
+    let title = format!("{} · {}", event.contract, event.aggregate);
+    Ok(page(&context, &title, &body))
 }
 
 /// The form of an action on the event.
@@ -114,6 +115,7 @@ fn facts(event: &ScheduledLine) -> Markup {
             dt { "Due" } dd { (timestamp(&event.due_at)) }
             @if let Some(failure) = &event.failure { dt { "Failure" } dd { (failure) } }
             @if let Some(key) = &event.schedule_key { dt { "Schedule key" } dd { code { (key) } } }
+            dt { "Event id" } dd { code { (event.event_id) } }
             dt { "Contract" } dd { (event.contract) @if let Some(sensitivity) = &event.sensitivity { ", " (sensitivity) } }
             @if let Some(destination) = &event.destination { dt { "Destination" } dd { (destination) } }
             dt { "Aggregate" } dd { (aggregate_link(&event.aggregate)) }

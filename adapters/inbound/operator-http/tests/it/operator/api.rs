@@ -472,6 +472,7 @@ fn every_path_declares_its_permission() {
             "get /standing: outbox:read",
             "get /status: outbox:read",
             "get /subscriptions: outbox:read",
+            "get /throughput/subscriptions: outbox:read",
             "get /throughput: outbox:read",
             "get /verifications/{reportId}/events: outbox:read",
             "get /verifications/{reportId}: outbox:read",

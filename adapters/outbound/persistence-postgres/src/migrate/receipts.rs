@@ -22,10 +22,10 @@ const FUNCTIONS: [&str; 5] = [
 /// A `DO` statement that installs or repairs the receipts. It leaves a full schema, or that of a later release, alone.
 #[doc(hidden)]
 pub fn receipts_script() -> String {
-    let prelude = prelude().replace(
-        "'business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'",
-        "'consumer'",
-    );
+    let prelude = prelude();
+    let (before_roles, after_roles) = prelude
+        .split_once("'business', 'relay', 'consumer', 'operator', 'reader', 'session', 'executor'")
+        .expect("begin.sql lists these roles");
     let (_, tables) = VERSIONED[VERSION as usize - 1]
         .sql
         .split_once("CREATE TABLE ")
@@ -33,7 +33,7 @@ pub fn receipts_script() -> String {
     let functions = FUNCTIONS.map(definition).join("\n\n");
     let (guard, rest) = (super::citus::script(), include_str!("receipts.sql"));
     statement(&format!(
-        "{prelude}
+        "{before_roles}'consumer'{after_roles}
 
 IF to_regclass('countersign.outbox_event') IS NULL AND NOT EXISTS (TABLE countersign.migration) THEN
 

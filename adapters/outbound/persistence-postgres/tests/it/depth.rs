@@ -1,7 +1,7 @@
 //! How deep the outbox is, as metrics show it.
 
-use crate::place::{Login, run};
 use crate::relay::{Worker, append};
+use crate::test_db::{Login, run};
 use application_core::relay::ports::LaneWrite;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::trouble::State;
@@ -17,8 +17,8 @@ const AGED: &str = "UPDATE countersign.outbox_event SET created_at = created_at 
 
 #[test]
 fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
-    run(async |place| {
-        let worker = Worker::new(place.store(Login::Relay));
+    run(async |test_db| {
+        let worker = Worker::new(test_db.store(Login::Relay));
         let empty = worker.store.depth().await.expect("an answer");
         assert_eq!((empty.appends, empty.parked), (None, 0));
         let quiet = |waiting: &outbound_persistence_postgres::Waiting| {
@@ -31,11 +31,11 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
             "also those where nothing waits"
         );
 
-        append(place, 1).await;
-        append(place, 2).await;
-        let mut business = place.session(Login::Business).await;
+        append(test_db, 1).await;
+        append(test_db, 2).await;
+        let mut business = test_db.session(Login::Business).await;
         business.execute(DEEP).await.expect("appended");
-        place
+        test_db
             .session(Login::Owner)
             .await
             .execute(AGED)
@@ -54,11 +54,11 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
 }
 
 #[test]
-fn troubles_are_counted_by_their_cause_and_who_waits_for_them_apart() {
-    run(async |place| {
-        let worker = Worker::new(place.store(Login::Relay));
-        let mut business = place.session(Login::Business).await;
-        for _ in 0..3 {
+fn counts_failed_events_by_cause_and_parked_events_separately() {
+    run(async |test_db| {
+        let worker = Worker::new(test_db.store(Login::Relay));
+        let mut business = test_db.session(Login::Business).await;
+        for _ in 0..5 {
             let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
             business.execute(append).await.expect("appended");
         }
@@ -67,39 +67,47 @@ fn troubles_are_counted_by_their_cause_and_who_waits_for_them_apart() {
             panic!("{read:?}")
         };
         let position = |index: usize| read.events[index].event.position;
-        let failure = Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::RecordTooLarge,
-            "large",
-        );
-        let trouble = LaneWrite::Trouble {
+        let fail = |index, class| LaneWrite::Trouble {
             lane: read.lane,
             revision: read.revision,
-            position: position(0),
+            position: position(index),
             state: State::Exhausted,
-            failure,
+            failure: Failure::new(Certainty::NotAccepted, class, "rejected"),
         };
         let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
-            positions: vec![position(1), position(2)],
+            positions: vec![position(3), position(4)],
         };
-        worker.write(&[trouble, park]).await.expect("written");
-        let depth = worker.store.depth().await.expect("an answer");
-        let cause = ["shop-events", "EXHAUSTED", "RECORD_TOO_LARGE"].map(str::to_owned);
-        let [destination, state, class] = cause;
-        assert_eq!(depth.troubles, [(destination, state, class, 1)]);
+        let writes = [
+            fail(0, FailureClass::RecordTooLarge),
+            fail(1, FailureClass::RecordRefused),
+            fail(2, FailureClass::RecordTooLarge),
+            park,
+        ];
+        worker.write(&writes).await.expect("written");
+        let mut depth = worker.store.depth().await.expect("an answer");
+        depth.troubles.sort();
+        let count = |class: &str, events| {
+            (
+                "shop-events".to_owned(),
+                "EXHAUSTED".to_owned(),
+                class.to_owned(),
+                events,
+            )
+        };
+        assert_eq!(
+            depth.troubles,
+            [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]
+        );
         assert_eq!((depth.parked, depth.requeued), (2, 0));
         assert_eq!(depth.destinations[1].events, 0);
 
         let requeue =
             "UPDATE countersign.outbox_delivery SET state = 'READY', delivery_generation = 2";
-        let mut owner = place.session(Login::Owner).await;
-        owner
-            .execute(requeue)
-            .await
-            .expect("as a decision leaves it");
+        let mut owner = test_db.session(Login::Owner).await;
+        owner.execute(requeue).await.expect("requeued");
         let depth = worker.store.depth().await.expect("an answer");
-        assert_eq!((depth.troubles, depth.requeued), (vec![], 1));
+        assert_eq!((depth.troubles, depth.requeued), (vec![], 3));
     });
 }

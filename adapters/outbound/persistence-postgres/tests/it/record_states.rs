@@ -22,13 +22,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-struct Database {
+struct SampleDatabase {
     owner: PgConnection,
     operator: PostgresStore,
     inbox: PostgresInbox,
 }
 
-impl Database {
+impl SampleDatabase {
     async fn new(test_db: &TestDatabase) -> Self {
         let mut owner = test_db.session(Login::Owner).await;
         let subscribe = "SET search_path = countersign;
@@ -179,7 +179,7 @@ fn held(keys: usize, interval: Duration) -> Store {
 fn counts_lists_and_health_match_the_simulation() {
     run(async |test_db| {
         let (mut database, mut states, mut has_held_keys) =
-            (Database::new(test_db).await, BTreeSet::new(), false);
+            (SampleDatabase::new(test_db).await, BTreeSet::new(), false);
         for seed in 0..100 {
             let samples = play(Plan::random(seed), false)
                 .samples
@@ -203,7 +203,7 @@ fn counts_lists_and_health_match_the_simulation() {
 #[test]
 fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
     run(async |test_db| {
-        let mut database = Database::new(test_db).await;
+        let mut database = SampleDatabase::new(test_db).await;
         for (keys, minutes_apart, hours_later, failing) in
             [(10, 1, 2, 10), (9, 1, 2, 0), (30, 2, 2, 0), (10, 1, 25, 0)]
         {
@@ -230,7 +230,7 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
 #[test]
 fn a_reopened_record_is_retrying_unless_an_operator_held_it() {
     run(async |test_db| {
-        let (mut database, mut store) = (Database::new(test_db).await, held(2, MINUTE));
+        let (mut database, mut store) = (SampleDatabase::new(test_db).await, held(2, MINUTE));
         store.keys.get_mut(&1).unwrap()[0].held_by_operator = true;
         database.load(&store, MINUTE).await;
         database.inbox.reopen("t", HOUR).await.unwrap();

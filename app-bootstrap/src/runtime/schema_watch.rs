@@ -31,8 +31,9 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
     let job = health.job("schema watch", None);
     loop {
         let presence = async {
-            health.set_findings("citus", Vec::from_iter(store.citus_finding().await?));
-            store.schema_presence().await
+            let (presence, citus) = store.inspect_schema().await?;
+            health.set_findings("citus", Vec::from_iter(citus));
+            Ok(presence)
         };
         let problem = match job.check(presence.await) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),

@@ -11,9 +11,9 @@ use application_core::health::{About, Finding};
 use application_core::store::StoreError;
 use sqlx::PgConnection;
 
-const HAS_CITUS: &str = "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')";
+pub(super) const HAS_CITUS: &str = "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')";
 /// It reads Citus's catalog, so it can be parsed only where [`HAS_CITUS`] holds.
-const UNGUARDED: &str = include_str!("citus_unguarded.sql");
+pub(super) const UNGUARDED: &str = include_str!("citus_unguarded.sql");
 
 /// A statement that installs what is missing of the guard.
 pub(super) fn script() -> String {
@@ -41,15 +41,17 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn citus_finding(&self) -> Result<Option<Finding>, StoreError> {
-        let is_unguarded = self.holds_true(HAS_CITUS).await?
-            && self.holds_true(&format!("EXISTS ({UNGUARDED})")).await?;
-        Ok(is_unguarded.then(|| Finding {
-            code: "CITUS_UNGUARDED",
-            about: About::Whole("database"),
-            stops: &[],
-            text: "the two-phase commit guard for Citus is missing or disabled, so a write to a distributed table can commit \
-                   without its event or inbox row; run `countersign migrate`"
-                .to_owned(),
-        }))
+        Ok(self.inspect_schema().await?.1)
+    }
+}
+
+pub(super) fn unguarded() -> Finding {
+    Finding {
+        code: "CITUS_UNGUARDED",
+        about: About::Whole("database"),
+        stops: &[],
+        text: "the two-phase commit guard for Citus is missing or disabled, so a write to a distributed table can commit \
+               without its event or inbox row; run `countersign migrate`"
+            .to_owned(),
     }
 }

@@ -1,10 +1,13 @@
 //! Read-only checks of whether a server is supported and whether its schema needs `migrate`.
 
+use super::citus::{HAS_CITUS, UNGUARDED, unguarded};
 use super::source::{CATALOG_DIGEST, LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
+use crate::store::Tx;
+use application_core::health::Finding;
 use application_core::store::StoreError;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::{AssertSqlSafe, FromRow, Row as _};
 
 const OLDEST_MAJOR_VERSION: i32 = 16;
 
@@ -98,17 +101,35 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn schema_presence(&self) -> Result<SchemaPresence, StoreError> {
-        let tables = "2 = (SELECT count(*) FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
-                              AND relname IN ('outbox_event', 'outbox_waiting'))";
-        let functions = "EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('countersign') \
-                                    AND proname = 'partition_of')";
-        Ok(if self.holds_true(tables).await? {
-            SchemaPresence::Present
-        } else if self.holds_true(functions).await? {
-            SchemaPresence::TablesDropped
-        } else {
-            SchemaPresence::Absent
-        })
+        Ok(self.inspect_schema().await?.0)
+    }
+
+    /// Whether the outbox's tables exist, and the finding for a missing Citus guard. Without Citus, that is one query.
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    #[doc(hidden)]
+    pub async fn inspect_schema(&self) -> Result<(SchemaPresence, Option<Finding>), StoreError> {
+        let query = format!(
+            "SELECT 2 = (SELECT count(*) FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
+                            AND relname IN ('outbox_event', 'outbox_waiting')), \
+                    EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('countersign') AND proname = 'partition_of'), \
+                    {HAS_CITUS}"
+        );
+        let read = async |tx: Tx, rows: Vec<PgRow>| {
+            tx.commit().await?;
+            Ok(FromRow::from_row(
+                rows.first().ok_or(sqlx::Error::RowNotFound)?,
+            )?)
+        };
+        let (has_tables, has_functions, has_citus) = self.run_after(&query, read).await?;
+        let presence = match (has_tables, has_functions) {
+            (true, _) => SchemaPresence::Present,
+            (false, true) => SchemaPresence::TablesDropped,
+            (false, false) => SchemaPresence::Absent,
+        };
+        let is_unguarded = has_citus && self.holds_true(&format!("EXISTS ({UNGUARDED})")).await?;
+        Ok((presence, is_unguarded.then(unguarded)))
     }
 
     /// Whether functions or privileges have changed since this release installed them.

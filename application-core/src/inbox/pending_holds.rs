@@ -8,6 +8,9 @@ use domain_core::inbox::{Trouble, TroubleClass};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// The log message for an event that is added.
+pub const HOLDING: &str = "holding an event; check its effects, and then retry or skip it";
+
 /// A record's partition, offset and content.
 type Key = (i32, i64, [u8; 32]);
 

@@ -1,4 +1,7 @@
 //! The context attributes of a `CloudEvent`, in either content mode of the Kafka protocol binding.
+//!
+//! This reader only forwards metadata, so it accepts quoted headers and numeric attributes. The reader that derives a record's
+//! id and payload must not, or such records would get other ids than those that inboxes have stored.
 
 use super::metadata::{ATTRIBUTE_PREFIX, CONTENT_TYPE};
 use super::{Captured, key_text};

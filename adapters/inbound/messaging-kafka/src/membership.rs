@@ -24,8 +24,6 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// The default time for a revoked partition to finish its work in flight.
-pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// How long to retry fetching the committed offsets before the session is restarted.
 const OFFSET_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the polling thread waits for the database to choose the first offsets, and to save the last ones.

@@ -4,7 +4,7 @@ use crate::checkpoints::Checkpoints;
 use crate::dead_letters::DeadLetterTopic;
 use crate::error::ConsumerError;
 use crate::member::Member;
-use crate::membership::{Client, GRACE, Membership};
+use crate::membership::{Client, Membership};
 use crate::memory::{Prefetcher, Share, Wakeup};
 use crate::mode::Mode;
 use crate::partition::FailOnPanic;
@@ -14,6 +14,7 @@ use crate::shared::Shared;
 use crate::status::ConsumerStatus;
 use crate::sync::{StopOnDrop, lock};
 use crate::time::Sleep;
+use application_core::inbox::DRAIN_TIMEOUT;
 use application_core::inbox::consume::{Consume, DeadLetters, Reading};
 use application_core::inbox::ports::CheckpointOwner;
 use domain_core::failure::{Certainty, Failure, FailureClass};
@@ -146,7 +147,7 @@ impl Member {
             stored: Arc::default(),
             releases: Semaphore::new(CONCURRENT_RELEASES),
         });
-        let grace = by_key.map_or(GRACE, |by_key| by_key.policy.drain_timeout);
+        let grace = by_key.map_or(DRAIN_TIMEOUT, |by_key| by_key.policy.drain_timeout);
         let membership = Membership {
             shared: Arc::clone(&shared),
             grace: self.drain_timeout.unwrap_or(grace),

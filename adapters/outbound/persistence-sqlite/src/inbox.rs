@@ -5,7 +5,8 @@
 use crate::SqliteStore;
 use crate::errors::Fault;
 use crate::store::commit;
-use application_core::inbox::pending_holds::PendingHolds;
+use application_core::inbox::HANDLER_TIMEOUT;
+use application_core::inbox::pending_holds::{HOLDING, PendingHolds};
 use application_core::inbox::ports::call_handler;
 use application_core::inbox::ports::{
     ApplyError, Consumer, Handler, Headers, HoldOutcome, Inbox, Later, Received, Record,
@@ -24,7 +25,6 @@ const THIS_SCOPE: &str =
     "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND scope = $4";
 const THIS_RECORD: &str = "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5";
 
-const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
 const ENDED: &str = "the handler rolled its transaction back. Its later writes may have committed, and a retry would repeat them";
 
 /// One consumer's inbox in a SQLite file.
@@ -101,7 +101,7 @@ impl SqliteInbox {
             subscription = %self.consumer,
             event_id = event.event_id.as_str(),
             reason = ENDED,
-            "holding an event; check its effects, and then retry or skip it"
+            "{HOLDING}"
         );
         self.pending_holds.add(event, ENDED);
         Ok(None)

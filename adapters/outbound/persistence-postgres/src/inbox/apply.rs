@@ -5,6 +5,7 @@ use super::handle::PostgresInbox;
 use crate::errors::{Fault, describe, describe_answer};
 use crate::guard::{self, ABORTED, Ended};
 use crate::store::REPEATS;
+use application_core::inbox::pending_holds::HOLDING;
 use application_core::inbox::ports::{ApplyError, Later, Received};
 use application_core::store::StoreError;
 use application_core::{Cause, causes};
@@ -132,7 +133,7 @@ fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) 
             subscription = %inbox.consumer,
             event_id = event.event_id.as_str(),
             reason,
-            "holding an event; check its effects, and then retry or skip it"
+            "{HOLDING}"
         );
         inbox.pending_holds.add(event, &reason);
     }

@@ -5,6 +5,7 @@ use crate::PostgresStore;
 use crate::connection::Pool;
 use application_core::inbox::pending_holds::PendingHolds;
 use application_core::inbox::ports::{Consumer, DatabaseEpoch, Endpoint, Handler, Received};
+use application_core::inbox::{DRAIN_TIMEOUT, HANDLER_TIMEOUT};
 use domain_core::identity::ContractId;
 use sqlx::postgres::PgArguments;
 use sqlx::query::Query;
@@ -14,10 +15,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-
-const HANDLER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The Kafka consumer's default.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One consumer's inbox.
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use crate::store::Tx;
 use application_core::relay::ports::PublishedContract;
 use application_core::store::StoreError;
 use application_core::wire::Formats;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::AssertSqlSafe;
 
 impl PostgresStore {
     /// Whether the database is marked as a development database. Works on any version of the schema.
@@ -67,16 +67,12 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn journal_offset_base(&self, journal_is_empty: bool) -> Result<i64, StoreError> {
-        self.run(async |mut tx| {
-            let base = "UPDATE countersign.outbox_development \
-                        SET offset_base = greatest(offset_base, \
-                        (SELECT max(record_offset) FROM countersign.inbox_hold WHERE $1)) \
-                        RETURNING offset_base";
-            let row = tx.one(sqlx::query(base).bind(journal_is_empty)).await?;
-            tx.commit().await?;
-            Ok(row.try_get(0)?)
-        })
-        .await
+        let base = "UPDATE countersign.outbox_development \
+                    SET offset_base = greatest(offset_base, \
+                    (SELECT max(record_offset) FROM countersign.inbox_hold WHERE $1)) \
+                    RETURNING offset_base";
+        let base = || sqlx::query(base).bind(journal_is_empty);
+        Ok(self.run_query(base).await?.scalar()?)
     }
 
     /// Records that the events up to a position go to the journal, so that a later `serve` does not miss them in a topic.
@@ -86,12 +82,9 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn mark_journaled(&self, position: i64) -> Result<(), StoreError> {
         let mark = "UPDATE countersign.outbox_reconciliation SET start_position = $1 + 1 WHERE countersign.journal_end() IS NOT NULL AND start_position <= $1";
-        self.run(async |tx| {
-            tx.fetch_and_commit(sqlx::query(mark).bind(position))
-                .await
-                .map(drop)
-        })
-        .await
+        self.run_query(|| sqlx::query(mark).bind(position))
+            .await
+            .map(drop)
     }
 
     /// Publishes contracts in one transaction, replacing published versions that differ. Requires the schema's owner.
@@ -120,8 +113,8 @@ impl PostgresStore {
                     sensitivity, schema, event_type, tombstone) \
                         IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, \
                         $9, $10)";
-                tx.all(with_contract(changed, one, formats)).await?;
-                tx.all(with_contract(PUBLISH_CONTRACT, one, formats))
+                tx.execute(with_contract(changed, one, formats)).await?;
+                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats))
                     .await?;
             }
             tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows")
@@ -159,7 +152,7 @@ async fn has_row(tx: &mut Tx, table: &str, condition: &str) -> Result<bool, Faul
         format!("SELECT WHERE to_regclass('countersign.{table}') IS NOT NULL"),
         format!("SELECT FROM countersign.{table} WHERE {condition} LIMIT 1"),
     ] {
-        if tx.all(sqlx::query(AssertSqlSafe(query))).await?.is_empty() {
+        if !tx.exists(sqlx::query(AssertSqlSafe(query))).await? {
             return Ok(false);
         }
     }

@@ -3,7 +3,6 @@
 use crate::PostgresStore;
 use application_core::store::StoreError;
 use domain_core::instant::DatabaseInstant;
-use sqlx::Row as _;
 
 /// Properties of the server and the connected user.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,19 +25,15 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn fitness(&self) -> Result<Fitness, StoreError> {
-        self.run(async |mut tx| {
-            let asked = sqlx::query(include_str!("sql/fitness.sql"));
-            let rows = tx.all(asked).await?;
-            tx.commit().await?;
-            let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
-            Ok(Fitness {
-                version: row.try_get::<i32, _>("version")?.unsigned_abs(),
-                clock: DatabaseInstant::from_epoch_micros(row.try_get("clock")?),
-                standby: row.try_get("standby")?,
-                durable: row.try_get("durable")?,
-                roles: row.try_get("roles")?,
-            })
+        let read = || sqlx::query(include_str!("sql/fitness.sql"));
+        let rows = self.run_query(read).await?;
+        let row = rows.row()?;
+        Ok(Fitness {
+            version: row.get::<i32>("version")?.unsigned_abs(),
+            clock: DatabaseInstant::from_epoch_micros(row.get("clock")?),
+            standby: row.get("standby")?,
+            durable: row.get("durable")?,
+            roles: row.get("roles")?,
         })
-        .await
     }
 }

@@ -4,12 +4,13 @@
 //! The guard needs no privilege, survives savepoints and works through a pooler in transaction mode.
 
 use crate::PostgresStore;
+use crate::columns::scalar;
 use application_core::sessions::ports::OwnedTransaction;
 use application_core::store::StoreError;
 use application_core::{Cause, causes};
 use sqlx::error::DatabaseError;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::time::Duration;
 
 /// COMMIT runs the query of every holdable cursor that is still open, and this one fails.
@@ -73,7 +74,7 @@ impl Guard {
     /// The statement failed.
     pub async fn arm(tx: &mut PgConnection, may_commit: bool) -> sqlx::Result<Self> {
         let committable = match may_commit {
-            true => Some(tx.fetch_one(TRANSACTION_ID).await?.try_get(0)?),
+            true => Some(scalar(&tx.fetch_one(TRANSACTION_ID).await?)?),
             false => tx.execute(DECLARE).await.map(|_| None)?,
         };
         Ok(Self { committable })
@@ -105,7 +106,7 @@ impl Guard {
         );
         let mut rows = tx.fetch_all(AssertSqlSafe(check)).await?.into_iter();
         let status = rows.next().ok_or(sqlx::Error::RowNotFound)?;
-        let (open, committed): (bool, bool) = (status.try_get(0)?, status.try_get(1)?);
+        let (open, committed): (bool, bool) = sqlx::FromRow::from_row(&status)?;
         let rows = rows.collect();
         match open || committed {
             true => Ok(Released { committed, rows }),
@@ -174,9 +175,8 @@ impl OwnedTransaction for TransactionStatus {
         let status = async |mut tx: crate::store::Tx| {
             // An id from the future fails the function. It belongs to a server that a standby has replaced.
             let status = "SELECT CASE WHEN $1::text::xid8 < pg_current_xact_id() THEN pg_xact_status($1::text::xid8) END";
-            let row = tx.one(sqlx::query(status).bind(self.id)).await?;
-            tx.rollback().await?;
-            Ok(row.try_get::<Option<String>, _>(0)?)
+            let status: Option<String> = tx.scalar(sqlx::query(status).bind(self.id)).await?;
+            tx.rollback().await.map(|()| status)
         };
         // The driver rolls a dropped transaction back in the background. One that outlasts the polls is waiting for
         // an abandoned statement, and will be rolled back too.

@@ -3,9 +3,9 @@
 //! Invariant: the server names the user, because a pooler or the setting `role` can make it differ from the URL's.
 
 use crate::PostgresStore;
+use crate::columns::Rows;
 use crate::errors::{ANY_ROLE, Fault, PrivilegeAdvice};
 use application_core::store::{RECEIPTS_ONLY, StoreError};
-use sqlx::Row as _;
 
 impl PostgresStore {
     /// Names the role that this store's work needs, for the advice in a "permission denied" error.
@@ -61,6 +61,6 @@ impl PostgresStore {
     pub(crate) async fn read_text(&self, query: &str) -> Option<String> {
         let (tx, rows) = self.begin(self.deadline, query).await.ok()?;
         tx.rollback().await.ok()?;
-        rows.first()?.try_get(0).ok()
+        Rows(rows).scalar().ok()
     }
 }

@@ -9,7 +9,6 @@ use application_core::operator::ports::status::{
     AdoptedTable, Deployment, Process, ReportedFinding, StatusStore,
 };
 use application_core::store::StoreError;
-use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl StatusStore for PostgresStore {
@@ -23,45 +22,33 @@ impl StatusStore for PostgresStore {
             .iter()
             .map(|one| one.seconds.cast_signed())
             .collect();
-        self.run(async |tx| {
-            let report = "SELECT countersign.report_process($1, $2, $3, $4, $5::jsonb, $6)";
-            let report = sqlx::query(report)
+        let report = "SELECT countersign.report_process($1, $2, $3, $4, $5::jsonb, $6)";
+        let report = || {
+            sqlx::query(report)
                 .bind(&process.token.as_bytes()[..])
                 .bind(&process.name)
                 .bind(process.version)
                 .bind(findings.iter().any(|one| one.stops_relay))
                 .bind(&json)
-                .bind(&ages);
-            tx.fetch_and_commit(report).await.map(drop)
-        })
-        .await
+                .bind(&ages)
+        };
+        self.run_query(report).await.map(drop)
     }
 
     async fn subscription_health(&self) -> Result<Vec<SubscriptionHealth>, StoreError> {
-        self.run(async |mut tx| {
-            let row = tx
-                .one(sqlx::query(
-                    "SELECT countersign.subscription_health()::text",
-                ))
-                .await?;
-            tx.commit().await?;
-            serde_json::from_str(row.try_get(0)?).map_err(|error| {
-                Fault::Refused(format!("cannot decode the subscriptions' health: {error}"))
-            })
-        })
-        .await
+        let read = || sqlx::query("SELECT countersign.subscription_health()::text");
+        let health = serde_json::from_str(self.run_query(read).await?.scalar()?);
+        Ok(health.map_err(|error| {
+            Fault::Refused(format!("cannot decode the subscriptions' health: {error}"))
+        })?)
     }
 
     async fn deployment(&self) -> Result<Deployment, StoreError> {
-        let inventory = self.run(async |mut tx| {
-            let read = "SELECT countersign.deployment_inventory()::text AS inventory";
-            let row = tx.one(sqlx::query(read)).await?;
-            tx.commit().await?;
-            serde_json::from_str(row.try_get("inventory")?).map_err(|error| {
-                Fault::Refused(format!("cannot decode the list of relays: {error}"))
-            })
-        });
-        let inventory = inventory.await?;
+        let read = "SELECT countersign.deployment_inventory()::text AS inventory";
+        let rows = self.run_query(|| sqlx::query(read)).await?;
+        let inventory = serde_json::from_str(rows.scalar()?).map_err(|error| {
+            Fault::Refused(format!("cannot decode the list of relays: {error}"))
+        })?;
         let (tables, mut findings) = inspect_adoptions(self).await?;
         findings.extend(self.citus_finding().await?);
         Ok(Deployment {

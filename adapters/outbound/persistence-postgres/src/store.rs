@@ -3,15 +3,17 @@
 //! Invariant: every statement has a client-side deadline as well as the server's timeout, because a firewall can drop a
 //! connection silently. A connection is closed after any failure.
 
-use crate::columns::Rows;
+use crate::columns::{Rows, Scalar};
 use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
-use crate::errors::{Fault, PrivilegeAdvice};
+use crate::errors::{Fault, PrivilegeAdvice, Result};
 use crate::heartbeat::Heartbeat;
 use application_core::store::StoreError;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::query::Query;
-use sqlx::{AssertSqlSafe, Executor as _, PgConnection, PgPool, Postgres, SqlStr, Transaction};
+use sqlx::{
+    AssertSqlSafe, Executor as _, FromRow, PgConnection, PgPool, Postgres, SqlStr, Transaction,
+};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,6 +155,14 @@ impl PostgresStore {
         )
     }
 
+    /// Runs one statement in its own transaction. `statement` is called for each attempt.
+    pub(crate) fn run_query<'a>(
+        &'a self,
+        statement: impl Fn() -> Statement<'a> + Send + 'a,
+    ) -> Boxed<'a, Rows> {
+        self.run(move |tx| tx.fetch_and_commit(statement()))
+    }
+
     fn retry<'a, T: Send + 'a>(
         &'a self,
         deadline: Duration,
@@ -282,23 +292,49 @@ impl Tx {
             .unwrap_or_else(|_| Err(late()))
     }
 
-    /// Runs a statement and returns its rows.
-    pub(crate) async fn all(&mut self, query: Statement<'_>) -> Result<Vec<PgRow>, sqlx::Error> {
+    /// Runs a statement and returns its rows undecoded.
+    pub(crate) async fn fetch(&mut self, query: Statement<'_>) -> sqlx::Result<Rows> {
         let deadline = self.deadline;
         let rows = query.persistent(self.prepares).fetch_all(self.connection());
-        timeout_at(deadline, rows)
-            .await
-            .unwrap_or_else(|_| Err(late()))
+        let rows = timeout_at(deadline, rows).await;
+        rows.unwrap_or_else(|_| Err(late())).map(Rows)
     }
 
-    /// Like [`all`](Self::all), for the shared row decoders.
-    pub(crate) async fn fetch(&mut self, query: Statement<'_>) -> sqlx::Result<Rows> {
-        self.all(query).await.map(Rows)
+    /// Runs a statement and decodes its rows.
+    pub(crate) async fn all<T: for<'r> FromRow<'r, PgRow>>(
+        &mut self,
+        query: Statement<'_>,
+    ) -> Result<Vec<T>> {
+        self.fetch(query).await?.all()
     }
 
     /// Runs a statement that returns exactly one row.
-    pub(crate) async fn one(&mut self, query: Statement<'_>) -> sqlx::Result<PgRow> {
-        self.all(query).await?.pop().ok_or(sqlx::Error::RowNotFound)
+    pub(crate) async fn one<T: for<'r> FromRow<'r, PgRow>>(
+        &mut self,
+        query: Statement<'_>,
+    ) -> Result<T> {
+        self.fetch(query).await?.one()
+    }
+
+    /// Runs a statement that returns at most one row.
+    pub(crate) async fn optional<T: for<'r> FromRow<'r, PgRow>>(
+        &mut self,
+        query: Statement<'_>,
+    ) -> Result<Option<T>> {
+        self.fetch(query).await?.optional()
+    }
+
+    /// Runs a statement that returns exactly one value.
+    pub(crate) async fn scalar<T: for<'r> Scalar<'r>>(
+        &mut self,
+        query: Statement<'_>,
+    ) -> Result<T> {
+        self.fetch(query).await?.scalar()
+    }
+
+    /// Whether a statement returns a row.
+    pub(crate) async fn exists(&mut self, query: Statement<'_>) -> Result<bool> {
+        Ok(!self.fetch(query).await?.is_empty())
     }
 
     /// Runs the transaction's last statement and commits.
@@ -307,8 +343,8 @@ impl Tx {
         self.commit().await.map(|()| rows)
     }
 
-    /// Runs a statement; returns how many rows it changed.
-    pub(crate) async fn change(&mut self, query: Statement<'_>) -> Result<u64, sqlx::Error> {
+    /// Runs a statement, discards its rows, and returns how many rows it changed.
+    pub(crate) async fn execute(&mut self, query: Statement<'_>) -> Result<u64, sqlx::Error> {
         let deadline = self.deadline;
         let done = query.persistent(self.prepares).execute(self.connection());
         let done = timeout_at(deadline, done)

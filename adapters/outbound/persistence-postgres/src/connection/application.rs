@@ -5,7 +5,7 @@
 
 use super::Hosts;
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{Executor as _, PgConnection, PgPool, Row as _};
+use sqlx::{Executor as _, FromRow as _, PgConnection, PgPool};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const SETTINGS: [&str; 3] = ["role", "search path", "isolation level"];
@@ -73,8 +73,7 @@ pub(super) async fn has_snapshot_isolation(pool: &PgPool) -> sqlx::Result<bool> 
 
 async fn settings(connection: &mut PgConnection) -> sqlx::Result<[String; 3]> {
     let read = "SELECT current_user::text, current_setting('search_path'), current_setting('transaction_isolation')";
-    let row = connection.fetch_one(read).await?;
-    Ok([row.try_get(0)?, row.try_get(1)?, row.try_get(2)?])
+    <(String, String, String)>::from_row(&connection.fetch_one(read).await?).map(Into::into)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -8,7 +8,7 @@ use super::statements::Statements;
 use super::tls::Tls;
 use crate::errors::{Fault, advise};
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{Connection as _, Executor as _, PgConnection, Row as _};
+use sqlx::{Connection as _, Executor as _, FromRow as _, PgConnection};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -118,7 +118,7 @@ impl Hosts {
         let role =
             "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
         let role = connection.fetch_one(role).await?;
-        let unsuitable = match (role.try_get(0)?, role.try_get(1)?) {
+        let unsuitable = match <(bool, bool)>::from_row(&role)? {
             (true, _) => STANDBY,
             (_, true) if self.rejects_read_only => READ_ONLY,
             _ => return Ok(Ok(connection)),

@@ -10,10 +10,11 @@ use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend};
 use super::turns::Turns;
 use super::{Application, Hosts, RecentFirst};
+use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::{Tx, late};
 use sqlx::postgres::{PgPoolOptions, PgRow};
-use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool, Row as _};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, PgPool};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -410,7 +411,7 @@ async fn begin(
         })?;
     let mut rows = rows.into_iter();
     let row = rows.next().ok_or(sqlx::Error::RowNotFound)?;
-    let read_only: bool = row.try_get("read_only")?;
+    let read_only: bool = Columns(&row).get("read_only")?;
     if hosts.rejects_read_only && read_only {
         return Err(demoted(READ_ONLY));
     }
@@ -419,7 +420,8 @@ async fn begin(
     } else if prepares && is_own {
         verify_backend(connection, &row).await?;
     }
-    Ok((read_only || row.try_get("in_catalog")?, rows.collect()))
+    let read_only = read_only || Columns(&row).get("in_catalog")?;
+    Ok((read_only, rows.collect()))
 }
 
 pub(super) async fn is_usable(

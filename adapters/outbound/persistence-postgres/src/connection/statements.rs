@@ -7,11 +7,10 @@
 //! Invariant: a statement from an earlier transaction is reused only on the backend that prepared it, or through a
 //! pooler that renames statements in order to track them.
 
+use crate::columns::{Columns, scalar};
 use crate::errors::Fault;
 use sqlx::postgres::PgRow;
-use sqlx::{
-    AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
-};
+use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The columns that [`verify_backend`] reads.
@@ -45,16 +44,17 @@ pub(super) async fn verify_backend(
 ) -> Result<(), Fault> {
     // The statement cache is the only per-connection state that sqlx exposes, so a marker statement records the backend.
     // Preparing a cached statement needs no round trip. A full cache hides a move, which leaves detection by error.
-    let marker = format!("SELECT /* backend {} */", row.try_get::<i32, _>("backend")?);
+    let backend: i32 = Columns(row).get("backend")?;
+    let marker = format!("SELECT /* backend {backend} */");
     let cached = connection.cached_statements_size();
     connection
         .prepare(AssertSqlSafe(marker).into_sql_str())
         .await?;
     let moved = cached > 0 && connection.cached_statements_size() > cached;
-    if moved || row.try_get::<Option<bool>, _>("pooled")? == Some(true) {
+    if moved || Columns(row).get::<Option<bool>>("pooled")? == Some(true) {
         let renamed = "SELECT bool_and(NOT starts_with(name, 'sqlx_s_')) IS TRUE FROM pg_prepared_statements \
                         WHERE starts_with(statement, 'SELECT /* backend ')";
-        if !connection.fetch_one(renamed).await?.try_get::<bool, _>(0)? {
+        if !scalar::<bool>(&connection.fetch_one(renamed).await?)? {
             return Err(Fault::Pooled(
                 "the connection pooler does not track prepared statements".to_owned(),
             ));

@@ -6,7 +6,7 @@ use crate::PostgresStore;
 use crate::connection::parse;
 use application_core::Cause;
 use application_core::store::StoreError;
-use sqlx::{Connection as _, Row as _};
+use sqlx::Connection as _;
 
 /// Why a URL cannot be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,16 +64,8 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn store_id(&self) -> Result<String, StoreError> {
-        self.run(async |mut tx| {
-            let id = "SELECT left(store_id::text, 8) AS id FROM countersign.outbox_gate";
-            let rows = tx.all(sqlx::query(id)).await?;
-            tx.commit().await?;
-            Ok(rows
-                .first()
-                .ok_or(sqlx::Error::RowNotFound)?
-                .try_get("id")?)
-        })
-        .await
+        let id = "SELECT left(store_id::text, 8) AS id FROM countersign.outbox_gate";
+        Ok(self.run_query(|| sqlx::query(id)).await?.scalar()?)
     }
 
     /// Tests the connection and credentials of a URL.

@@ -3,22 +3,23 @@
 //! Invariant: a slot is created only for a connector that has never had one.
 
 use crate::PostgresStore;
-use crate::errors::{Fault, Result};
+use crate::columns::Columns;
+use crate::errors::Result;
 use crate::operator::audit;
-use crate::store::Statement;
+use crate::store::Tx;
 use application_core::debezium::ports::cdc::{
     CdcStore, Connector, ExpectedConfig, Gap, NewConnector, Policy, Slot, Survey,
 };
 use application_core::history::ports::topic_reader::Offsets;
 use application_core::history::reconcile::{Comparison, ExpectedEvents, Resent, Sighting};
-use application_core::operator::ports::ActionContext;
+use application_core::operator::ports::rows::Decoded;
+use application_core::operator::ports::{ActionContext, InvalidData};
 use application_core::store::StoreError;
 use async_trait::async_trait;
 use domain_core::cdc::{ConnectorRole, GapCause, Lsn};
 use domain_core::instant::DatabaseInstant;
 use serde_json::json;
-use sqlx::postgres::PgRow;
-use sqlx::{Row as _, query};
+use sqlx::query;
 use std::time::Duration;
 
 /// Unconfirmed events are counted up to this number.
@@ -36,35 +37,10 @@ struct Pending {
 }
 
 impl PostgresStore {
-    async fn cdc_rows<'q>(
-        &self,
-        deadline: Duration,
-        statement: impl Fn() -> Statement<'q> + Sync,
-    ) -> Result<Vec<PgRow>, StoreError> {
-        let run = async |tx: crate::store::Tx| Ok(tx.fetch_and_commit(statement()).await?.0);
-        self.run_for(deadline, run).await
-    }
-
-    async fn cdc_call<'q>(
-        &self,
-        statement: impl Fn() -> Statement<'q> + Sync,
-    ) -> Result<(), StoreError> {
-        self.cdc_rows(self.deadline, statement).await.map(drop)
-    }
-
     /// Runs a statement with a connector's id that may wait for open transactions.
     async fn cdc_step(&self, sql: &'static str, connector: &Connector) -> Result<(), StoreError> {
-        let statement = || query(sql).bind(connector.id);
-        self.cdc_rows(WRITER_WAIT, statement).await.map(drop)
-    }
-
-    async fn cdc_decode<'q, T>(
-        &self,
-        statement: impl Fn() -> Statement<'q> + Sync,
-        decode: impl Fn(&PgRow) -> Result<T>,
-    ) -> Result<Vec<T>, StoreError> {
-        let rows = self.cdc_rows(self.deadline, statement).await?;
-        Ok(rows.iter().map(decode).collect::<Result<_>>()?)
+        let step = |tx: Tx| tx.fetch_and_commit(query(sql).bind(connector.id));
+        self.run_for(WRITER_WAIT, step).await.map(drop)
     }
 }
 
@@ -83,20 +59,19 @@ impl CdcStore for PostgresStore {
                 .bind(policy.allow_ordered)
                 .bind(policy.allow_unvalidated)
         };
-        let decode = |row: &PgRow| {
-            let destinations: Vec<String> = row.try_get("destinations")?;
-            let topics: Vec<String> = row.try_get("topics")?;
-            Ok(Survey {
-                name: row.try_get("name")?,
-                publication: row.try_get("publication")?,
-                logical: row.try_get("logical")?,
-                wal_bounded: row.try_get("wal_bounded")?,
-                other_slots: row.try_get("other_slots")?,
-                routes: destinations.into_iter().zip(topics).collect(),
-                blockers: row.try_get("blockers")?,
-            })
-        };
-        Ok(self.cdc_decode(statement, decode).await?.remove(0))
+        let rows = self.run_query(statement).await?;
+        let row = rows.row()?;
+        let destinations: Vec<String> = row.get("destinations")?;
+        let topics: Vec<String> = row.get("topics")?;
+        Ok(Survey {
+            name: row.get("name")?,
+            publication: row.get("publication")?,
+            logical: row.get("logical")?,
+            wal_bounded: row.get("wal_bounded")?,
+            other_slots: row.get("other_slots")?,
+            routes: destinations.into_iter().zip(topics).collect(),
+            blockers: row.get("blockers")?,
+        })
     }
 
     async fn connector(&self, role: ConnectorRole) -> Result<Option<Connector>, StoreError> {
@@ -105,18 +80,13 @@ impl CdcStore for PostgresStore {
                 .bind(role.as_str())
                 .bind(COUNT_LIMIT)
         };
-        Ok(self
-            .cdc_decode(statement, |row| connector(row, role))
-            .await?
-            .pop())
+        let rows = self.run_query(statement).await?;
+        Ok(rows.each(|row| connector(row, role))?.pop())
     }
 
     async fn current_lsn(&self) -> Result<Lsn, StoreError> {
         let statement = || query("SELECT pg_current_wal_insert_lsn()::text");
-        Ok(self
-            .cdc_decode(statement, |row| lsn(row.try_get(0)?))
-            .await?
-            .remove(0))
+        Ok(lsn(self.run_query(statement).await?.scalar()?)?)
     }
 
     async fn register(&self, new: &NewConnector) -> Result<(), StoreError> {
@@ -124,7 +94,7 @@ impl CdcStore for PostgresStore {
             json!({"topic": topic, "destination": destination, "offsets": offsets})
         });
         let topics = topics.collect::<serde_json::Value>().to_string();
-        self.cdc_call(|| {
+        self.run_query(|| {
             query(
                 "SELECT countersign.cdc_register($1, $2, $3::text::jsonb, $4, $5, $6::text::jsonb)",
             )
@@ -136,25 +106,21 @@ impl CdcStore for PostgresStore {
             .bind(&topics)
         })
         .await
+        .map(drop)
     }
 
     async fn create_slot(&self, connector: &Connector) -> Result<(), StoreError> {
         let missing = "SELECT name FROM countersign.outbox_cdc_connector c \
                         WHERE id = $1 AND start_lsn IS NULL AND NOT retiring \
                           AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = c.name)";
-        let names = self
-            .cdc_decode(
-                || query(missing).bind(connector.id),
-                |row| Ok(row.try_get::<String, _>(0)?),
-            )
-            .await?;
-        for name in &names {
+        let missing = self.run_query(|| query(missing).bind(connector.id)).await?;
+        for name in &missing.scalars::<String>()? {
             // A statement of its own: a transaction that has written cannot create a slot, and one that scans a table
             // meanwhile can fail with "buffer is not owned by resource owner".
             let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
-            self.cdc_rows(WRITER_WAIT, || query(create).bind(name))
-                .await
-                .map_err(explain_replication)?;
+            let create = |tx: Tx| tx.fetch_and_commit(query(create).bind(name));
+            let created = self.run_for(WRITER_WAIT, create).await;
+            created.map_err(explain_replication)?;
         }
         self.cdc_step("SELECT countersign.cdc_record_slot($1)", connector)
             .await
@@ -166,7 +132,7 @@ impl CdcStore for PostgresStore {
         config: &ExpectedConfig,
         policy: Policy,
     ) -> Result<(), StoreError> {
-        self.cdc_call(|| {
+        self.run_query(|| {
             query("SELECT countersign.cdc_reconfigure($1, $2::text::jsonb, $3, $4)")
                 .bind(connector.id)
                 .bind(json!(config).to_string())
@@ -174,6 +140,7 @@ impl CdcStore for PostgresStore {
                 .bind(policy.allow_unvalidated)
         })
         .await
+        .map(drop)
     }
 
     async fn checkpoint(
@@ -182,19 +149,21 @@ impl CdcStore for PostgresStore {
         connect: Lsn,
         slot: Lsn,
     ) -> Result<(), StoreError> {
-        self.cdc_call(|| {
+        self.run_query(|| {
             query("SELECT countersign.cdc_checkpoint($1, $2::text::pg_lsn, $3::text::pg_lsn)")
                 .bind(connector.id)
                 .bind(connect.to_string())
                 .bind(slot.to_string())
         })
         .await
+        .map(drop)
     }
 
     async fn report_gap(&self, connector: &Connector, cause: GapCause) -> Result<(), StoreError> {
         let report = "SELECT countersign.cdc_report_gap($1, $2)";
-        self.cdc_call(|| query(report).bind(connector.id).bind(cause.as_str()))
+        self.run_query(|| query(report).bind(connector.id).bind(cause.as_str()))
             .await
+            .map(drop)
     }
 
     async fn begin_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
@@ -230,14 +199,10 @@ impl ExpectedEvents for Pending {
                 .bind(self.connector)
                 .bind(rewind)
         };
-        let decode = |row: &PgRow| {
-            let offsets = serde_json::from_str(row.try_get("offsets")?);
-            Ok((
-                row.try_get("topic")?,
-                offsets.map_err(|_| invalid("offsets"))?,
-            ))
-        };
-        self.store.cdc_decode(statement, decode).await
+        Ok(self.store.run_query(statement).await?.each(|row| {
+            let offsets = serde_json::from_str(row.get("offsets")?);
+            Ok((row.get("topic")?, offsets.map_err(|_| invalid("offsets"))?))
+        })?)
     }
 
     async fn mark_found(
@@ -261,17 +226,18 @@ impl ExpectedEvents for Pending {
                 .bind(&hashes)
                 .bind(json!(next).to_string())
         };
-        self.store.cdc_call(statement).await
+        self.store.run_query(statement).await.map(drop)
     }
 
     async fn resend_missing(&self, context: &ActionContext) -> Result<Resent, StoreError> {
-        let resend = async |mut tx: crate::store::Tx| {
+        let resend = async |mut tx: Tx| {
             let backfill = query("SELECT taken, resent FROM countersign.cdc_backfill($1, $2, $3)")
                 .bind(self.connector)
                 .bind(RESEND_BATCH)
                 .bind(context.approval.is_some());
-            let row = tx.one(backfill).await?;
-            let (taken, resent) = (count(&row, "taken")?, count(&row, "resent")?);
+            let rows = tx.fetch(backfill).await?;
+            let row = rows.row()?;
+            let (taken, resent) = (count(row, "taken")?, count(row, "resent")?);
             let batch = Resent {
                 resent,
                 lost: taken - resent,
@@ -290,68 +256,65 @@ impl ExpectedEvents for Pending {
     }
 }
 
-fn connector(row: &PgRow, role: ConnectorRole) -> Result<Connector> {
-    let optional_lsn = |column| row.try_get::<Option<&str>, _>(column)?.map(lsn).transpose();
-    let age = |column| -> Result<Duration> {
-        let seconds = row.try_get::<Option<f64>, _>(column)?;
+fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
+    let optional_lsn = |column| row.get::<Option<&str>>(column)?.map(lsn).transpose();
+    let age = |column| -> Decoded<Duration> {
+        let seconds = row.get::<Option<f64>>(column)?;
         Ok(Duration::try_from_secs_f64(seconds.unwrap_or_default()).unwrap_or_default())
     };
-    let gap = |cause| -> Result<Gap> {
+    let gap = |cause| -> Decoded<Gap> {
         Ok(Gap {
             cause: GapCause::from_name(cause).ok_or_else(|| invalid("gap_cause"))?,
-            detected_at: DatabaseInstant::from_epoch_micros(row.try_get("gap_detected_at")?),
-            resolved: row.try_get("gap_resolved")?,
+            detected_at: DatabaseInstant::from_epoch_micros(row.get("gap_detected_at")?),
+            resolved: row.get("gap_resolved")?,
         })
     };
-    let slot = |active| -> Result<Slot> {
+    let slot = |active| -> Decoded<Slot> {
         Ok(Slot {
             active,
-            lost: row.try_get::<Option<bool>, _>("slot_lost")? == Some(true),
+            lost: row.get::<Option<bool>>("slot_lost")? == Some(true),
             confirmed_lsn: optional_lsn("slot_lsn")?,
             retained_bytes: count(row, "retained_bytes")?,
         })
     };
     Ok(Connector {
-        id: row.try_get("id")?,
-        name: row.try_get("name")?,
+        id: row.get("id")?,
+        name: row.get("name")?,
         role,
-        config: serde_json::from_str(row.try_get("config")?).map_err(|_| invalid("config"))?,
-        epoch: row.try_get("epoch")?,
-        active: row.try_get("active")?,
-        retiring: row.try_get("retiring")?,
+        config: serde_json::from_str(row.get("config")?).map_err(|_| invalid("config"))?,
+        epoch: row.get("epoch")?,
+        active: row.get("active")?,
+        retiring: row.get("retiring")?,
         start_lsn: optional_lsn("start_lsn")?,
-        server_changed: row.try_get("server_changed")?,
-        gap: row
-            .try_get::<Option<&str>, _>("gap_cause")?
-            .map(gap)
-            .transpose()?,
+        server_changed: row.get("server_changed")?,
+        gap: row.get::<Option<&str>>("gap_cause")?.map(gap).transpose()?,
         slot: row
-            .try_get::<Option<bool>, _>("slot_active")?
+            .get::<Option<bool>>("slot_active")?
             .map(slot)
             .transpose()?,
-        drift: row.try_get("drift")?,
+        drift: row.get("drift")?,
         comparison: Comparison {
             matched: count(row, "matched")?,
             mismatched: count(row, "mismatched")?,
             missing: count(row, "missing")?,
         },
-        unconfirmed: Option::zip(row.try_get("oldest")?, row.try_get("newest")?),
-        overdue: row.try_get("overdue")?,
+        unconfirmed: Option::zip(row.get("oldest")?, row.get("newest")?),
+        overdue: row.get("overdue")?,
         lag: age("lag")?,
         offset_age: age("offset_age")?,
     })
 }
 
-fn count(row: &PgRow, column: &str) -> Result<u64> {
-    Ok(u64::try_from(row.try_get::<i64, _>(column)?).unwrap_or_default())
+fn count(row: Columns<'_>, column: &str) -> Decoded<u64> {
+    Ok(u64::try_from(row.get::<i64>(column)?).unwrap_or_default())
 }
 
-fn lsn(text: &str) -> Result<Lsn> {
+fn lsn(text: &str) -> Decoded<Lsn> {
     text.parse().map_err(|_| invalid("lsn"))
 }
 
-fn invalid(column: &str) -> Fault {
-    Fault::Refused(format!(
+fn invalid(column: &str) -> InvalidData {
+    InvalidData(format!(
         "column {column} of a CDC connector has an unexpected value"
     ))
 }

@@ -10,7 +10,7 @@ use application_core::operator::ports::reconciliation::{
     Account, Discrepancy, DiscrepancyFilter, NotChecked, ReconciliationStore, Stall, Step,
     WatchedTopic,
 };
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ControlTransaction as _};
 use application_core::store::StoreError;
 use domain_core::authority::Authority;
@@ -129,7 +129,7 @@ async fn observe_log<'t>(
         .bind(starts)
         .bind(bounds.and_then(|one| cleanup_rules::retention_millis(one.cleanup)))
         .bind(bounds.map(|one| one.read_at.elapsed().as_secs_f64()));
-    let is_current: bool = Columns(&tx.one(observe).await?).get("is_current")?;
+    let is_current: bool = tx.fetch(observe).await?.row()?.get("is_current")?;
     Ok(bounds
         .filter(|_| is_current)
         .map_or(&[][..], |one| &one.ends))
@@ -152,8 +152,8 @@ pub(crate) async fn repair(
             .bind(id.as_str())
             .bind(context.approval.is_some())
             .bind(REPAIR_EVENTS);
-    let row = tx.one(repair).await?;
-    let row = Columns(&row);
+    let row = tx.fetch(repair).await?;
+    let row = row.row()?;
     let (past_horizon, unexplained) = (row.count("past_horizon")?, row.count("unexplained")?);
     if row.count("selected")? == 0 {
         return Ok(Err(match (past_horizon, unexplained) {
@@ -187,15 +187,15 @@ pub(crate) async fn acknowledge(
 ) -> Result<Result<Value, Rejection>> {
     // First, because it waits for reconciliation, which locks discrepancies.
     let waive = "SELECT ARRAY(SELECT countersign.waive_verifications($1::jsonb)) AS waived";
-    let waived = tx.one(sqlx::query(waive).bind(filter(action))).await?;
-    let waived: Vec<String> = Columns(&waived).get("waived")?;
+    let waived: Vec<String> = tx.scalar(sqlx::query(waive).bind(filter(action))).await?;
     let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")
         .bind(filter(action));
-    let row = tx.one(acknowledge).await?;
-    let event_ids: Vec<String> = Columns(&row).get("event_ids")?;
+    let rows = tx.fetch(acknowledge).await?;
+    let row = rows.row()?;
+    let event_ids: Vec<String> = row.get("event_ids")?;
     let open = "SELECT FROM countersign.open_discrepancies($1::jsonb, false, 1)";
-    let open = tx.all(sqlx::query(open).bind(filter(action))).await?;
-    Ok(match Columns(&row).count("acknowledged")? {
+    let open = tx.fetch(sqlx::query(open).bind(filter(action))).await?;
+    Ok(match row.count("acknowledged")? {
         0 if waived.is_empty() => Err(Rejection::Unchanged(NO_MATCH.to_owned())),
         count => Ok(json!({
             "acknowledged": count,

@@ -3,7 +3,6 @@
 //! Invariant: a batch commits with its progress and its audit entry, so work resumes after a crash with the next event.
 
 use crate::PostgresStore;
-use crate::columns::Columns;
 use crate::errors::Result;
 use crate::operator::transaction::SELECTING;
 use crate::operator::{audit, bulk};
@@ -13,7 +12,7 @@ use application_core::history::ports::republish::{
 };
 use application_core::operator::execute::Effect;
 use application_core::operator::ports::rows;
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, BulkProgress, BulkTransaction as _, ControlTransaction as _,
     Refusal,
@@ -83,13 +82,13 @@ impl Effect<Tx> for RepublishSelection {
             .bind(self.filter.facts().to_string())
             .bind(i64::from(self.canary))
             .bind(i64::from(self.rate));
-        if tx.change(create).await? == 0 {
+        if tx.execute(create).await? == 0 {
             return Ok(Err(Refusal::Conflict.into()));
         }
         let select =
             sqlx::query("SELECT * FROM countersign.select_republish($1)").bind(id.as_str());
-        let counts = tx.one(select).await?;
-        let counts = Columns(&counts);
+        let counts = tx.fetch(select).await?;
+        let counts = counts.row()?;
         let selected: Option<i64> = counts.get("selected")?;
         match selected {
             None => return Ok(Err(RepublishRefusal::NoReport)),
@@ -115,7 +114,7 @@ impl Effect<Tx> for RepublishSelection {
 pub(crate) async fn any_active(tx: &mut Tx) -> Result<bool> {
     let active = "SELECT FROM countersign.outbox_republish r JOIN countersign.outbox_bulk b USING (bulk_id) \
                    WHERE NOT r.finished AND b.state <> 'PREVIEWED' LIMIT 1";
-    Ok(!tx.all(sqlx::query(active)).await?.is_empty())
+    tx.exists(sqlx::query(active)).await
 }
 
 /// Runs one batch of a republish, and returns the number of events that it processed, or 1 for other progress.
@@ -153,8 +152,8 @@ async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
     let batch = sqlx::query("SELECT * FROM countersign.republish_batch($1, $2)")
         .bind(bulk.id.as_str())
         .bind(allowed.cast_signed());
-    let batch = tx.one(batch).await?;
-    let batch = Columns(&batch);
+    let batch = tx.fetch(batch).await?;
+    let batch = batch.row()?;
     let (queued, finished) = (batch.count("queued")?, batch.get("finished")?);
     let progress = BulkProgress {
         state: bulk.pace.after_republish(stored.state, queued, finished),

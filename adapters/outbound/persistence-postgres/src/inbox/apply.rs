@@ -10,7 +10,6 @@ use application_core::inbox::ports::{ApplyError, Later, Received};
 use application_core::store::StoreError;
 use application_core::{Cause, causes};
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
-use sqlx::Row as _;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -142,13 +141,9 @@ fn hold_unchecked(inbox: &PostgresInbox, ended: Ended, unchecked: &[&Received]) 
 
 /// Counts a handler's failure against the event, unless the database is unavailable or appends are frozen.
 async fn classify_handler_failure(inbox: &PostgresInbox, reason: String) -> ApplyError {
-    let frozen = inbox.store.run(async |mut tx| {
-        let gate = "SELECT admission = 'FROZEN' FROM countersign.outbox_gate";
-        let gate = tx.all(sqlx::query(gate)).await?;
-        tx.commit().await?;
-        Ok(gate.first().map_or(Ok(false), |row| row.try_get(0))?)
-    });
-    match frozen.await {
+    let gate = "SELECT admission = 'FROZEN' FROM countersign.outbox_gate";
+    let gate = inbox.store.run_query(|| sqlx::query(gate)).await;
+    match gate.and_then(|gate| Ok(gate.optional_scalar()?.unwrap_or(false))) {
         Err(error) => ApplyError::Store(error),
         Ok(true) => StoreError::Unavailable("appends are frozen".into()).into(),
         Ok(false) => ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason)),

@@ -5,14 +5,14 @@
 
 use super::forgotten;
 use super::handle::PostgresInbox;
+use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
 use crate::guard::{self, ABORTED, Ended, Guard};
 use crate::store::{self, late};
 use application_core::Cause;
 use application_core::inbox::ports::{Received, call_handler};
 use domain_core::inbox::{Answer, Trouble};
-use sqlx::postgres::PgRow;
-use sqlx::{Postgres, Row as _, Transaction};
+use sqlx::{FromRow as _, Postgres, Transaction};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,17 @@ impl From<sqlx::Error> for BatchError {
     }
 }
 
-/// An attempt, and what a failure of it leaves to know.
+/// A row of `standing.sql`: the first stored record of an event's ordering key, if any, and the event's inbox row.
+struct EventStatus<'r> {
+    partition: Option<i32>,
+    record_offset: Option<i64>,
+    envelope_sha256: Option<&'r [u8]>,
+    troubled: Option<bool>,
+    is_duplicate: Option<bool>,
+}
+from_row!(EventStatus<'r>: partition, record_offset, envelope_sha256, troubled, is_duplicate);
+
+/// One attempt, with the state that is needed to classify its failure.
 pub(super) struct Batch<'e> {
     inbox: &'e PostgresInbox,
     events: &'e [Arc<Received>],
@@ -98,7 +108,7 @@ impl<'e> Batch<'e> {
             _ => "",
         };
         let (tx, rows) = inbox.pool.begin_with(limit, &settings, first).await?;
-        self.guard.committable = rows.first().map(|row| row.try_get(0)).transpose()?;
+        self.guard.committable = rows.first().map(scalar).transpose()?;
         self.reused_statements = tx.reuses_statements();
         Ok(tx)
     }
@@ -147,10 +157,7 @@ impl<'e> Batch<'e> {
         let released = self.guard.release_before(&mut tx, &cutoff).await;
         let released = released.map_err(BatchError::Handler)?;
         self.committed_early = released.committed;
-        let forgotten_before = released
-            .rows
-            .first()
-            .map_or(Ok(None), |row| row.try_get(0))?;
+        let forgotten_before = released.rows.first().map_or(Ok(None), scalar)?;
         for (event, answer) in events.iter().zip(&answers) {
             if *answer == Answer::Applied && forgotten::is_old(event, forgotten_before) {
                 match forgotten::never_read(&inbox.consumer, event) {
@@ -204,14 +211,14 @@ impl<'e> Batch<'e> {
             .bind(record.twin_hash())
             .fetch_one(&mut *tx)
             .await?;
-        let first: Option<i32> = status.try_get("partition")?;
-        let released = match first {
+        let status = EventStatus::from_row(&status)?;
+        let released = match status.partition {
             None => false,
             Some(partition) => {
-                let place = (partition, status.try_get("record_offset")?);
-                let released = place == (record.partition, record.offset)
-                    && status.try_get::<&[u8], _>("envelope_sha256")? == event.envelope_sha256
-                    && !status.try_get::<bool, _>("troubled")?;
+                let released = partition == record.partition
+                    && status.record_offset == Some(record.offset)
+                    && status.envelope_sha256 == Some(&event.envelope_sha256[..])
+                    && status.troubled == Some(false);
                 if !released {
                     let stored = super::holds::store(inbox, record, None)
                         .execute(&mut *tx)
@@ -238,7 +245,7 @@ impl<'e> Batch<'e> {
                 .execute(&mut *tx)
                 .await?;
         }
-        let answer = match status.try_get::<Option<bool>, _>("is_duplicate")? {
+        let answer = match status.is_duplicate {
             Some(true) => Answer::Duplicate,
             Some(false) => return Err(BatchError::Event(event.collision())),
             None => {
@@ -313,17 +320,15 @@ async fn insert_new<'e>(
         .bind(Vec::from_iter(
             events.iter().map(|event| event.record.twin_hash()),
         ));
-    let rows = tx.all(insert).await?;
+    let rows = tx.fetch(insert).await?.0;
     let mut new = HashSet::with_capacity(rows.len());
     if rows.len() == events.len() {
         new.extend(tenants.into_iter().zip(ids));
         return Ok(new);
     }
-    let taken = |row: &PgRow| Ok((row.try_get(0)?, row.try_get(1)?));
-    let taken: HashSet<(String, String)> =
-        rows.iter().map(taken).collect::<Result<_, sqlx::Error>>()?;
-    let is_new =
-        |(tenant, id): &(&str, &str)| taken.contains(&((*tenant).to_owned(), (*id).to_owned()));
+    let inserted = rows.iter().map(<(&str, &str)>::from_row);
+    let inserted = inserted.collect::<sqlx::Result<HashSet<_>>>()?;
+    let is_new = |key: &(&str, &str)| inserted.contains(key);
     new.extend(tenants.into_iter().zip(ids).filter(is_new));
     Ok(new)
 }

@@ -11,8 +11,6 @@ use application_core::inbox::ports::{
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,34 +28,28 @@ impl CheckpointStore for PostgresInbox {
         // A webhook subscription has exactly one topic, so any other is a predecessor.
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
-        self.store
-            .run(async |mut tx| {
-                let find = sqlx::query(find)
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic)
-                    .bind(self.forwarder.is_some());
-                let row = tx.one(find).await?;
-                tx.commit().await?;
-                Ok(match (row.try_get(0)?, row.try_get(1)?) {
-                    (true, _) => StartState::Started,
-                    (false, true) => StartState::TopicWasMissing,
-                    (false, false) => StartState::New,
-                })
-            })
-            .await
+        let find = || {
+            sqlx::query(find)
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(self.forwarder.is_some())
+        };
+        Ok(match self.store.run_query(find).await?.one()? {
+            (true, _) => StartState::Started,
+            (false, true) => StartState::TopicWasMissing,
+            (false, false) => StartState::New,
+        })
     }
 
     async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError> {
         let insert =
             "INSERT INTO countersign.inbox_awaited_topic VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        self.store
-            .run(async |tx| {
-                let insert = sqlx::query(insert)
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic);
-                tx.fetch_and_commit(insert).await.map(drop)
-            })
-            .await
+        let insert = || {
+            sqlx::query(insert)
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+        };
+        self.store.run_query(insert).await.map(drop)
     }
 
     async fn start_at(
@@ -68,18 +60,16 @@ impl CheckpointStore for PostgresInbox {
         offsets: &[i64],
     ) -> Result<bool, StoreError> {
         let start = "SELECT WHERE countersign.start_subscription($1, $2, $3, $4, $5, $6)";
-        self.store
-            .run(async |tx| {
-                let start = sqlx::query(start)
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic)
-                    .bind(group)
-                    .bind(&identity.cluster_id)
-                    .bind(&identity.topic_id)
-                    .bind(offsets);
-                Ok(!tx.fetch_and_commit(start).await?.0.is_empty())
-            })
-            .await
+        let start = || {
+            sqlx::query(start)
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(group)
+                .bind(&identity.cluster_id)
+                .bind(&identity.topic_id)
+                .bind(offsets)
+        };
+        Ok(!self.store.run_query(start).await?.is_empty())
     }
 
     async fn pin_id_rule(
@@ -93,11 +83,9 @@ impl CheckpointStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let pin = query(include_str!("sql/pin_id_rule.sql"));
-                tx.change(pin.bind(rule).bind(is_used).bind(IGNORES_ID_HEADER))
+                tx.execute(pin.bind(rule).bind(is_used).bind(IGNORES_ID_HEADER))
                     .await?;
-                let stored = tx.one(query(read)).await?.try_get(0)?;
-                tx.commit().await?;
-                Ok(stored)
+                tx.fetch_and_commit(query(read)).await?.scalar()
             })
             .await
     }
@@ -106,16 +94,12 @@ impl CheckpointStore for PostgresInbox {
         let pin = "WITH pinned AS (UPDATE countersign.inbox_subscription SET unwraps_unions = true \
                                     WHERE consumer_id = $1 AND $2 AND unwraps_unions IS NULL) \
                    SELECT $2 OR EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND unwraps_unions)";
-        self.store
-            .run(async |mut tx| {
-                let pin = sqlx::query(pin)
-                    .bind(self.consumer.id.as_str())
-                    .bind(unwraps);
-                let stored = tx.one(pin).await?.try_get(0)?;
-                tx.commit().await?;
-                Ok(stored)
-            })
-            .await
+        let pin = || {
+            sqlx::query(pin)
+                .bind(self.consumer.id.as_str())
+                .bind(unwraps)
+        };
+        Ok(self.store.run_query(pin).await?.scalar()?)
     }
 
     async fn resume(
@@ -156,10 +140,10 @@ impl CheckpointStore for PostgresInbox {
                     .bind(&partitions)
                     .bind(&previous)
                     .bind(&finished);
-                let saved: bool = tx.one(save).await?.try_get(0)?;
+                let saved: bool = tx.scalar(save).await?;
                 if saved && filtered > 0 {
                     let count = sqlx::query(count).bind(self.consumer.id.as_str());
-                    tx.change(count.bind(&owner.topic).bind(filtered.cast_signed()))
+                    tx.execute(count.bind(&owner.topic).bind(filtered.cast_signed()))
                         .await?;
                 }
                 tx.commit().await?;
@@ -189,19 +173,16 @@ impl CheckpointStore for PostgresInbox {
             Vec::from_iter(counts.iter().map(|one| value(one).cast_signed()))
         };
         let ages = Vec::from_iter(counts.iter().map(|one| one.age.as_secs_f64()));
-        self.store
-            .run(async |tx| {
-                let save =
-                    sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
-                        .bind(self.consumer.id.as_str())
-                        .bind(member)
-                        .bind(column(|one| one.minute))
-                        .bind(&ages)
-                        .bind(column(|one| one.applied))
-                        .bind(column(|one| one.failed));
-                tx.fetch_and_commit(save).await.map(drop)
-            })
-            .await
+        let save = || {
+            sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
+                .bind(self.consumer.id.as_str())
+                .bind(member)
+                .bind(column(|one| one.minute))
+                .bind(&ages)
+                .bind(column(|one| one.applied))
+                .bind(column(|one| one.failed))
+        };
+        self.store.run_query(save).await.map(drop)
     }
 
     fn is_paused(&self) -> bool {
@@ -209,34 +190,25 @@ impl CheckpointStore for PostgresInbox {
     }
 
     async fn note_incident(&self, code: &str, detail: Option<&str>) -> Result<(), StoreError> {
-        self.store
-            .run(async |tx| {
-                let note = sqlx::query("SELECT countersign.note_incident($1, $2, $3)")
-                    .bind(self.consumer.id.as_str())
-                    .bind(code)
-                    .bind(detail);
-                tx.fetch_and_commit(note).await.map(drop)
-            })
-            .await
+        let note = || {
+            sqlx::query("SELECT countersign.note_incident($1, $2, $3)")
+                .bind(self.consumer.id.as_str())
+                .bind(code)
+                .bind(detail)
+        };
+        self.store.run_query(note).await.map(drop)
     }
 
     async fn replay_checkpoints(
         &self,
         replay: &CommandId,
     ) -> Result<BTreeMap<i32, i64>, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let read = "SELECT key::integer AS partition, value::bigint AS next_offset \
-                              FROM countersign.inbox_replay, jsonb_each_text(checkpoints) \
-                              WHERE replay_id = $1";
-                let rows = tx.all(sqlx::query(read).bind(replay.as_str())).await?;
-                tx.commit().await?;
-                let entry = |row: &PgRow| -> Result<_, Fault> {
-                    Ok((row.try_get("partition")?, row.try_get("next_offset")?))
-                };
-                rows.iter().map(entry).collect()
-            })
-            .await
+        let read = "SELECT key::integer AS partition, value::bigint AS next_offset \
+                      FROM countersign.inbox_replay, jsonb_each_text(checkpoints) \
+                      WHERE replay_id = $1";
+        let read = || sqlx::query(read).bind(replay.as_str());
+        let rows = self.store.run_query(read).await?;
+        Ok(BTreeMap::from_iter(rows.all()?))
     }
 }
 
@@ -255,7 +227,7 @@ async fn resume(
         .bind(owner.revision)
         .bind(replay)
         .bind(epoch.map(|epoch| epoch.0.as_str()));
-    let Some(current) = tx.all(lock).await?.pop() else {
+    let Some(epoch) = tx.fetch(lock).await?.optional_scalar()? else {
         return tx.rollback().await.map(|()| None);
     };
     let numbers: Vec<_> = partitions.iter().map(|one| one.partition).collect();
@@ -272,12 +244,9 @@ async fn resume(
         .bind(numbers)
         .bind(commits)
         .bind(origins);
-    let mut offsets = BTreeMap::new();
-    for row in tx.all(resume).await? {
-        offsets.insert(row.try_get("partition")?, row.try_get("next_offset")?);
-    }
-    tx.commit().await?;
-    let epoch = DatabaseEpoch(current.try_get("epoch")?);
+    let rows = tx.fetch_and_commit(resume).await?;
+    let offsets = rows.each(|row| Ok((row.get("partition")?, row.get("next_offset")?)))?;
+    let (epoch, offsets) = (DatabaseEpoch(epoch), BTreeMap::from_iter(offsets));
     Ok(Some(ResumePoints { epoch, offsets }))
 }
 
@@ -298,24 +267,19 @@ impl TopicMoveStore for PostgresInbox {
     ) -> Result<Vec<PreviousTopic>, StoreError> {
         // A webhook subscription has exactly one topic.
         let single_topic = self.forwarder.is_some();
-        self.store
-            .run(async |mut tx| {
-                let read = sqlx::query("SELECT * FROM countersign.previous_topics($1, $2, $3, $4)")
-                    .bind(self.consumer.id.as_str())
-                    .bind(topic)
-                    .bind(declared)
-                    .bind(single_topic);
-                let rows = tx.all(read).await?;
-                tx.commit().await?;
-                let previous = |row: &PgRow| -> Result<_, Fault> {
-                    Ok(PreviousTopic {
-                        name: row.try_get("topic")?,
-                        is_read: row.try_get("is_read")?,
-                    })
-                };
-                rows.iter().map(previous).collect()
+        let read = || {
+            sqlx::query("SELECT * FROM countersign.previous_topics($1, $2, $3, $4)")
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(declared)
+                .bind(single_topic)
+        };
+        Ok(self.store.run_query(read).await?.each(|row| {
+            Ok(PreviousTopic {
+                name: row.get("topic")?,
+                is_read: row.get("is_read")?,
             })
-            .await
+        })?)
     }
 
     async fn complete_move(&self, from: &str, to: &str, group: &str) -> Result<(), StoreError> {
@@ -327,7 +291,7 @@ impl TopicMoveStore for PostgresInbox {
                         .bind(from)
                         .bind(to)
                         .bind(group);
-                tx.change(complete).await?;
+                tx.execute(complete).await?;
                 tx.commit().await
             })
             .await

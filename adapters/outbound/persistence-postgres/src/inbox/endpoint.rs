@@ -6,14 +6,11 @@
 use super::handle::PostgresInbox;
 use super::{forgotten, holds};
 use crate::errors::Fault;
-use crate::store::Tx;
+use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{ApplyError, Endpoint, FailedAttempt, Received};
 use application_core::store::StoreError;
 use domain_core::identity::{EventId, TenantId};
 use domain_core::inbox::{Answer, Trouble};
-use sqlx::postgres::PgArguments;
-use sqlx::query::Query;
-use sqlx::{Postgres, Row as _};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -191,24 +188,16 @@ async fn transact(
     }
     let mut results = vec![Screening::Answered(Answer::Applied); group.len()];
     if !screened.is_empty() {
-        let rows = tx
-            .all(
-                with_events(
-                    inbox.query(include_str!("sql/screen.sql")),
-                    group,
-                    &screened,
-                )
-                .bind(inbox.epoch()),
-            )
-            .await?;
+        let screen = inbox.query(include_str!("sql/screen.sql"));
+        let screen = with_events(screen, group, &screened).bind(inbox.epoch());
+        let rows = tx.fetch(screen).await?.0;
         for (index, row) in screened.into_iter().zip(rows) {
             let event = &*group[index].event;
-            let (same_document, is_next): (Option<bool>, Option<bool>) =
-                (row.try_get(0)?, row.try_get(1)?);
-            let mut is_forgotten =
-                same_document.is_none() && forgotten::is_old(event, row.try_get(2)?);
+            let (same_document, is_next, cutoff): (Option<bool>, Option<bool>, _) =
+                sqlx::FromRow::from_row(&row)?;
+            let mut is_forgotten = same_document.is_none() && forgotten::is_old(event, cutoff);
             if is_forgotten && let Some(proof) = forgotten::never_read(&inbox.consumer, event) {
-                is_forgotten = tx.all(proof).await?.is_empty();
+                is_forgotten = !tx.exists(proof).await?;
             }
             results[index] = match (same_document, is_next) {
                 (Some(true), _) => {
@@ -218,7 +207,7 @@ async fn transact(
                 (Some(false), _) => Screening::Rejected(event.collision()),
                 _ if is_forgotten => Screening::Rejected(forgotten::trouble()),
                 (None, Some(false)) => {
-                    match tx.change(holds::store(inbox, &event.record, None)).await? {
+                    match tx.execute(holds::store(inbox, &event.record, None)).await? {
                         0 => Screening::Full,
                         _ => Screening::Answered(Answer::Stored),
                     }
@@ -232,9 +221,10 @@ async fn transact(
         if !delivered.is_empty() {
             let record = inbox.query(include_str!("sql/delivered.sql"));
             let mut contested = Vec::new();
-            for row in tx.all(with_events(record, group, &delivered)).await? {
-                let place = usize::try_from(row.try_get::<i64, _>(0)? - 1).ok();
-                contested.extend(place.and_then(|place| delivered.get(place)));
+            let record = with_events(record, group, &delivered);
+            for (number,) in tx.all::<(i64,)>(record).await? {
+                let index = usize::try_from(number - 1).ok();
+                contested.extend(index.and_then(|index| delivered.get(index)));
             }
             delivered = contested;
         }
@@ -248,10 +238,10 @@ async fn transact(
 
 /// Binds the selected events as one array per column.
 fn with_events(
-    query: Query<'static, Postgres, PgArguments>,
+    query: Statement<'static>,
     group: &[Request],
     selected: &[usize],
-) -> Query<'static, Postgres, PgArguments> {
+) -> Statement<'static> {
     let events = || selected.iter().map(|index| &*group[*index].event);
     query
         .bind(Vec::from_iter(events().map(Received::tenant_scope)))

@@ -3,14 +3,13 @@
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{Consumer, Record};
-use sqlx::Row as _;
 
 /// An envelope's header is shorter than this, so the rest of a value need not be sent.
 const HEADER_BYTES: usize = 4_096;
 
 /// Whether each record is of an erased event, in the order given.
 pub(super) async fn erased(
-    mut tx: Tx,
+    tx: Tx,
     consumer: &Consumer,
     records: &[Record],
 ) -> Result<Vec<bool>, Fault> {
@@ -27,7 +26,5 @@ pub(super) async fn erased(
         .bind(Vec::from_iter(each().map(|one| one.offset)))
         .bind(Vec::from_iter(each().map(|one| one.headers.id.as_deref())))
         .bind(Vec::from_iter(heads));
-    let row = tx.one(check).await?;
-    tx.commit().await?;
-    Ok(row.try_get("erased")?)
+    tx.fetch_and_commit(check).await?.scalar()
 }

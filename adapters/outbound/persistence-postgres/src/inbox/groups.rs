@@ -5,29 +5,20 @@ use crate::PostgresStore;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{CopyRefusal, GroupCheck, GroupRole, GroupStore};
+use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
-use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl GroupStore for PostgresStore {
     async fn own_group(&self, configured: &str) -> Result<String, StoreError> {
-        self.run(async |mut tx| {
-            let name = sqlx::query("SELECT countersign.own_group($1) AS name").bind(configured);
-            let row = tx.one(name).await?;
-            tx.commit().await?;
-            Ok(row.try_get("name")?)
-        })
-        .await
+        let name = || sqlx::query("SELECT countersign.own_group($1) AS name").bind(configured);
+        Ok(self.run_query(name).await?.scalar()?)
     }
 
     async fn unchecked_groups(&self, configured: &[String]) -> Result<Vec<String>, StoreError> {
-        self.run(async |mut tx| {
-            let names = "SELECT ARRAY(SELECT countersign.unchecked_groups($1)) AS names";
-            let row = tx.one(sqlx::query(names).bind(configured)).await?;
-            tx.commit().await?;
-            Ok(row.try_get("names")?)
-        })
-        .await
+        let names = "SELECT ARRAY(SELECT countersign.unchecked_groups($1)) AS names";
+        let names = || sqlx::query(names).bind(configured);
+        Ok(self.run_query(names).await?.scalar()?)
     }
 
     async fn check_group(&self, check: GroupCheck<'_>) -> Result<Option<i64>, StoreError> {
@@ -39,20 +30,16 @@ impl GroupStore for PostgresStore {
             GroupRole::Member(rank) => Some(rank),
             GroupRole::Observer | GroupRole::Candidate => None,
         };
-        self.run(async |mut tx| {
-            let rank =
-                sqlx::query("SELECT countersign.check_group($1, $2, $3, $4, $5, $6) AS rank")
-                    .bind(check.group)
-                    .bind(check.cluster)
-                    .bind(&ranks)
-                    .bind(&hosts)
-                    .bind(held)
-                    .bind(check.role == GroupRole::Candidate);
-            let row = tx.one(rank).await?;
-            tx.commit().await?;
-            Ok(row.try_get("rank")?)
-        })
-        .await
+        let rank = || {
+            sqlx::query("SELECT countersign.check_group($1, $2, $3, $4, $5, $6) AS rank")
+                .bind(check.group)
+                .bind(check.cluster)
+                .bind(&ranks)
+                .bind(&hosts)
+                .bind(held)
+                .bind(check.role == GroupRole::Candidate)
+        };
+        Ok(self.run_query(rank).await?.scalar()?)
     }
 
     async fn refusal(&self) -> Result<Option<CopyRefusal>, StoreError> {
@@ -77,7 +64,7 @@ impl PostgresStore {
             let refusal = refusal(&mut tx).await?;
             if refusal.is_none() {
                 let mark = sqlx::query("SELECT countersign.mark_served()");
-                tx.change(mark).await?;
+                tx.execute(mark).await?;
             }
             tx.commit().await?;
             Ok(refusal)
@@ -98,17 +85,14 @@ impl PostgresStore {
         group: &str,
         vacated: Option<&str>,
     ) -> Result<Option<String>, StoreError> {
-        self.run(async |mut tx| {
-            let change = sqlx::query("SELECT countersign.change_group_prefix($1, $2, $3, $4)")
+        let change = || {
+            sqlx::query("SELECT countersign.change_group_prefix($1, $2, $3, $4)")
                 .bind(subscription)
                 .bind(prefix)
                 .bind(group)
-                .bind(vacated);
-            let row = tx.one(change).await?;
-            tx.commit().await?;
-            Ok(row.try_get(0)?)
-        })
-        .await
+                .bind(vacated)
+        };
+        Ok(self.run_query(change).await?.scalar()?)
     }
 
     /// Whether there is a group that this database has not joined, and in which its original could appear.
@@ -117,13 +101,8 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn has_unjoined_group(&self) -> Result<bool, StoreError> {
-        self.run(async |mut tx| {
-            let exists = "SELECT EXISTS (SELECT FROM countersign.unjoined_groups()) AS found";
-            let row = tx.one(sqlx::query(exists)).await?;
-            tx.commit().await?;
-            Ok(row.try_get("found")?)
-        })
-        .await
+        let exists = "SELECT EXISTS (SELECT FROM countersign.unjoined_groups()) AS found";
+        Ok(self.run_query(|| sqlx::query(exists)).await?.scalar()?)
     }
 
     /// The subscriptions that have stored records and no process, each with its number of records up to 10,000.
@@ -132,28 +111,14 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn unserved_subscriptions(&self) -> Result<Vec<(String, u64)>, StoreError> {
-        self.run(async |mut tx| {
-            let list = "SELECT consumer, records FROM countersign.unserved_subscriptions()";
-            let rows = tx.all(sqlx::query(list)).await?;
-            tx.commit().await?;
-            let mut unserved = Vec::new();
-            for row in rows {
-                let records: i64 = row.try_get("records")?;
-                unserved.push((row.try_get("consumer")?, records.unsigned_abs()));
-            }
-            Ok(unserved)
-        })
-        .await
+        let list = "SELECT consumer, records FROM countersign.unserved_subscriptions()";
+        let rows = self.run_query(|| sqlx::query(list)).await?;
+        Ok(rows.each(|row| Ok((row.get("consumer")?, row.count("records")?)))?)
     }
 }
 
 async fn refusal(tx: &mut Tx) -> Result<Option<CopyRefusal>, Fault> {
     let find = sqlx::query("SELECT group_id, host FROM countersign.refusing_group()");
-    let Some(row) = tx.all(find).await?.pop() else {
-        return Ok(None);
-    };
-    Ok(Some(CopyRefusal {
-        group: row.try_get("group_id")?,
-        host: row.try_get("host")?,
-    }))
+    let found = tx.optional(find).await?;
+    Ok(found.map(|(group, host)| CopyRefusal { group, host }))
 }

@@ -1,13 +1,12 @@
 //! Stores records that a consumer cannot apply, and reads them back after an operator has released them.
 
 use super::handle::PostgresInbox;
+use crate::columns::Columns;
 use crate::errors::Fault;
-use crate::store::Tx;
+use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{Headers, HoldOutcome, Record};
+use application_core::operator::ports::rows::Decoded;
 use domain_core::inbox::Trouble;
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
-use sqlx::{Postgres, Row as _};
 use std::sync::Arc;
 
 /// The statement that stores a failed record, or one blocked behind it, unless the storage limit is reached.
@@ -15,7 +14,7 @@ pub(super) fn store<'q>(
     inbox: &'q PostgresInbox,
     record: &'q Record,
     trouble: Option<&'q Trouble>,
-) -> Query<'q, Postgres, PgArguments> {
+) -> Statement<'q> {
     let Headers {
         id,
         contract_id,
@@ -52,7 +51,7 @@ pub(super) async fn hold(
     record: &Record,
     trouble: &Trouble,
 ) -> Result<HoldOutcome, Fault> {
-    let stored = tx.change(store(inbox, record, Some(trouble))).await?;
+    let stored = tx.execute(store(inbox, record, Some(trouble))).await?;
     tx.commit().await?;
     Ok(if stored == 0 {
         HoldOutcome::Full
@@ -62,7 +61,7 @@ pub(super) async fn hold(
 }
 
 pub(super) async fn released(
-    mut tx: Tx,
+    tx: Tx,
     inbox: &PostgresInbox,
     topic: &str,
     partition: i32,
@@ -72,25 +71,24 @@ pub(super) async fn released(
         .bind(inbox.consumer.effect_generation)
         .bind(topic)
         .bind(partition);
-    let rows = tx.all(released).await?;
-    tx.commit().await?;
+    let rows = tx.fetch_and_commit(released).await?;
     let topic: Arc<str> = topic.into();
-    rows.iter().map(|row| record(&topic, row)).collect()
+    rows.each(|row| record(&topic, row))
 }
 
-pub(super) fn record(topic: &Arc<str>, row: &PgRow) -> Result<Record, Fault> {
+pub(super) fn record(topic: &Arc<str>, row: Columns<'_>) -> Decoded<Record> {
     Ok(Record {
         topic: Arc::clone(topic),
-        partition: row.try_get("partition")?,
-        offset: row.try_get("record_offset")?,
-        key: row.try_get("record_key")?,
-        value: row.try_get("record_value")?,
+        partition: row.get("partition")?,
+        offset: row.get("record_offset")?,
+        key: row.get("record_key")?,
+        value: row.get("record_value")?,
         headers: Headers {
-            id: row.try_get("event_id")?,
-            contract_id: row.try_get("contract_id")?,
-            payload_version: row.try_get("payload_version")?,
-            traceparent: row.try_get("traceparent")?,
-            tracestate: row.try_get("tracestate")?,
+            id: row.get("event_id")?,
+            contract_id: row.get("contract_id")?,
+            payload_version: row.get("payload_version")?,
+            traceparent: row.get("traceparent")?,
+            tracestate: row.get("tracestate")?,
         },
         timestamp: None,
     })

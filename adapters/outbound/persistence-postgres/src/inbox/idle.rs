@@ -3,7 +3,6 @@
 use super::handle::PostgresInbox;
 use crate::PostgresStore;
 use crate::heartbeat::Beat;
-use sqlx::FromRow as _;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -62,11 +61,7 @@ async fn beat(store: PostgresStore) {
         let beats = store.run(async |tx| {
             let query =
                 sqlx::query("SELECT * FROM countersign.inbox_heartbeat($1)").bind(&consumers);
-            let rows = tx.fetch_and_commit(query).await?.0;
-            Ok(rows
-                .iter()
-                .map(Beat::from_row)
-                .collect::<Result<Vec<_>, _>>()?)
+            tx.fetch_and_commit(query).await?.all::<Beat>()
         });
         // After a failure the consumers poll by themselves, and report the cause.
         for beat in beats.await.unwrap_or_default() {

@@ -29,7 +29,6 @@ use application_core::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Answer, Trouble};
 use endpoint::Forwarder;
-use sqlx::Row as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,18 +65,14 @@ impl Inbox for PostgresInbox {
     }
 
     async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let forget = sqlx::query(include_str!("sql/forget.sql"))
-                    .bind(self.consumer.id.as_str())
-                    .bind(older_than.as_secs_f64())
-                    .bind(i64::from(most));
-                let forgotten = tx.all(forget).await?;
-                tx.commit().await?;
-                let forgotten = forgotten.first().ok_or(sqlx::Error::RowNotFound)?;
-                Ok(forgotten.try_get::<i64, _>("forgotten")?.unsigned_abs())
-            })
-            .await
+        let forget = || {
+            sqlx::query(include_str!("sql/forget.sql"))
+                .bind(self.consumer.id.as_str())
+                .bind(older_than.as_secs_f64())
+                .bind(i64::from(most))
+        };
+        let forgotten: i64 = self.store.run_query(forget).await?.scalar()?;
+        Ok(forgotten.unsigned_abs())
     }
 
     async fn dead_lettered(&self, record: &Record, trouble: &Trouble) -> Result<(), StoreError> {

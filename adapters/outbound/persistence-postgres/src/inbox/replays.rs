@@ -1,17 +1,18 @@
 //! The consumer's side of replays: finds requested ones and reports their progress.
 
 use super::handle::PostgresInbox;
+use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::inbox::ports::{Consumer, OffsetRange, Replay, ReplayReport, ReplayScope};
+use application_core::operator::ports::InvalidData;
+use application_core::operator::ports::rows::Decoded;
 use domain_core::identity::CommandId;
 use serde_json::Value;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 
 /// The next replay to count. Untried replays come first, and failed ones follow in random order so that none starves.
 pub(super) async fn uncounted(
-    mut tx: Tx,
+    tx: Tx,
     inbox: &PostgresInbox,
     topics: &[&str],
 ) -> Result<Option<Replay>, Fault> {
@@ -21,9 +22,8 @@ pub(super) async fn uncounted(
     let next = sqlx::query(next)
         .bind(inbox.consumer.id.as_str())
         .bind(topics);
-    let next = tx.all(next).await?;
-    tx.commit().await?;
-    next.first().map(|row| read(row, inbox)).transpose()
+    let rows = tx.fetch_and_commit(next).await?;
+    rows.first(|row| read(row, inbox))
 }
 
 /// The next replay to consume.
@@ -37,9 +37,8 @@ pub(super) async fn running(
     let next = sqlx::query(include_str!("sql/running_replay.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(topics);
-    let next = tx.all(next).await?;
-    tx.commit().await?;
-    next.first().map(|row| read(row, inbox)).transpose()
+    let rows = tx.fetch_and_commit(next).await?;
+    rows.first(|row| read(row, inbox))
 }
 
 /// Deletes the held records of cancelled reprocessing replays, which no consumer will retry. Returns their number.
@@ -47,17 +46,17 @@ pub(crate) async fn discard_cancelled_holds(tx: &mut Tx, consumer: &str) -> Resu
     let held = "DELETE FROM countersign.inbox_hold h USING countersign.inbox_replay r \
                  WHERE r.consumer_id = $1 AND r.effect_generation > 0 AND r.state = 'CANCELLED' \
                    AND h.consumer_id = r.consumer_id AND h.effect_generation = r.effect_generation";
-    Ok(tx.change(sqlx::query(held).bind(consumer)).await?)
+    Ok(tx.execute(sqlx::query(held).bind(consumer)).await?)
 }
 
-fn read(row: &PgRow, inbox: &PostgresInbox) -> Result<Replay, Fault> {
+fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
     let damaged = || {
-        Fault::Refused(
+        InvalidData(
             "a replay's stored range (inbox_replay.scope) is invalid; cancel the replay".to_owned(),
         )
     };
     let json = |text: &str| serde_json::from_str::<Value>(text).map_err(|_| damaged());
-    let parts = match row.try_get::<Option<&str>, _>("parts")? {
+    let parts = match row.get::<Option<&str>>("parts")? {
         None => None,
         Some(parts) => {
             let parts = json(parts)?;
@@ -66,16 +65,16 @@ fn read(row: &PgRow, inbox: &PostgresInbox) -> Result<Replay, Fault> {
             Some(parts.ok_or_else(damaged)?)
         }
     };
-    let id = CommandId::parse(row.try_get::<String, _>("replay_id")?);
+    let id = CommandId::parse(row.get::<String>("replay_id")?);
     Ok(Replay {
-        id: id.map_err(|error| Fault::Refused(format!("inbox_replay: {error}")))?,
+        id: id.map_err(|error| InvalidData(format!("inbox_replay: {error}")))?,
         consumer: Consumer {
             id: inbox.consumer.id.clone(),
-            effect_generation: row.try_get("effect_generation")?,
+            effect_generation: row.get("effect_generation")?,
         },
-        topic: row.try_get("topic")?,
-        scope: ReplayScope::from_json(&json(row.try_get("scope")?)?).ok_or_else(damaged)?,
-        rate: u32::try_from(row.try_get::<i64, _>("rate")?).unwrap_or(u32::MAX),
+        topic: row.get("topic")?,
+        scope: ReplayScope::from_json(&json(row.get("scope")?)?).ok_or_else(damaged)?,
+        rate: u32::try_from(row.get::<i64>("rate")?).unwrap_or(u32::MAX),
         parts,
     })
 }
@@ -130,6 +129,6 @@ pub(super) async fn report(
                 .bind(running)
         }
     };
-    tx.change(report).await?;
+    tx.execute(report).await?;
     tx.commit().await
 }

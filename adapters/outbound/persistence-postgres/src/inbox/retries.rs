@@ -2,25 +2,19 @@
 
 use super::handle::PostgresInbox;
 use super::holds;
+use crate::store::Statement;
 use application_core::inbox::ports::{
     DueRecord, HoldOutcome, Outstanding, Record, Response, RetryStore,
 };
 use application_core::store::StoreError;
 use domain_core::inbox::Trouble;
 use domain_core::inbox::schedule::Retry;
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
-use sqlx::{Postgres, Row as _};
 use std::sync::Arc;
 use std::time::Duration;
 
 impl PostgresInbox {
     /// A statement whose first five parameters identify a stored record.
-    fn record_query(
-        &self,
-        sql: &'static str,
-        record: &Record,
-    ) -> Query<'static, Postgres, PgArguments> {
+    fn record_query(&self, sql: &'static str, record: &Record) -> Statement<'static> {
         self.query(sql)
             .bind(&*record.topic)
             .bind(record.partition)
@@ -40,7 +34,7 @@ impl RetryStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let hold = retry.is_none().then_some(trouble);
-                let stored = tx.change(holds::store(self, record, hold)).await?;
+                let stored = tx.execute(holds::store(self, record, hold)).await?;
                 let note = self
                     .record_query(include_str!("sql/note_failure.sql"), record)
                     // After a hold, an operator's retry starts a new schedule.
@@ -50,7 +44,7 @@ impl RetryStore for PostgresInbox {
                     .bind(&trouble.reason)
                     .bind(response.map(|response| response.excerpt.clone()));
                 if stored > 0 {
-                    tx.change(note).await?;
+                    tx.execute(note).await?;
                 }
                 tx.commit().await?;
                 self.retry_scheduled(&record.topic, record.partition);
@@ -70,27 +64,23 @@ impl RetryStore for PostgresInbox {
         except: &[Vec<u8>],
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
-        let read = self.store.run(async |mut tx| {
+        let read = self.store.run(async |tx| {
             let due = self
                 .query(include_str!("sql/due.sql"))
                 .bind(topic)
                 .bind(partition)
                 .bind(except)
                 .bind(i64::try_from(limit).unwrap_or(i64::MAX));
-            let rows = tx.all(due).await?;
-            tx.commit().await?;
+            let rows = tx.fetch_and_commit(due).await?;
             let topic: Arc<str> = topic.into();
-            let due = |row: &PgRow| {
+            rows.each(|row| {
                 Ok(DueRecord {
                     record: holds::record(&topic, row)?,
-                    attempts: row
-                        .try_get::<Option<i32>, _>("attempts")?
-                        .map(i32::unsigned_abs),
-                    failing_for: Duration::from_secs_f64(row.try_get("failing_for")?),
-                    released: row.try_get("released")?,
+                    attempts: row.get::<Option<i32>>("attempts")?.map(i32::unsigned_abs),
+                    failing_for: Duration::from_secs_f64(row.get("failing_for")?),
+                    released: row.get("released")?,
                 })
-            };
-            rows.iter().map(due).collect()
+            })
         });
         match except {
             [] => self.unless_idle(topic, partition, read).await,
@@ -100,55 +90,38 @@ impl RetryStore for PostgresInbox {
     }
 
     async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let query = self.query(include_str!("sql/outstanding.sql"));
-                let row = tx.one(query.bind(topic).bind(partition)).await?;
-                tx.commit().await?;
-                Ok(match row.try_get::<Option<bool>, _>(0)? {
-                    None => Outstanding::Nothing,
-                    Some(false) => Outstanding::Answered,
-                    Some(true) => Outstanding::Unanswered,
-                })
-            })
-            .await
+        let query = || {
+            self.query(include_str!("sql/outstanding.sql"))
+                .bind(topic)
+                .bind(partition)
+        };
+        Ok(match self.store.run_query(query).await?.scalar()? {
+            None => Outstanding::Nothing,
+            Some(false) => Outstanding::Answered,
+            Some(true) => Outstanding::Unanswered,
+        })
     }
 
     async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let query = self.record_query(include_str!("sql/has_successor.sql"), record);
-                let row = tx.one(query).await?;
-                tx.commit().await?;
-                Ok(row.try_get::<bool, _>(0)?)
-            })
-            .await
+        let query = || self.record_query(include_str!("sql/has_successor.sql"), record);
+        Ok(self.store.run_query(query).await?.scalar()?)
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let delete = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 \
-                          AND effect_generation = $2 \
-                             AND topic = $3 AND partition = $4 AND record_offset = $5 \
-                             AND record_value = $6";
-                tx.change(self.record_query(delete, record).bind(&record.value))
-                    .await?;
-                tx.commit().await
-            })
-            .await
+        let delete = "DELETE FROM countersign.inbox_hold WHERE consumer_id = $1 \
+                  AND effect_generation = $2 \
+                     AND topic = $3 AND partition = $4 AND record_offset = $5 \
+                     AND record_value = $6";
+        let delete = || self.record_query(delete, record).bind(&record.value);
+        self.store.run_query(delete).await.map(drop)
     }
 
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let reopen = self
-                    .query(include_str!("sql/reopen.sql"))
-                    .bind(topic)
-                    .bind(outage.as_secs_f64());
-                tx.change(reopen).await?;
-                tx.commit().await
-            })
-            .await
+        let reopen = || {
+            self.query(include_str!("sql/reopen.sql"))
+                .bind(topic)
+                .bind(outage.as_secs_f64())
+        };
+        self.store.run_query(reopen).await.map(drop)
     }
 }

@@ -21,17 +21,15 @@
 use super::handle::PostgresInbox;
 use crate::errors::Fault;
 use crate::jobs::topics::identity;
-use crate::store::Tx;
+use crate::store::{Statement, Tx};
 use application_core::inbox::ports::{
     AttachOutcome, CheckpointStore, ContractFilter, MemberReport, PartitionState, PeerContracts,
     TopicMoveStore, TopicState, TopicStore,
 };
+use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
 use domain_core::identity::{CommandId, ContractId};
 use domain_core::topic::{OffsetStamp, TopicChange, TopicIdentity};
-use sqlx::postgres::{PgArguments, PgRow};
-use sqlx::query::Query;
-use sqlx::{Postgres, Row as _};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -76,13 +74,13 @@ impl TopicStore for PostgresInbox {
         offset: i64,
     ) -> Result<(), StoreError> {
         let subscription = Subscription { inbox: self, topic };
-        self.store
-            .run(async |mut tx| {
-                let adopt = subscription.query(include_str!("sql/adopt_offset.sql"));
-                tx.change(adopt.bind(partition).bind(offset)).await?;
-                tx.commit().await
-            })
-            .await
+        let adopt = || {
+            subscription
+                .query(include_str!("sql/adopt_offset.sql"))
+                .bind(partition)
+                .bind(offset)
+        };
+        self.store.run_query(adopt).await.map(drop)
     }
 
     async fn record_filter(
@@ -96,19 +94,16 @@ impl TopicStore for PostgresInbox {
         if self.consumer.effect_generation != 0 {
             return Ok(());
         }
-        self.store
-            .run(async |tx| {
-                let record =
-                    sqlx::query("SELECT countersign.record_filter($1, $2, $3, $4, $5, $6)")
-                        .bind(self.consumer.id.as_str())
-                        .bind(topic)
-                        .bind(&identity.cluster_id)
-                        .bind(&identity.topic_id)
-                        .bind(contracts)
-                        .bind(next_offsets);
-                tx.fetch_and_commit(record).await.map(drop)
-            })
-            .await
+        let record = || {
+            sqlx::query("SELECT countersign.record_filter($1, $2, $3, $4, $5, $6)")
+                .bind(self.consumer.id.as_str())
+                .bind(topic)
+                .bind(&identity.cluster_id)
+                .bind(&identity.topic_id)
+                .bind(contracts)
+                .bind(next_offsets)
+        };
+        self.store.run_query(record).await.map(drop)
     }
 
     async fn peer_contracts(
@@ -120,26 +115,22 @@ impl TopicStore for PostgresInbox {
         if self.consumer.effect_generation != 0 {
             return Ok(PeerContracts::default());
         }
-        self.store
-            .run(async |tx| {
-                let read = sqlx::query(
-                    "SELECT contracts, is_overdue \
-                     FROM countersign.peer_contracts($1, $2, $3, $4, $5)",
-                )
-                .bind(self.consumer.id.as_str())
-                .bind(topic)
-                .bind(&identity.cluster_id)
-                .bind(&identity.topic_id)
-                .bind(accepted);
-                let rows = tx.fetch_and_commit(read).await?.0;
-                let (contracts, is_overdue) =
-                    sqlx::FromRow::from_row(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
-                Ok(PeerContracts {
-                    contracts,
-                    is_overdue,
-                })
-            })
-            .await
+        let read = || {
+            sqlx::query(
+                "SELECT contracts, is_overdue \
+                 FROM countersign.peer_contracts($1, $2, $3, $4, $5)",
+            )
+            .bind(self.consumer.id.as_str())
+            .bind(topic)
+            .bind(&identity.cluster_id)
+            .bind(&identity.topic_id)
+            .bind(accepted)
+        };
+        let (contracts, is_overdue) = self.store.run_query(read).await?.one()?;
+        Ok(PeerContracts {
+            contracts,
+            is_overdue,
+        })
     }
 
     async fn pin_replay(
@@ -147,49 +138,42 @@ impl TopicStore for PostgresInbox {
         replay: &CommandId,
         observed: &TopicIdentity,
     ) -> Result<TopicIdentity, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let pin = "UPDATE countersign.inbox_replay \
-                          SET cluster_id = coalesce(cluster_id, $2), \
-                          topic_id = coalesce(topic_id, $3) \
-                        WHERE replay_id = $1 RETURNING cluster_id, topic_id";
-                let pin = sqlx::query(pin)
-                    .bind(replay.as_str())
-                    .bind(&observed.cluster_id)
-                    .bind(&observed.topic_id);
-                let row = one(&mut tx, pin).await?;
-                tx.commit().await?;
-                Ok(identity(&row)?)
-            })
-            .await
+        let pin = "UPDATE countersign.inbox_replay \
+                  SET cluster_id = coalesce(cluster_id, $2), \
+                  topic_id = coalesce(topic_id, $3) \
+                WHERE replay_id = $1 RETURNING cluster_id, topic_id";
+        let pin = || {
+            sqlx::query(pin)
+                .bind(replay.as_str())
+                .bind(&observed.cluster_id)
+                .bind(&observed.topic_id)
+        };
+        let (cluster_id, topic_id) = self.store.run_query(pin).await?.one()?;
+        Ok(TopicIdentity {
+            cluster_id,
+            topic_id,
+        })
     }
 
     async fn replay_filter(
         &self,
         replay: &CommandId,
     ) -> Result<Option<ContractFilter>, StoreError> {
-        self.store
-            .run(async |mut tx| {
-                let filter = "SELECT scope::jsonb->>'contract', \
-                          (scope::jsonb->>'payloadVersion')::bigint \
-                            FROM countersign.inbox_replay WHERE replay_id = $1";
-                let row = one(&mut tx, sqlx::query(filter).bind(replay.as_str())).await?;
-                tx.commit().await?;
-                let Some(contract) = row.try_get::<Option<String>, _>(0)? else {
-                    return Ok(None);
-                };
-                let invalid =
-                    || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
-                let version = row
-                    .try_get::<Option<i64>, _>(1)?
-                    .map(u32::try_from)
-                    .transpose();
-                Ok(Some(ContractFilter {
-                    contract: ContractId::parse(contract).map_err(|_| invalid())?,
-                    version: version.map_err(|_| invalid())?,
-                }))
-            })
-            .await
+        let filter = "SELECT scope::jsonb->>'contract', \
+                  (scope::jsonb->>'payloadVersion')::bigint \
+                    FROM countersign.inbox_replay WHERE replay_id = $1";
+        let filter = || sqlx::query(filter).bind(replay.as_str());
+        let (contract, version): (Option<String>, Option<i64>) =
+            self.store.run_query(filter).await?.one()?;
+        let Some(contract) = contract else {
+            return Ok(None);
+        };
+        let invalid = || Fault::Refused(format!("replay {replay} has an invalid contract filter"));
+        let version = version.map(u32::try_from).transpose();
+        Ok(Some(ContractFilter {
+            contract: ContractId::parse(contract).map_err(|_| invalid())?,
+            version: version.map_err(|_| invalid())?,
+        }))
     }
 
     fn checkpoints(&self) -> Option<&dyn CheckpointStore> {
@@ -236,7 +220,7 @@ impl PostgresInbox {
                     .bind(&end)
                     .bind(&truncated)
                     .bind(keep_checkpoints);
-                tx.change(save).await?;
+                tx.execute(save).await?;
                 let state = subscription.state(&mut tx, group).await?;
                 tx.commit().await?;
                 Ok(state)
@@ -252,7 +236,7 @@ struct Subscription<'a> {
 
 impl Subscription<'_> {
     /// A statement with the consumer as `$1` and the topic as `$2`.
-    fn query(&self, sql: &'static str) -> Query<'_, Postgres, PgArguments> {
+    fn query(&self, sql: &'static str) -> Statement<'_> {
         sqlx::query(sql)
             .bind(self.inbox.consumer.id.as_str())
             .bind(self.topic)
@@ -267,10 +251,11 @@ impl Subscription<'_> {
     ) -> Result<AttachOutcome, Fault> {
         let lock = "INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) VALUES ($1, $2, $3) \
                     ON CONFLICT (consumer_id, topic) DO UPDATE SET group_id = $3 RETURNING *";
-        let row = one(tx, self.query(lock).bind(group)).await?;
-        let known = identity(&row)?;
-        let replaced: Vec<Option<String>> = row.try_get("replaced_topic_ids")?;
-        let accepted: Option<String> = row.try_get("accepted_cluster_id")?;
+        let rows = tx.fetch(self.query(lock).bind(group)).await?;
+        let row = rows.row()?;
+        let known = identity(row)?;
+        let replaced: Vec<Option<String>> = row.get("replaced_topic_ids")?;
+        let accepted: Option<String> = row.get("accepted_cluster_id")?;
         let action = match known.change_to(observed) {
             None => None,
             Some(TopicChange::Recreated) if replaced.contains(&observed.topic_id) => {
@@ -283,7 +268,7 @@ impl Subscription<'_> {
             Some(TopicChange::ClusterReplaced) => {
                 let stop = "UPDATE countersign.inbox_subscription SET found_cluster_id = $3 \
                              WHERE consumer_id = $1 AND topic = $2";
-                tx.change(self.query(stop).bind(&observed.cluster_id))
+                tx.execute(self.query(stop).bind(&observed.cluster_id))
                     .await?;
                 return Ok(AttachOutcome::ClusterChanged(
                     known.cluster_id.unwrap_or_default(),
@@ -298,12 +283,12 @@ impl Subscription<'_> {
             .bind(action.is_some())
             .bind(origin.cluster_id)
             .bind(origin.topic_id);
-        tx.change(rekey).await?;
-        tx.change(self.query("SELECT countersign.recount_holds($1, $2)"))
+        tx.execute(rekey).await?;
+        tx.execute(self.query("SELECT countersign.recount_holds($1, $2)"))
             .await?;
         if let Some(action) = action {
             let replace = self.query(include_str!("sql/replace_topic.sql"));
-            tx.change(
+            tx.execute(
                 replace
                     .bind(&observed.cluster_id)
                     .bind(&observed.topic_id)
@@ -316,7 +301,7 @@ impl Subscription<'_> {
                             initial_partitions = coalesce(initial_partitions, (SELECT max(partition) + 1 \
                                 FROM countersign.inbox_partition WHERE consumer_id = $1 AND topic = $2), $5) \
                       WHERE consumer_id = $1 AND topic = $2";
-        tx.change(
+        tx.execute(
             self.query(learn)
                 .bind(&observed.cluster_id)
                 .bind(&observed.topic_id)
@@ -328,28 +313,23 @@ impl Subscription<'_> {
 
     async fn state(&self, tx: &mut Tx, group: &str) -> Result<TopicState, Fault> {
         let state = self.query(include_str!("sql/topic_state.sql"));
-        let rows = tx
-            .all(
-                state
-                    .bind(group)
-                    .bind(self.inbox.consumer.effect_generation),
-            )
-            .await?;
+        let generation = self.inbox.consumer.effect_generation;
+        let rows = tx.fetch(state.bind(group).bind(generation)).await?;
         // A failover can lose the row. The empty stamp makes the member attach again.
-        let Some(first) = rows.first() else {
+        let Some(first) = rows.iter().next() else {
             return Ok(TopicState::default());
         };
         self.inbox
             .is_paused
-            .store(first.try_get("paused")?, Ordering::Relaxed);
+            .store(first.get("paused")?, Ordering::Relaxed);
         let mut partitions = BTreeMap::new();
-        for row in &rows {
-            if let Some(partition) = row.try_get::<Option<i32>, _>("partition")? {
+        for row in rows.iter() {
+            if let Some(partition) = row.get::<Option<i32>>("partition")? {
                 let state = PartitionState {
-                    checkpoint: row.try_get("checkpoint")?,
-                    reset_revision: row.try_get("partition_reset_revision")?,
-                    truncated: row.try_get("truncated")?,
-                    stored: row.try_get::<i64, _>("stored")?.unsigned_abs(),
+                    checkpoint: row.get("checkpoint")?,
+                    reset_revision: row.get("partition_reset_revision")?,
+                    truncated: row.get("truncated")?,
+                    stored: row.count("stored")?,
                 };
                 partitions.insert(partition, state);
             }
@@ -357,15 +337,11 @@ impl Subscription<'_> {
         Ok(TopicState {
             stamp: OffsetStamp {
                 identity: identity(first)?,
-                revision: first.try_get("revision")?,
+                revision: first.get("revision")?,
             },
-            reset_revision: first.try_get("reset_revision")?,
+            reset_revision: first.get("reset_revision")?,
             partitions,
-            recent_loss: first.try_get("recent_loss")?,
+            recent_loss: first.get("recent_loss")?,
         })
     }
-}
-
-async fn one(tx: &mut Tx, query: Query<'_, Postgres, PgArguments>) -> sqlx::Result<PgRow> {
-    tx.all(query).await?.pop().ok_or(sqlx::Error::RowNotFound)
 }

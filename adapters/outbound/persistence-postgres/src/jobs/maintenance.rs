@@ -5,10 +5,9 @@
 use crate::PostgresStore;
 use application_core::health::{AppendObstacle, LaneHead};
 use application_core::jobs::ports::{Depth, MaintenanceStore, TruncatePolicy};
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::rows::Row as _;
 use application_core::store::StoreError;
 use domain_core::lane::Lane;
-use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl MaintenanceStore for PostgresStore {
@@ -18,12 +17,8 @@ impl MaintenanceStore for PostgresStore {
             TruncatePolicy::Always => Some(true),
             TruncatePolicy::Never => Some(false),
         };
-        self.run(async |mut tx| {
-            let maintain = sqlx::query("SELECT countersign.maintain($1)").bind(may_truncate);
-            tx.all(maintain).await?;
-            tx.commit().await
-        })
-        .await
+        let maintain = || sqlx::query("SELECT countersign.maintain($1)").bind(may_truncate);
+        self.run_query(maintain).await.map(drop)
     }
 
     async fn depth(&self) -> Result<Depth, StoreError> {
@@ -35,37 +30,30 @@ impl MaintenanceStore for PostgresStore {
     }
 
     async fn append_obstacles(&self) -> Result<Vec<AppendObstacle>, StoreError> {
-        self.run(async |mut tx| {
-            let row = tx
-                .one(sqlx::query(include_str!("sql/append_obstacles.sql")))
-                .await?;
-            tx.commit().await?;
-            let mut obstacles = Vec::new();
-            if row.try_get("is_read_only")? {
-                obstacles.push(AppendObstacle::ReadOnly(row.try_get("writer")?));
-            }
-            if !row.try_get::<bool, _>("is_published")? {
-                obstacles.push(AppendObstacle::NothingPublished);
-            }
-            Ok(obstacles)
-        })
-        .await
+        let read = || sqlx::query(include_str!("sql/append_obstacles.sql"));
+        let rows = self.run_query(read).await?;
+        let row = rows.row()?;
+        let mut obstacles = Vec::new();
+        if row.get("is_read_only")? {
+            obstacles.push(AppendObstacle::ReadOnly(row.get("writer")?));
+        }
+        if !row.get::<bool>("is_published")? {
+            obstacles.push(AppendObstacle::NothingPublished);
+        }
+        Ok(obstacles)
     }
 
     async fn lane_heads(&self) -> Result<Vec<LaneHead>, StoreError> {
-        self.run(async |tx| {
-            let heads = sqlx::query(include_str!("sql/lane_heads.sql"));
-            tx.fetch_and_commit(heads).await?.each(|row| {
-                let lane = Lane {
-                    number: row.get("lane")?,
-                    destination: row.id("destination")?,
-                    partition: row.get("partition")?,
-                };
-                let position = row.get("position")?;
-                Ok(LaneHead { lane, position })
-            })
-        })
-        .await
+        let heads = || sqlx::query(include_str!("sql/lane_heads.sql"));
+        Ok(self.run_query(heads).await?.each(|row| {
+            let lane = Lane {
+                number: row.get("lane")?,
+                destination: row.id("destination")?,
+                partition: row.get("partition")?,
+            };
+            let position = row.get("position")?;
+            Ok(LaneHead { lane, position })
+        })?)
     }
 
     fn adoptions(&self) -> Option<&dyn application_core::debezium::adopt::AdoptionQueue> {

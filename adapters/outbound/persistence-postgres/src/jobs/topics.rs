@@ -3,13 +3,13 @@
 //! Invariant: a handover is created in the transaction that creates its lanes, so they are never open before it.
 
 use crate::PostgresStore;
+use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::jobs::ports::{Handover, HandoverStore};
+use application_core::operator::ports::rows::Decoded;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 
 #[async_trait::async_trait]
 impl HandoverStore for PostgresStore {
@@ -19,38 +19,29 @@ impl HandoverStore for PostgresStore {
         topic: &str,
         identity: &TopicIdentity,
     ) -> Result<(), StoreError> {
-        self.run(async |mut tx| {
-            let record = sqlx::query(include_str!("sql/record_topic.sql"))
+        let record = || {
+            sqlx::query(include_str!("sql/record_topic.sql"))
                 .bind(destination)
                 .bind(topic)
                 .bind(&identity.cluster_id)
-                .bind(&identity.topic_id);
-            tx.change(record).await?;
-            tx.commit().await
-        })
-        .await
+                .bind(&identity.topic_id)
+        };
+        self.run_query(record).await.map(drop)
     }
 
     async fn due_handovers(&self) -> Result<Vec<Handover>, StoreError> {
-        self.run(async |mut tx| {
-            let rows = tx
-                .all(sqlx::query(include_str!("sql/due_handovers.sql")))
-                .await?;
-            tx.commit().await?;
-            let handover = |row: &PgRow| {
-                Ok(Handover {
-                    destination: row.try_get("destination")?,
-                    binding_revision: row.try_get("binding_revision")?,
-                    topic: row.try_get("topic")?,
-                    old_partitions: row.try_get("old_partitions")?,
-                    groups: row.try_get("groups")?,
-                    identity: identity(row)?,
-                    end_offsets: row.try_get("end_offsets")?,
-                })
-            };
-            rows.iter().map(handover).collect()
-        })
-        .await
+        let due = || sqlx::query(include_str!("sql/due_handovers.sql"));
+        Ok(self.run_query(due).await?.each(|row| {
+            Ok(Handover {
+                destination: row.get("destination")?,
+                binding_revision: row.get("binding_revision")?,
+                topic: row.get("topic")?,
+                old_partitions: row.get("old_partitions")?,
+                groups: row.get("groups")?,
+                identity: identity(row)?,
+                end_offsets: row.get("end_offsets")?,
+            })
+        })?)
     }
 
     async fn save_handover(&self, handover: &Handover) -> Result<(), StoreError> {
@@ -65,7 +56,7 @@ impl HandoverStore for PostgresStore {
                 .bind(&handover.identity.cluster_id)
                 .bind(&handover.identity.topic_id)
                 .bind(&handover.end_offsets);
-            tx.change(save).await?;
+            tx.execute(save).await?;
             tx.commit().await
         })
         .await
@@ -76,7 +67,7 @@ impl HandoverStore for PostgresStore {
             require_active_cluster(&mut tx, handover).await?;
             let complete = "DELETE FROM countersign.outbox_handover WHERE destination = $1 \
                             AND binding_revision = $2";
-            tx.change(
+            tx.execute(
                 sqlx::query(complete)
                     .bind(&handover.destination)
                     .bind(handover.binding_revision),
@@ -93,7 +84,7 @@ async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), 
     let check = sqlx::query("SELECT countersign.is_active_cluster($1, $2) AS active")
         .bind(&handover.destination)
         .bind(&handover.identity.cluster_id);
-    match tx.one(check).await?.try_get("active")? {
+    match tx.scalar(check).await? {
         true => Ok(()),
         false => Err(Fault::Refused(
             "this process is not connected to the cluster that the destination is served on"
@@ -102,9 +93,9 @@ async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), 
     }
 }
 
-pub(crate) fn identity(row: &PgRow) -> sqlx::Result<TopicIdentity> {
+pub(crate) fn identity(row: Columns<'_>) -> Decoded<TopicIdentity> {
     Ok(TopicIdentity {
-        cluster_id: row.try_get("cluster_id")?,
-        topic_id: row.try_get("topic_id")?,
+        cluster_id: row.get("cluster_id")?,
+        topic_id: row.get("topic_id")?,
     })
 }

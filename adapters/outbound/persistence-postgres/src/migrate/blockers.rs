@@ -2,7 +2,7 @@
 
 use super::query::{run, texts};
 use crate::PostgresStore;
-use sqlx::{PgConnection, Row as _};
+use sqlx::PgConnection;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -22,16 +22,9 @@ impl Blockers {
     pub(super) async fn watch(&mut self, store: &PostgresStore) -> Infallible {
         loop {
             sleep(WATCH_INTERVAL).await;
-            let found = store.run(async |tx| {
-                let rows = tx
-                    .fetch_and_commit(sqlx::query(include_str!("blockers.sql")))
-                    .await?;
-                rows.0
-                    .iter()
-                    .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
-                    .collect()
-            });
-            match found.await.map(Self) {
+            let find = || sqlx::query(include_str!("blockers.sql"));
+            let found = store.run_query(find).await;
+            match found.and_then(|rows| Ok(Self(BTreeMap::from_iter(rows.all()?)))) {
                 Ok(found) if found.0.is_empty() => {}
                 Ok(found) => *self = found,
                 Err(_) => std::future::pending().await,

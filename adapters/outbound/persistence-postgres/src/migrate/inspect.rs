@@ -3,11 +3,12 @@
 use super::citus::{HAS_CITUS, UNGUARDED, unguarded};
 use super::source::{CATALOG_DIGEST, LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
+use crate::columns::Rows;
 use crate::store::Tx;
 use application_core::health::Finding;
 use application_core::store::StoreError;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, FromRow, Row as _};
+use sqlx::{AssertSqlSafe, FromRow};
 
 const OLDEST_MAJOR_VERSION: i32 = 16;
 
@@ -58,7 +59,7 @@ impl PostgresStore {
                                      (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
         let read = async {
             let rows = super::query::run(&mut connection, settings).await?;
-            let mut platform = judge(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
+            let mut platform = check_platform(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
             let missing = format!(
                 "{} AND EXISTS (SELECT FROM pg_class \
                                  WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event')",
@@ -118,9 +119,7 @@ impl PostgresStore {
         );
         let read = async |tx: Tx, rows: Vec<PgRow>| {
             tx.commit().await?;
-            Ok(FromRow::from_row(
-                rows.first().ok_or(sqlx::Error::RowNotFound)?,
-            )?)
+            Rows(rows).one()
         };
         let (has_tables, has_functions, has_citus) = self.run_after(&query, read).await?;
         let presence = match (has_tables, has_functions) {
@@ -158,22 +157,17 @@ impl PostgresStore {
     }
 
     pub(super) async fn holds_true(&self, condition: &str) -> Result<bool, StoreError> {
-        self.run(async |mut tx| {
-            let query = sqlx::query(AssertSqlSafe(format!("SELECT WHERE {condition}")));
-            let rows = tx.all(query).await?;
-            tx.commit().await?;
-            Ok(!rows.is_empty())
-        })
-        .await
+        let query = || sqlx::query(AssertSqlSafe(format!("SELECT WHERE {condition}")));
+        Ok(!self.run_query(query).await?.is_empty())
     }
 }
 
-fn judge(row: &PgRow) -> sqlx::Result<Platform> {
-    let (version, encoding): (i32, &str) = (row.try_get(0)?, row.try_get(1)?);
-    let has_events: bool = row.try_get(3)?;
+fn check_platform(row: &PgRow) -> sqlx::Result<Platform> {
+    let (version, encoding, asynchronous_commit, has_events, connections): (i32, &str, _, _, i32) =
+        FromRow::from_row(row)?;
     let mut platform = Platform {
-        asynchronous_commit: row.try_get(2)?,
-        connection_limit: row.try_get::<i32, _>(4)?.unsigned_abs(),
+        asynchronous_commit,
+        connection_limit: connections.unsigned_abs(),
         ..Platform::default()
     };
     if version < OLDEST_MAJOR_VERSION {

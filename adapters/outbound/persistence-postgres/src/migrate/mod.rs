@@ -22,10 +22,10 @@ pub use script::{SCHEMA_VERSION, migration_script};
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::store::StoreError;
-use query::{run, texts};
+use query::{all, run, texts};
 use source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
 use sqlx::postgres::PgRow;
-use sqlx::{Connection as _, PgConnection, Row as _};
+use sqlx::{Connection as _, PgConnection};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -176,11 +176,7 @@ async fn step(
         ));
     }
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";
-    let history = run(connection, history).await?;
-    let history = history
-        .iter()
-        .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));
-    let history: Vec<(i64, String)> = history.collect::<sqlx::Result<_>>()?;
+    let history: Vec<(i64, String)> = all(connection, history).await?;
     // A receipts-only schema loses its guard row in this transaction, which must therefore also record the migration
     // of its tables. An earlier release would take them for proof that the migration was applied.
     let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
@@ -267,8 +263,7 @@ async fn repair_sequences(connection: &mut PgConnection) -> sqlx::Result<Vec<Str
                         UPDATE outbox_lane SET revision = revision + 1";
     run(connection, stop_writers).await?;
     let mut changes = texts(connection, include_str!("reorder.sql")).await?;
-    for row in run(connection, LAGGING_SEQUENCES).await? {
-        let (sequence, stored): (String, i64) = (row.try_get(0)?, row.try_get(1)?);
+    for (sequence, stored) in all::<(String, i64)>(connection, LAGGING_SEQUENCES).await? {
         // Unlike setval, RESTART rolls back together with the reordering.
         let restart = format!("ALTER SEQUENCE {sequence} RESTART WITH {}", stored + 1);
         run(connection, &restart).await?;

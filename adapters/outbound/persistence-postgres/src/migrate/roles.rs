@@ -5,7 +5,7 @@
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::AssertSqlSafe;
 
 /// The roles that migrations grant to unconditionally, and that the server lacks.
 pub(super) const MISSING: &str = "SELECT name FROM unnest(ARRAY['countersign_business', 'countersign_relay', \
@@ -38,10 +38,10 @@ impl PostgresStore {
         self.run(async |mut tx| {
             let lock = "SELECT key, pg_advisory_xact_lock(key) \
                         FROM hashtextextended(gen_random_uuid()::text, 0) AS key";
-            let key: i64 = tx.one(sqlx::query(lock)).await?.try_get(0)?;
+            let key: i64 = tx.scalar(sqlx::query(lock)).await?;
             let is_locked = other.run(async |tx| {
                 let probe = sqlx::query("SELECT WHERE NOT pg_try_advisory_xact_lock($1)");
-                Ok(!tx.fetch_and_commit(probe.bind(key)).await?.0.is_empty())
+                Ok(!tx.fetch_and_commit(probe.bind(key)).await?.is_empty())
             });
             let is_locked = is_locked.await;
             tx.commit().await.map(|()| is_locked)
@@ -59,21 +59,11 @@ impl PostgresStore {
         role: &'static str,
         grantee: &Self,
     ) -> Result<String, StoreError> {
-        let user = grantee.run(async |mut tx| {
-            let user: String = tx
-                .one(sqlx::query("SELECT quote_ident(current_user)"))
-                .await?
-                .try_get(0)?;
-            tx.commit().await.map(|()| user)
-        });
-        let user = user.await?;
+        let user = || sqlx::query("SELECT quote_ident(current_user)");
+        let user: String = grantee.run_query(user).await?.scalar()?;
         let grant = format!("GRANT {role} TO {user} WITH INHERIT TRUE");
-        self.run(async |mut tx| {
-            tx.change(sqlx::query(AssertSqlSafe(grant.as_str())))
-                .await?;
-            tx.commit().await
-        })
-        .await?;
+        self.run_query(|| sqlx::query(AssertSqlSafe(grant.as_str())))
+            .await?;
         Ok(user)
     }
 }

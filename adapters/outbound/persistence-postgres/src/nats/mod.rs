@@ -4,12 +4,12 @@
 //! decides which of two concurrent commits is saved.
 
 use crate::PostgresStore;
+use crate::columns::Columns;
 use application_core::nats::ports::{
     Commit, Committed, InteractionStore, ListFilter, Loaded, Summary,
 };
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 
 /// A subquery, so that it is evaluated once and can bound an index scan.
 macro_rules! now_ms {
@@ -45,14 +45,14 @@ impl InteractionStore for PostgresStore {
                    AND e.revision > $2
                   ORDER BY e.revision"
             ));
-            let rows = tx.all(load.bind(id).bind(signed(after))).await?;
+            let rows = tx.fetch(load.bind(id).bind(signed(after))).await?;
             tx.rollback().await?;
-            let first = rows.first().ok_or(sqlx::Error::RowNotFound)?;
-            let entries = rows.iter().filter_map(|row| row.try_get(2).transpose());
+            let (now_ms, revision): (i64, i64) = rows.one()?;
+            let entries = rows.all::<(i64, i64, Option<_>)>()?.into_iter();
             Ok(Loaded {
-                now_ms: unsigned(first, 0)?,
-                revision: unsigned(first, 1)?,
-                entries: entries.collect::<Result<_, _>>()?,
+                now_ms: now_ms.unsigned_abs(),
+                revision: revision.unsigned_abs(),
+                entries: entries.filter_map(|(.., entry)| entry).collect(),
             })
         })
         .await
@@ -71,20 +71,20 @@ impl InteractionStore for PostgresStore {
                 .bind(signed(row.created_ms))
                 .bind(signed(row.updated_ms))
                 .bind(row.due_ms.map(signed));
-            if tx.change(write).await? == 0 {
+            if tx.execute(write).await? == 0 {
                 return tx.rollback().await.map(|()| Committed::Conflict);
             }
             if commit.snapshot && commit.expected > 0 {
                 let delete = sqlx::query(
                     "DELETE FROM countersign.interaction_entry WHERE operation_id = $1",
                 );
-                tx.change(delete.bind(&row.id)).await?;
+                tx.execute(delete.bind(&row.id)).await?;
             }
             let append = sqlx::query(
                 "INSERT INTO countersign.interaction_entry (operation_id, revision, entry) \
                  VALUES ($1, $2, $3)",
             );
-            tx.change(append.bind(&row.id).bind(revision).bind(&commit.entry))
+            tx.execute(append.bind(&row.id).bind(revision).bind(&commit.entry))
                 .await?;
             tx.commit().await.map(|()| Committed::Saved)
         })
@@ -97,7 +97,7 @@ impl InteractionStore for PostgresStore {
         limit: u32,
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
-        self.run(async |mut tx| {
+        self.run(async |tx| {
             let take = sqlx::query(concat!(
                 "WITH due AS (
                      SELECT operation_id, due_ms FROM countersign.interaction_operation
@@ -113,18 +113,10 @@ impl InteractionStore for PostgresStore {
                  )
                  SELECT operation_id FROM due ORDER BY due_ms"
             ));
-            let rows = tx
-                .all(
-                    take.bind(closure_digest)
-                        .bind(i64::from(limit))
-                        .bind(signed(postpone_ms)),
-                )
-                .await?;
-            tx.commit().await?;
-            Ok(rows
-                .iter()
-                .map(|row| row.try_get(0))
-                .collect::<Result<_, _>>()?)
+            let take = take.bind(closure_digest).bind(i64::from(limit));
+            tx.fetch_and_commit(take.bind(signed(postpone_ms)))
+                .await?
+                .scalars()
         })
         .await
     }
@@ -154,9 +146,9 @@ impl InteractionStore for PostgresStore {
                 .bind(id)
                 .bind(&filter.state)
                 .bind(i64::from(filter.limit));
-            let rows = tx.all(list).await?;
+            let rows = tx.fetch(list).await?;
             tx.rollback().await?;
-            Ok(rows.iter().map(summary).collect::<Result<_, _>>()?)
+            rows.each(summary)
         })
         .await
     }
@@ -172,7 +164,7 @@ impl InteractionStore for PostgresStore {
                       LIMIT $2 FOR UPDATE SKIP LOCKED))"
             ));
             let purged = tx
-                .change(purge.bind(signed(age_ms)).bind(i64::from(limit)))
+                .execute(purge.bind(signed(age_ms)).bind(i64::from(limit)))
                 .await?;
             tx.commit().await.map(|()| purged)
         })
@@ -180,22 +172,18 @@ impl InteractionStore for PostgresStore {
     }
 }
 
-fn summary(row: &PgRow) -> sqlx::Result<Summary> {
+fn summary(row: Columns<'_>) -> Decoded<Summary> {
     Ok(Summary {
-        id: row.try_get(0)?,
-        name: row.try_get(1)?,
-        closure_digest: row.try_get(2)?,
-        state: row.try_get(3)?,
-        created_ms: unsigned(row, 4)?,
-        updated_ms: unsigned(row, 5)?,
-        due_ms: row.try_get::<Option<i64>, _>(6)?.map(i64::unsigned_abs),
+        id: row.get("operation_id")?,
+        name: row.get("name")?,
+        closure_digest: row.get("closure_digest")?,
+        state: row.get("state")?,
+        created_ms: row.count("created_ms")?,
+        updated_ms: row.count("updated_ms")?,
+        due_ms: row.get::<Option<i64>>("due_ms")?.map(i64::unsigned_abs),
     })
 }
 
 fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
-}
-
-fn unsigned(row: &PgRow, column: usize) -> sqlx::Result<u64> {
-    row.try_get(column).map(i64::unsigned_abs)
 }

@@ -6,7 +6,6 @@ use application_core::operator::ports::{AuditFilter, rows};
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::identity::EventId;
 use sqlx::QueryBuilder;
-use sqlx::Row as _;
 
 /// Appends an entry. Call it as late as possible: it blocks other audit writers until the transaction ends.
 pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
@@ -21,7 +20,7 @@ pub(crate) async fn write(tx: &mut Tx, entry: &AuditEntry) -> Result<()> {
         .bind(&entry.act)
         .bind(&entry.subject)
         .bind(&entry.details);
-    tx.change(audit).await?;
+    tx.execute(audit).await?;
     Ok(())
 }
 
@@ -57,7 +56,7 @@ pub(super) async fn read_document(
 ) -> Result<Option<Vec<u8>>> {
     write(&mut tx, entry).await?;
     let read = sqlx::query(read).bind(event_id.as_str());
-    let document: Option<Vec<u8>> = tx.one(read).await?.try_get(0)?;
+    let document: Option<Vec<u8>> = tx.scalar(read).await?;
     match document {
         Some(_) => tx.commit().await?,
         None => tx.rollback().await?,

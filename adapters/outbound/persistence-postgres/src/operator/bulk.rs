@@ -1,12 +1,11 @@
 //! Statements for bulk actions.
 
 use super::{bulk_holds, identities, view};
-use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::history::ports::republish::RepublishApproval;
 use application_core::operator::actions::Rejection;
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
     ActionContext, BulkItem, BulkProgress, BulkTransaction, RunningBulk, Selection, StoredBulk,
     StoredEvent, rows,
@@ -31,16 +30,16 @@ impl BulkTransaction for Tx {
             .bind(selection.filter.facts().to_string())
             .bind(i64::from(selection.canary))
             .bind(i64::from(selection.rate));
-        if self.change(create).await? == 0 {
+        if self.execute(create).await? == 0 {
             return Ok(None);
         }
         let items = sqlx::query(include_str!("sql/select_bulk.sql"));
         let items = view::bind(items, &selection.filter)
             .bind(id.as_str())
             .bind(selection.includes_unverified());
-        self.change(items).await?;
+        self.execute(items).await?;
         let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
-        Ok(Some(rows::bulk_counts(Columns(&self.one(counts).await?))?))
+        Ok(Some(rows::bulk_counts(self.fetch(counts).await?.row()?)?))
     }
 
     async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>> {
@@ -82,7 +81,7 @@ impl BulkTransaction for Tx {
             .bind(context.reason.as_str())
             .bind(context.reference.as_str())
             .bind(context.approval.as_ref().map(|approval| approval.as_str()));
-        self.change(write).await?;
+        self.execute(write).await?;
         Ok(())
     }
 
@@ -93,7 +92,7 @@ impl BulkTransaction for Tx {
 
     async fn next_items(&mut self, bulk: &RunningBulk, limit: u64) -> Result<Vec<(i64, BulkItem)>> {
         if bulk.disposition == Disposition::Compensate {
-            self.all(sqlx::query("SELECT countersign.join_writers()"))
+            self.execute(sqlx::query("SELECT countersign.join_writers()"))
                 .await?;
         }
         let items = sqlx::query(match bulk.of_held_records {
@@ -115,8 +114,8 @@ impl BulkTransaction for Tx {
     ) -> Result<Result<EventId, Rejection>> {
         let replace = sqlx::query("SELECT * FROM countersign.replace_event($1, $2)");
         let replace = replace.bind(bulk.as_str()).bind(event.details.position);
-        let result = self.one(replace).await?;
-        let result = Columns(&result);
+        let result = self.fetch(replace).await?;
+        let result = result.row()?;
         let refusal: Option<String> = result.get("refusal")?;
         Ok(match refusal {
             Some(refusal) => Err(Rejection::NotAllowed(refusal)),
@@ -127,7 +126,7 @@ impl BulkTransaction for Tx {
     async fn save_refusal(&mut self, id: &CommandId, position: i64, reason: String) -> Result<()> {
         let write = "UPDATE countersign.outbox_bulk_item SET refusal = $3 WHERE bulk_id = $1 AND position = $2";
         let write = sqlx::query(write).bind(id.as_str()).bind(position);
-        self.change(write.bind(reason)).await?;
+        self.execute(write.bind(reason)).await?;
         Ok(())
     }
 
@@ -146,7 +145,7 @@ impl BulkTransaction for Tx {
             .bind(progress.failed)
             .bind(progress.processed())
             .bind(SAVED_UP);
-        self.change(write).await?;
+        self.execute(write).await?;
         Ok(())
     }
 }

@@ -7,13 +7,12 @@ use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::rows;
-use application_core::operator::ports::rows::{Column as _, Decoded};
+use application_core::operator::ports::rows::Decoded;
 use application_core::operator::ports::{Applied, BulkItem, HoldSelection, Refusal, ResumeRequest};
 use domain_core::identity::CommandId;
 use domain_core::inbox::Resume;
 use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
-use sqlx::Row as _;
 
 /// Freezes a selection, or only its `listed` records, and adds its counts to `outcome`.
 pub(super) async fn select(
@@ -31,7 +30,7 @@ pub(super) async fn select(
         .bind(filter.to_string())
         .bind(i64::from(selection.canary))
         .bind(i64::from(selection.rate));
-    if tx.change(create).await? == 0 {
+    if tx.execute(create).await? == 0 {
         // A concurrent command has this id; admission reports it.
         return Ok(Ok(None));
     }
@@ -44,10 +43,10 @@ pub(super) async fn select(
         .bind(wanted.to_string())
         // A released record may be about to succeed, so a bulk skip leaves it alone.
         .bind(selection.how == Resume::Retry);
-    let counts = tx.one(select).await?;
+    let counts = tx.fetch(select).await?;
     outcome["bulkId"] = id.as_str().into();
     for column in ["matched", "scopes", "waiting"] {
-        outcome[column] = counts.try_get::<i64, _>(column)?.into();
+        outcome[column] = counts.row()?.get::<i64>(column)?.into();
     }
     Ok(match outcome["matched"] == 0 {
         true => Err(Refusal::NotHeld),

@@ -4,7 +4,7 @@
 //! Invariant: payloads and published schemas never change, so an event that was validated at the preview stays valid.
 
 use super::{audit, bulk};
-use crate::columns::{Columns, from_row};
+use crate::columns::from_row;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
@@ -17,7 +17,6 @@ use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 use shared_contract::json;
 use shared_contract::schema::Schema;
-use sqlx::{FromRow as _, Row as _};
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
@@ -81,11 +80,12 @@ struct Selected<'c> {
 /// Whether the relay will accept an event's payload. The transaction must have audited the compensation.
 pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
     let find = "SELECT position, contract_id FROM countersign.outbox_status WHERE event_id = $1";
-    let Some(event) = tx.all(sqlx::query(find).bind(id.as_str())).await?.pop() else {
+    let find = sqlx::query(find).bind(id.as_str());
+    let Some((position, contract)) = tx.optional::<(i64, String)>(find).await? else {
         return Ok(false);
     };
-    let versions = Versions::load(tx, event.try_get("contract_id")?).await?;
-    let stored = envelopes(tx, vec![event.try_get("position")?]).await?;
+    let versions = Versions::load(tx, &contract).await?;
+    let stored = envelopes(tx, vec![position]).await?;
     Ok(stored.values().any(|event| {
         let is_accepted =
             |payload| event.prevalidated || versions.check(event.payload_version, payload).is_ok();
@@ -118,10 +118,9 @@ pub(super) async fn preview(
         let message = "Give either a new version (`--to-version`) for invalid payloads, or `--failure TOO_OLD` for expired events. Requeue events with other failures.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
-    if !tx
-        .all(sqlx::query("SELECT WHERE countersign.has_cdc_guard()"))
+    if tx
+        .exists(sqlx::query("SELECT WHERE countersign.has_cdc_guard()"))
         .await?
-        .is_empty()
     {
         let message = "Events cannot be replaced while a production CDC connector exists. Under polling, run `countersign cdc remove` first.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
@@ -151,10 +150,9 @@ async fn select_expired(
     contract: &str,
 ) -> Result<Result<Value, Rejection>> {
     let select = sqlx::query("SELECT * FROM countersign.select_expired($1, $2, $3)");
-    let row = tx
+    let (left_out, examples, more): (i64, Vec<String>, bool) = tx
         .one(select.bind(id.as_str()).bind(contract).bind(MAX_EXPIRED))
         .await?;
-    let (left_out, examples, more) = <(i64, Vec<String>, bool)>::from_row(&row)?;
     let excluded = (left_out > 0).then(|| {
         format!(
             "{left_out} of the events, because {MAYBE_SENT} (starting with {})",
@@ -197,12 +195,9 @@ async fn select_invalid(
         ))));
     }
     let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
-    let found = tx
+    let candidates: Vec<Candidate> = tx
         .all(find.bind(contract).bind(target).bind(MAX_EVENTS))
         .await?;
-    let candidates = found.iter().map(Candidate::from_row);
-    let candidates = candidates.collect::<sqlx::Result<Vec<_>>>()?;
-    drop(found);
     let mut outcome = json!({ "contract": contract, "toVersion": target });
     audit_selection(tx, id, context, &outcome).await?;
 
@@ -243,7 +238,7 @@ async fn audit_selection(
     details: &Value,
 ) -> Result<()> {
     let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
-    tx.all(sqlx::query(lock).bind(OperatorAction::SESSION))
+    tx.execute(sqlx::query(lock).bind(OperatorAction::SESSION))
         .await?;
     audit::write(
         tx,
@@ -276,7 +271,7 @@ async fn create(
         .bind(filter.to_string())
         .bind(i64::from(canary.unwrap_or(0)))
         .bind(i64::from(rate.unwrap_or(0)));
-    Ok(tx.change(create).await? > 0)
+    Ok(tx.execute(create).await? > 0)
 }
 
 async fn save_items(tx: &mut Tx, id: &CommandId, items: &[&Candidate]) -> Result<()> {
@@ -289,14 +284,14 @@ async fn save_items(tx: &mut Tx, id: &CommandId, items: &[&Candidate]) -> Result
         .bind(column(|item| item.event_position))
         .bind(column(|item| item.delivery_generation))
         .bind(column(|item| item.row_version));
-    tx.change(insert).await?;
+    tx.execute(insert).await?;
     Ok(())
 }
 
 /// Saves the size of the selection, and adds it and the id to the outcome.
 async fn add_counts(tx: &mut Tx, id: &CommandId, outcome: &mut Value) -> Result<()> {
     let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
-    let counts = rows::bulk_counts(Columns(&tx.one(counts).await?))?;
+    let counts = rows::bulk_counts(tx.fetch(counts).await?.row()?)?;
     for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {
         outcome[member] = count.into();
     }
@@ -317,12 +312,8 @@ fn page_length(sizes: impl Iterator<Item = i32>) -> usize {
 
 async fn envelopes(tx: &mut Tx, positions: Vec<i64>) -> Result<HashMap<i64, Stored>> {
     let read = sqlx::query("SELECT * FROM countersign.envelopes_to_validate($1)");
-    let mut stored = HashMap::new();
-    for row in &tx.all(read.bind(positions)).await? {
-        let event = Stored::from_row(row)?;
-        stored.insert(event.event_position, event);
-    }
-    Ok(stored)
+    let stored = tx.all::<Stored>(read.bind(positions)).await?.into_iter();
+    Ok(stored.map(|event| (event.event_position, event)).collect())
 }
 
 impl Stored {
@@ -338,8 +329,7 @@ impl Versions {
         let read = "SELECT payload_version, destination, aggregate_type, tombstone, schema \
                       FROM countersign.outbox_contract WHERE contract_id = $1";
         let mut versions = BTreeMap::new();
-        for row in &tx.all(sqlx::query(read).bind(contract)).await? {
-            let version = Version::from_row(row)?;
+        for version in tx.all::<Version>(sqlx::query(read).bind(contract)).await? {
             let schema = Schema::compile(&version.schema).map_err(|error| error.to_string());
             versions.insert(version.payload_version, (version, schema));
         }

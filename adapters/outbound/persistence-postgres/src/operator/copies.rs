@@ -1,15 +1,13 @@
 //! The actions on a database and its copies. Their changes are in `R__5_copies.sql`.
 
-use super::subscriptions::json_of;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use serde_json::Value;
-use sqlx::Row as _;
 
 pub(super) async fn claim(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
     let claim = sqlx::query("SELECT countersign.claim_groups()::text");
-    Ok(match json_of(tx.all(claim).await?.first())? {
+    Ok(match tx.fetch(claim).await?.json()? {
         Value::Null => Err(Rejection::Unchanged(
             "This database has no consumer group to claim. Start its consumers first.".to_owned(),
         )),
@@ -21,20 +19,19 @@ pub(super) async fn claim(tx: &mut Tx) -> Result<Result<Value, Rejection>> {
 pub(super) async fn detach(tx: &mut Tx, confirm: Option<&str>) -> Result<Result<Value, Rejection>> {
     let status = "SELECT left(store_id::text, 8) AS id, countersign.is_in_service() AS in_service \
                     FROM countersign.outbox_gate";
-    let status = tx.one(sqlx::query(status)).await?;
-    let id: &str = status.try_get("id")?;
+    let (id, in_service): (String, bool) = tx.one(sqlx::query(status)).await?;
     let rejection = match confirm {
         Some(given) if given != id => format!(
             "The store ID of this database is not {given}. Check which database you are connected to."
         ),
-        None if status.try_get("in_service")? => format!(
+        None if in_service => format!(
             "This database is in service and is not refused as a copy, so it may be the original. Detaching the \
              original would withhold its pending events. Check which database you are connected to; if it is a copy, \
              confirm with its store ID, {id}."
         ),
         _ => {
             let detach = sqlx::query("SELECT countersign.detach_outbox()::text");
-            return Ok(Ok(json_of(tx.all(detach).await?.first())?));
+            return Ok(Ok(tx.fetch(detach).await?.json()?));
         }
     };
     Ok(Err(Rejection::NotAllowed(rejection)))

@@ -5,7 +5,6 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::{DeliveryStatus, EventTransaction, StoredEvent};
 use domain_core::identity::EventId;
-use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl EventTransaction for Tx {
@@ -14,7 +13,7 @@ impl EventTransaction for Tx {
         let lock = "SELECT FROM countersign.outbox_event_lane e JOIN countersign.outbox_lane l \
                     ON l.lane BETWEEN coalesce(e.lane, 0) AND coalesce(e.lane, 2147483647) \
                  WHERE e.event_id = $1 ORDER BY l.lane FOR NO KEY UPDATE OF l";
-        self.all(sqlx::query(lock).bind(id.as_str())).await?;
+        self.execute(sqlx::query(lock).bind(id.as_str())).await?;
         view::event(self, id).await
     }
 
@@ -26,14 +25,14 @@ impl EventTransaction for Tx {
         let find = sqlx::query(find)
             .bind(id.map(|id| id.as_str()))
             .bind(cause.as_str());
-        Ok(!self.all(find).await?.is_empty())
+        self.exists(find).await
     }
 
     async fn schema_hash(&mut self, event: &StoredEvent) -> Result<Option<String>> {
         let (contract, version) = &event.details.contract;
         let find = "SELECT (SELECT schema_sha256 FROM countersign.outbox_contract WHERE contract_id = $1 AND payload_version = $2)";
         let find = sqlx::query(find).bind(contract).bind(i64::from(*version));
-        Ok(self.one(find).await?.try_get(0)?)
+        self.scalar(find).await
     }
 
     async fn set_status(&mut self, event: &StoredEvent, status: DeliveryStatus) -> Result<()> {
@@ -50,21 +49,22 @@ impl EventTransaction for Tx {
             .bind(details.destination.as_str())
             .bind(details.tenant.as_str())
             .bind(&event.aggregate_id);
-        self.change(write).await?;
+        self.execute(write).await?;
         let release = sqlx::query("SELECT countersign.release_scope($1)").bind(&details.key);
-        self.all(release).await?;
+        self.execute(release).await?;
         Ok(())
     }
 
     async fn resend(&mut self, event: &StoredEvent, _: DeliveryStatus) -> Result<()> {
         let resend = sqlx::query("SELECT countersign.resend(ARRAY[$1])");
-        self.all(resend.bind(event.details.position)).await?;
+        self.execute(resend.bind(event.details.position)).await?;
         Ok(())
     }
 
     async fn set_legal_hold(&mut self, id: &EventId, held: bool) -> Result<Option<bool>> {
         let find = "SELECT position FROM countersign.outbox_event WHERE event_id = $1";
-        let Some(event) = self.all(sqlx::query(find).bind(id.as_str())).await?.pop() else {
+        let find = sqlx::query(find).bind(id.as_str());
+        let Some((position,)) = self.optional::<(i64,)>(find).await? else {
             return Ok(None);
         };
         let change = if held {
@@ -72,7 +72,7 @@ impl EventTransaction for Tx {
         } else {
             "DELETE FROM countersign.outbox_legal_hold WHERE position = $1"
         };
-        let change = sqlx::query(change).bind(event.try_get::<i64, _>("position")?);
-        Ok(Some(self.change(change).await? > 0))
+        let change = sqlx::query(change).bind(position);
+        Ok(Some(self.execute(change).await? > 0))
     }
 }

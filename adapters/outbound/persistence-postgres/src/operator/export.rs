@@ -4,10 +4,9 @@ use super::audit;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::export::ExportPage;
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::rows::Row as _;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::{CommandId, EventId};
-use sqlx::Row as _;
 
 const PAGE_EVENTS: i64 = 200;
 /// A page ends with the envelope that reaches this size.
@@ -42,7 +41,7 @@ pub(super) async fn page(
         };
         audit::write(&mut tx, &entry).await?;
         let read = sqlx::query("SELECT countersign.document($1)").bind(id.as_str());
-        if let Some(envelope) = tx.one(read).await?.try_get::<Option<Vec<u8>>, _>(0)? {
+        if let Some(envelope) = tx.scalar::<Option<Vec<u8>>>(read).await? {
             bytes += envelope.len();
             page.events.push((id, envelope));
         }

@@ -7,7 +7,6 @@ use application_core::operator::ports::failures::{FailingContract, FailingField}
 use application_core::operator::ports::rows::Row as _;
 use domain_core::failure::FailureClass;
 use domain_core::identity::{ContractId, LogicalDestinationId, TenantScope};
-use sqlx::Row as _;
 
 pub(super) async fn contracts(tx: Tx) -> Result<Vec<FailingContract>> {
     let find = sqlx::query("SELECT * FROM countersign.failing_contracts()");
@@ -23,7 +22,7 @@ pub(super) async fn contracts(tx: Tx) -> Result<Vec<FailingContract>> {
 }
 
 pub(super) async fn fields(
-    mut tx: Tx,
+    tx: Tx,
     destination: &LogicalDestinationId,
     contract: &ContractId,
     tenants: Option<&[TenantScope]>,
@@ -32,9 +31,9 @@ pub(super) async fn fields(
         .bind(destination.as_str())
         .bind(contract.as_str())
         .bind(texts(tenants));
-    let found = tx.one(find).await?;
-    tx.commit().await?;
-    let reasons: Vec<String> = found.try_get("reasons")?;
+    let found = tx.fetch_and_commit(find).await?;
+    let found = found.row()?;
+    let reasons: Vec<String> = found.get("reasons")?;
     let reasons = reasons.iter().map(String::as_str);
-    Ok(FailingField::tally(reasons, found.try_get("schemas")?))
+    Ok(FailingField::tally(reasons, found.get("schemas")?))
 }

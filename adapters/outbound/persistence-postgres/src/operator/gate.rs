@@ -2,7 +2,6 @@
 //!
 //! Invariant: the gate changes only while no open transaction has appended (A6).
 
-use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::rows;
@@ -11,7 +10,7 @@ use application_core::operator::ports::{Applied, ControlTransaction, Fence, Refu
 use domain_core::authority::{Authority, Epoch};
 use domain_core::identity::{CommandId, LogicalDestinationId};
 use serde_json::json;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
 /// Locks every lane in ascending order, and invalidates what relays have fetched from them (L6).
@@ -26,21 +25,20 @@ impl ControlTransaction for Tx {
     async fn epoch(&mut self) -> Result<Epoch> {
         let gate =
             "SELECT epoch, authority, admission = 'FROZEN' AS frozen FROM countersign.outbox_gate";
-        let gate = self.all(sqlx::query(gate)).await?.pop();
+        let gate = self.fetch(sqlx::query(gate)).await?.first(rows::epoch)?;
         let empty = "table countersign.outbox_gate is empty; run `countersign migrate`";
-        let gate = gate.ok_or_else(|| Fault::Refused(empty.to_owned()))?;
-        Ok(rows::epoch(Columns(&gate))?)
+        gate.ok_or_else(|| Fault::Refused(empty.to_owned()))
     }
 
     async fn is_published(&mut self, name: &LogicalDestinationId) -> Result<bool> {
         let find = "SELECT FROM countersign.outbox_destination WHERE destination = $1";
         let find = sqlx::query(find).bind(name.as_str());
-        Ok(!self.all(find).await?.is_empty())
+        self.exists(find).await
     }
 
     async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
         // A relay that fetches after this sees either the pause or the new revision.
-        self.change(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(ALL_LANES)).await?;
         let (kind, name) = fence.parts();
         let change = sqlx::query(match paused {
             true => {
@@ -48,7 +46,7 @@ impl ControlTransaction for Tx {
             }
             false => "DELETE FROM countersign.outbox_fence WHERE kind = $1 AND name = $2",
         });
-        if self.change(change.bind(kind).bind(name)).await? == 0 {
+        if self.execute(change.bind(kind).bind(name)).await? == 0 {
             return Ok(false);
         }
         if let Fence::Scope(key) = fence {
@@ -61,9 +59,9 @@ impl ControlTransaction for Tx {
                     "DELETE FROM countersign.outbox_parked WHERE partition_key_text = $1 AND position = 0"
                 }
             });
-            self.change(park.bind(key.as_str())).await?;
+            self.execute(park.bind(key.as_str())).await?;
             let release = sqlx::query("SELECT countersign.release_scope($1)");
-            self.all(release.bind(key.as_str())).await?;
+            self.execute(release.bind(key.as_str())).await?;
         }
         Ok(true)
     }
@@ -71,34 +69,35 @@ impl ControlTransaction for Tx {
     async fn set_frozen(&mut self, frozen: bool) -> Result<bool> {
         let admission = if frozen { "FROZEN" } else { "OPEN" };
         let change = "UPDATE countersign.outbox_gate SET admission = $1 WHERE admission <> $1";
-        let changed = self.change(sqlx::query(change).bind(admission)).await? > 0;
+        let changed = self.execute(sqlx::query(change).bind(admission)).await? > 0;
         if changed {
-            self.change(sqlx::query(ALL_LANES)).await?;
+            self.execute(sqlx::query(ALL_LANES)).await?;
         }
         Ok(changed)
     }
 
     async fn switch_epoch(&mut self, expected: i64, to: Authority) -> Result<bool> {
         // First, so that the check below sees the events of a concurrent resend.
-        self.change(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(ALL_LANES)).await?;
         let change = "UPDATE countersign.outbox_gate SET epoch = epoch + 1, authority = $1 \
                        WHERE epoch = $2 AND admission = 'FROZEN' \
                          AND NOT EXISTS (SELECT FROM countersign.outbox_waiting) \
                          AND NOT EXISTS (SELECT FROM countersign.outbox_parked WHERE position > 0)";
         let change = sqlx::query(change).bind(to.as_str()).bind(expected);
-        Ok(self.change(change).await? > 0)
+        Ok(self.execute(change).await? > 0)
     }
 
     async fn rebind(&mut self, destination: &LogicalDestinationId) -> Result<Applied> {
         let destination = destination.as_str();
-        self.change(sqlx::query(ALL_LANES)).await?;
+        self.execute(sqlx::query(ALL_LANES)).await?;
         let in_flight = sqlx::query(include_str!("sql/old_flight.sql")).bind(destination);
-        if let Some(row) = self.all(in_flight).await?.first() {
-            return Ok(Err(Refusal::InFlight(Columns(row).instant("until")?)));
+        let in_flight = self.fetch(in_flight).await?;
+        if let Some(until) = in_flight.first(|row| row.instant("until"))? {
+            return Ok(Err(Refusal::InFlight(until)));
         }
         let rebind = "SELECT countersign.rebind($1, $2) AS moved";
         let rebind = sqlx::query(rebind).bind(destination).bind(REBIND_LIMIT);
-        Ok(match self.one(rebind).await?.try_get::<i64, _>("moved")? {
+        Ok(match self.scalar::<i64>(rebind).await? {
             0 => Err(Refusal::Unchanged),
             moved => Ok(Some(json!({
                 "destination": destination,
@@ -114,11 +113,11 @@ pub(super) async fn await_duplicate(tx: &mut Tx, id: &CommandId) -> Result<bool>
     const KEY: &str = "('countersign.command_update'::regclass::oid::int, hashtext($1))";
     let try_lock = format!("SELECT pg_try_advisory_xact_lock{KEY} AS first");
     let try_lock = sqlx::query(AssertSqlSafe(try_lock)).bind(id.as_str());
-    if tx.one(try_lock).await?.try_get("first")? {
+    if tx.scalar(try_lock).await? {
         return Ok(false);
     }
     let lock = format!("SELECT pg_advisory_xact_lock{KEY}");
-    tx.all(sqlx::query(AssertSqlSafe(lock)).bind(id.as_str()))
+    tx.execute(sqlx::query(AssertSqlSafe(lock)).bind(id.as_str()))
         .await?;
     Ok(true)
 }

@@ -1,7 +1,6 @@
 //! Statements that list, retry and skip held records. None returns a payload.
 
 use super::replays;
-use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::store::{Statement, Tx};
 use application_core::inbox::ports::ReplayRequest;
@@ -14,7 +13,7 @@ use domain_core::bulk::BulkStep;
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::CommandId;
 use domain_core::inbox::{Resume, TroubleClass};
-use sqlx::{QueryBuilder, Row as _};
+use sqlx::QueryBuilder;
 
 pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>> {
     let mut holds = QueryBuilder::new(include_str!("sql/holds.sql"));
@@ -47,13 +46,13 @@ impl InboxTransaction for Tx {
             .bind(request.record.offset)
             .bind(request.how == Resume::Skip)
             .bind(request.row_version);
-        let held = self.all(held).await?;
-        let version = held.first().map(|row| row.try_get("row_version"));
-        if let Err(refusal) = request.judge(approved, version.transpose()?) {
+        let held = self.fetch(held).await?;
+        let version = held.first(|row| row.get("row_version"))?;
+        if let Err(refusal) = request.judge(approved, version) {
             return Ok(Err(refusal));
         }
-        let held = held.first().ok_or(sqlx::Error::RowNotFound)?;
-        let sha256: &[u8] = held.try_get("envelope_sha256")?;
+        let held = held.row()?;
+        let sha256: &[u8] = held.get("envelope_sha256")?;
         let change = match request.how {
             Resume::Retry => {
                 // A record that was released before may be in backoff.
@@ -76,21 +75,21 @@ impl InboxTransaction for Tx {
                                                                        envelope_sha256, twin_hash, skipped) \
                             SELECT DISTINCT $1, $2, tenant_scope, event_id, $6, $8, true FROM gone WHERE event_id IS NOT NULL \
                                 ON CONFLICT DO NOTHING";
-                let scope: &[u8] = held.try_get("scope")?;
-                let event: Option<&str> = held.try_get("event_id")?;
+                let scope: &[u8] = held.get("scope")?;
+                let event: Option<&str> = held.get("event_id")?;
                 named(skip, &request.record)
                     .bind(scope)
                     .bind(sha256)
                     .bind(event)
-                    .bind(held.try_get::<Option<&[u8]>, _>("twin_hash")?)
+                    .bind(held.get::<Option<&[u8]>>("twin_hash")?)
             }
         };
-        self.change(change).await?;
-        let class = Columns(held).variant("trouble", TroubleClass::from_name)?;
+        self.execute(change).await?;
+        let class = held.variant("trouble", TroubleClass::from_name)?;
         let sha256 = Sha256Digest::from_slice(sha256).map_err(|error| {
             Fault::Refused(format!("inbox_hold.envelope_sha256 is invalid: {error}"))
         })?;
-        let outcome = request.outcome(held.try_get("event_id")?, class, sha256);
+        let outcome = request.outcome(held.get("event_id")?, class, sha256);
         Ok(Ok(Some(outcome)))
     }
 

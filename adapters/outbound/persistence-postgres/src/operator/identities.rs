@@ -4,7 +4,6 @@ use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::ports::identity::OperatorIdentity;
 use domain_core::hashing::Sha256Digest;
-use sqlx::Row as _;
 
 pub(super) async fn record(tx: &mut Tx, identity: &OperatorIdentity) -> Result<()> {
     let bytes =
@@ -18,14 +17,14 @@ pub(super) async fn record(tx: &mut Tx, identity: &OperatorIdentity) -> Result<(
         .bind(bytes(Some(&identity.client)))
         .bind(identity.pairwise)
         .bind(&identity.claim);
-    tx.change(upsert).await?;
+    tx.execute(upsert).await?;
     Ok(())
 }
 
 /// Whether two operators are one person, or `None` if their tokens leave that open.
 pub(super) async fn compare(tx: &mut Tx, one: &str, other: &str) -> Result<Option<bool>> {
     let compare = sqlx::query(include_str!("sql/same_person.sql"));
-    Ok(tx.one(compare.bind(one).bind(other)).await?.try_get(0)?)
+    tx.scalar(compare.bind(one).bind(other)).await
 }
 
 /// The name under which an earlier step counts for the two-person rule: `operator`, if both may be one person.

@@ -2,7 +2,6 @@
 
 use super::view::texts;
 use super::{bulk, bulk_holds};
-use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
@@ -69,7 +68,7 @@ async fn select_events(
         .bind(filter.facts().to_string())
         .bind(0_i64)
         .bind(0_i64);
-    if tx.change(create).await? == 0 {
+    if tx.execute(create).await? == 0 {
         return Ok(Ok(None));
     }
     let ids: Vec<_> = events.iter().map(|(id, ..)| id.as_str()).collect();
@@ -85,9 +84,9 @@ async fn select_events(
         .bind(filter.state_names())
         .bind(texts(filter.destinations.as_deref()))
         .bind(texts(filter.tenants.as_deref()));
-    tx.change(items).await?;
+    tx.execute(items).await?;
     let counts = sqlx::query(include_str!("sql/bulk_effect.sql")).bind(id.as_str());
-    let counts = rows::bulk_counts(Columns(&tx.one(counts).await?))?;
+    let counts = rows::bulk_counts(tx.fetch(counts).await?.row()?)?;
     let mut outcome = selection.arguments();
     outcome["bulkId"] = id.as_str().into();
     for (member, count) in ["matched", "scopes", "waiting"].into_iter().zip(counts) {

@@ -121,7 +121,7 @@ impl OperatorStore for PostgresStore {
             // Every relay polls here, and a refused statement would be an error in the server's log.
             let allowed = "SELECT WHERE has_table_privilege('countersign.outbox_bulk', 'SELECT') \
                               AND has_any_column_privilege('countersign.outbox_bulk', 'UPDATE')";
-            if tx.all(sqlx::query(allowed)).await?.is_empty() {
+            if !tx.exists(sqlx::query(allowed)).await? {
                 tx.commit().await?;
                 return Err(crate::errors::Fault::Unready(
                     "the database user lacks the role countersign_operator".to_owned(),

@@ -1,11 +1,10 @@
 //! Filters, counts and pages held and retrying records.
 
-use super::subscriptions::json_of;
 use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{Hold, PendingRetry, rows};
 
 const PAGE: &str = concat!(
@@ -51,7 +50,7 @@ async fn page<T>(
             .bind(&search.failure)
             .bind(search.record.as_ref().map(ToString::to_string))
     };
-    let counts = json_of(tx.all(matching(COUNTS)).await?.first())?;
+    let counts = tx.fetch(matching(COUNTS)).await?.json()?;
     // One row beyond the page shows that another page exists.
     let read = matching(PAGE)
         .bind(search.after.0)

@@ -1,18 +1,16 @@
 //! Operator actions on replays: request, approve, start and cancel. The consumer runs the replay.
 
 use crate::columns::Columns;
-use crate::errors::{Fault, Result};
+use crate::errors::Result;
 use crate::inbox::discard_cancelled_holds;
 use crate::store::Tx;
 use application_core::inbox::ports::{Consumer, ReplayRequest, ReplayStatus};
-use application_core::operator::ports::rows::Row as _;
-use application_core::operator::ports::{ActionContext, Applied, Refusal};
+use application_core::operator::ports::rows::{Decoded, Row as _};
+use application_core::operator::ports::{ActionContext, Applied, InvalidData, Refusal};
 use domain_core::bulk::{BulkState, BulkStep};
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::CommandId;
 use serde_json::json;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 
 /// The latest replays, or only the given one. `lock` is a locking clause, or empty.
 async fn find(
@@ -28,7 +26,7 @@ async fn find(
     let replays = sqlx::query(sqlx::AssertSqlSafe(replays))
         .bind(only.map(|only| only.as_str()))
         .bind(i64::from(limit));
-    tx.all(replays).await?.iter().map(read).collect()
+    tx.fetch(replays).await?.each(read)
 }
 
 pub(super) async fn list(
@@ -45,36 +43,35 @@ pub(super) async fn unstarted_reprocessing(tx: Tx, limit: u32) -> Result<Vec<Rep
     let find = "SELECT * FROM countersign.inbox_replay WHERE state = 'PREVIEWED' AND effect_generation > 0 \
                  ORDER BY asked_at DESC LIMIT $1";
     let found = tx.fetch_and_commit(sqlx::query(find).bind(i64::from(limit)));
-    found.await?.0.iter().map(read).collect()
+    found.await?.each(read)
 }
 
-fn read(row: &PgRow) -> Result<ReplayStatus> {
-    let matched: Option<i64> = row.try_get("matched")?;
+fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
+    let matched: Option<i64> = row.get("matched")?;
     let counted = match matched {
         None => None,
         Some(matched) => {
-            let sha256 = Sha256Digest::from_slice(row.try_get("sha256")?);
-            let sha256 = sha256.map_err(|error| {
-                Fault::Refused(format!("inbox_replay.sha256 is invalid: {error}"))
-            })?;
+            let sha256 = Sha256Digest::from_slice(row.get("sha256")?);
+            let sha256 = sha256
+                .map_err(|error| InvalidData(format!("inbox_replay.sha256 is invalid: {error}")))?;
             Some((matched.unsigned_abs(), sha256))
         }
     };
     Ok(ReplayStatus {
-        id: Columns(row).id("replay_id")?,
+        id: row.id("replay_id")?,
         consumer: Consumer {
-            id: Columns(row).id("consumer_id")?,
-            effect_generation: row.try_get("effect_generation")?,
+            id: row.id("consumer_id")?,
+            effect_generation: row.get("effect_generation")?,
         },
-        topic: row.try_get("topic")?,
-        state: Columns(row).variant("state", BulkState::from_name)?,
-        asked_by: row.try_get("asked_by")?,
-        approver: row.try_get("approver")?,
+        topic: row.get("topic")?,
+        state: row.variant("state", BulkState::from_name)?,
+        asked_by: row.get("asked_by")?,
+        approver: row.get("approver")?,
         counted,
         left: row
-            .try_get::<Option<i64>, _>("records_left")?
+            .get::<Option<i64>>("records_left")?
             .map(i64::unsigned_abs),
-        trouble: row.try_get("trouble")?,
+        trouble: row.get("trouble")?,
     })
 }
 
@@ -87,11 +84,11 @@ pub(super) async fn request(
     scope: serde_json::Value,
     context: &ActionContext,
 ) -> Result<Applied> {
-    let ask = "INSERT INTO countersign.inbox_replay (replay_id, consumer_id, effect_generation, topic, scope, rate, asked_by) \
-               SELECT $1, $2, CASE WHEN $3 THEN 1 + coalesce(max(effect_generation), 0) ELSE 0 END, $4, $5, $6, $7 \
-                 FROM countersign.inbox_replay WHERE consumer_id = $2 \
-               RETURNING effect_generation";
-    let ask = sqlx::query(ask)
+    let insert = "INSERT INTO countersign.inbox_replay (replay_id, consumer_id, effect_generation, topic, scope, rate, asked_by) \
+                  SELECT $1, $2, CASE WHEN $3 THEN 1 + coalesce(max(effect_generation), 0) ELSE 0 END, $4, $5, $6, $7 \
+                    FROM countersign.inbox_replay WHERE consumer_id = $2 \
+                  RETURNING effect_generation";
+    let insert = sqlx::query(insert)
         .bind(id.as_str())
         .bind(request.consumer.as_str())
         .bind(request.anew)
@@ -99,8 +96,7 @@ pub(super) async fn request(
         .bind(scope.to_string())
         .bind(i64::from(request.rate))
         .bind(context.operator.as_str());
-    let asked = tx.one(ask).await?;
-    let generation: i64 = asked.try_get("effect_generation")?;
+    let generation: i64 = tx.scalar(insert).await?;
     Ok(Ok(Some(json!({
         "replayId": id.as_str(),
         "consumer": request.consumer.as_str(),
@@ -139,7 +135,7 @@ pub(super) async fn step(
         .bind(after.as_str())
         .bind(step == BulkStep::Approve)
         .bind(context.operator.as_str());
-    tx.change(write).await?;
+    tx.execute(write).await?;
     if step != BulkStep::Cancel {
         return Ok(Ok(None));
     }

@@ -2,8 +2,8 @@
 
 use crate::errors::Result;
 use crate::store::Tx;
+use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{Retention, RetentionStep};
-use sqlx::Row as _;
 
 pub(super) async fn remove_old(tx: Tx, retention: &Retention) -> Result<u64> {
     let remove =
@@ -23,10 +23,11 @@ async fn run(mut tx: Tx, remove: &'static str, retention: &Retention) -> Result<
             .bind(retention.older_than.as_secs_f64())
             .bind(i64::from(retention.limit))
     });
-    let row = tx.one(remove).await?;
+    let rows = tx.fetch(remove).await?;
     tx.fetch_and_commit(forget).await?;
+    let row = rows.row()?;
     Ok(RetentionStep {
-        removed: row.try_get::<i64, _>("removed")?.unsigned_abs(),
-        more: row.try_get("more")?,
+        removed: row.count("removed")?,
+        more: row.get("more")?,
     })
 }

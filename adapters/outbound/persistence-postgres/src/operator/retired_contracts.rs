@@ -1,13 +1,11 @@
 //! Retires contract versions. The rules are in `R__2_retired_contracts.sql`.
 
-use super::subscriptions::json_of;
 use crate::PostgresStore;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::store::StoreError;
 use serde_json::Value;
-use sqlx::Row as _;
 
 impl PostgresStore {
     /// Each version that applications have published, as `NAME.vN`, and whether it is retired.
@@ -18,15 +16,7 @@ impl PostgresStore {
     pub async fn contract_retirements(&self) -> Result<Vec<(String, bool)>, StoreError> {
         let read = "SELECT contract_id || '.v' || payload_version, retired_reason IS NOT NULL FROM countersign.outbox_route \
                      WHERE contract_id <> 'countersign.cutover.sentinel' ORDER BY contract_id, payload_version";
-        self.run(async |mut tx| {
-            let rows = tx.all(sqlx::query(read)).await?;
-            tx.commit().await?;
-            Ok(rows
-                .iter()
-                .map(sqlx::FromRow::from_row)
-                .collect::<Result<_, _>>()?)
-        })
-        .await
+        Ok(self.run_query(|| sqlx::query(read)).await?.all()?)
     }
 }
 
@@ -51,23 +41,18 @@ pub(super) async fn set(
     let set = sqlx::query(
         "SELECT details::text, refusal FROM countersign.set_retirement($1, $2, $3, $4)",
     );
-    let row = tx
-        .one(
-            set.bind(name)
-                .bind(version)
-                .bind(reason)
-                .bind(action.option("force").is_some()),
-        )
-        .await?;
-    Ok(match row.try_get("refusal")? {
+    let force = action.option("force").is_some();
+    let set = set.bind(name).bind(version).bind(reason).bind(force);
+    let rows = tx.fetch(set).await?;
+    Ok(match rows.row()?.get("refusal")? {
         Some(refusal) => Err(Rejection::NotAllowed(refusal)),
-        None => Ok(json_of(Some(&row))?),
+        None => Ok(rows.json()?),
     })
 }
 
 /// `None` if the version is not published.
 pub(super) async fn is_retired(tx: &mut Tx, name: &str, version: i32) -> Result<Option<bool>> {
     let read = "SELECT retired_reason IS NOT NULL FROM countersign.outbox_route WHERE contract_id = $1 AND payload_version = $2";
-    let rows = tx.all(sqlx::query(read).bind(name).bind(version)).await?;
-    Ok(rows.first().map(|row| row.try_get(0)).transpose()?)
+    let read = sqlx::query(read).bind(name).bind(version);
+    tx.fetch(read).await?.optional_scalar()
 }

@@ -1,11 +1,9 @@
 //! Retires a subscription. The change itself is in `R__5_retirement.sql`.
 
-use super::subscriptions::json_of;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
 use serde_json::Value;
-use sqlx::Row as _;
 
 pub(super) async fn retire(
     tx: &mut Tx,
@@ -18,23 +16,24 @@ pub(super) async fn retire(
     let retire = sqlx::query("SELECT countersign.retire_subscription($1, $2)::text")
         .bind(name)
         .bind(successor);
-    Ok(Ok(json_of(tx.all(retire).await?.first())?))
+    Ok(Ok(tx.fetch(retire).await?.json()?))
 }
 
 async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Option<Rejection>> {
     let status = sqlx::query(include_str!("sql/retirement.sql"))
         .bind(name)
         .bind(successor);
-    let status = tx.one(status).await?;
+    let status = tx.fetch(status).await?;
+    let status = status.row()?;
     let not_found = |name: &str| {
         Rejection::NotFound(format!(
             "No subscription named {name} has run against this database. Check the name in the list of subscriptions."
         ))
     };
-    let unread_topic: Option<&str> = status.try_get("unread_topic")?;
+    let unread_topic: Option<&str> = status.get("unread_topic")?;
     Ok(Some(match (successor, unread_topic) {
-        _ if !status.try_get::<bool, _>("known")? => not_found(name),
-        _ if status.try_get("served")? => Rejection::NotAllowed(format!(
+        _ if !status.get::<bool>("known")? => not_found(name),
+        _ if status.get("served")? => Rejection::NotAllowed(format!(
             "A process has served {name} within the last minute. Remove the subscription from every profile, or stop \
              its consumer, and try again a minute later."
         )),
@@ -42,9 +41,7 @@ async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Op
             "A subscription's records cannot be transferred to itself. Name its successor."
                 .to_owned(),
         ),
-        (Some(successor), _) if !status.try_get::<bool, _>("successor_known")? => {
-            not_found(successor)
-        }
+        (Some(successor), _) if !status.get::<bool>("successor_known")? => not_found(successor),
         (Some(successor), Some(topic)) => Rejection::NotAllowed(format!(
             "{name} has stored records of topic {topic}, which {successor} does not read. Transfer them to a \
              subscription of that topic."

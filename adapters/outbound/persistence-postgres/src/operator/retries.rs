@@ -1,13 +1,11 @@
 //! Operator actions on records in backoff. Each key keeps its order.
 
 use super::holds::named;
-use super::subscriptions::json_of;
 use crate::errors::Result;
 use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::operator::ports::HeldRecord;
 use serde_json::{Value, json};
-use sqlx::FromRow as _;
 
 fn no_record() -> Rejection {
     let text = "No such record is waiting for a retry. Check `countersign inbox list`, also with `--retrying`.";
@@ -22,12 +20,10 @@ pub(super) async fn hold(tx: &mut Tx, record: &str) -> Result<Result<Value, Reje
         "SELECT countersign.hold_record($1, $2, $3, $4, $5)::text",
         &record,
     );
-    Ok(
-        match json_of(tx.all(hold.bind(record.offset)).await?.first())? {
-            Value::Null => Err(no_record()),
-            details => Ok(details),
-        },
-    )
+    Ok(match tx.fetch(hold.bind(record.offset)).await?.json()? {
+        Value::Null => Err(no_record()),
+        details => Ok(details),
+    })
 }
 
 pub(super) async fn retry_now(
@@ -46,7 +42,7 @@ pub(super) async fn retry_now(
         .bind(record.map(|record| &record.topic))
         .bind(record.map(|record| record.partition))
         .bind(record.map(|record| record.offset));
-    let (records, is_known) = <(i64, bool)>::from_row(&tx.one(retry).await?)?;
+    let (records, is_known): (i64, bool) = tx.one(retry).await?;
     Ok(match records {
         0 if record.is_some() => Err(no_record()),
         0 if is_known => Err(Rejection::Unchanged(

@@ -1,8 +1,8 @@
 //! Scheduled events. `R__5_scheduling.sql` stores and moves them.
 
 use super::audit;
-use super::subscriptions::json_of;
 use crate::PostgresStore;
+use crate::columns::parse_json;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::actions::Rejection;
@@ -11,30 +11,18 @@ use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::EventId;
 use serde_json::{Value, json};
-use sqlx::Row as _;
 
 #[async_trait::async_trait]
 impl Schedule for PostgresStore {
     async fn release_due(&self) -> Result<Option<u32>, StoreError> {
-        self.run(async |mut tx| {
-            let row = tx
-                .one(sqlx::query("SELECT countersign.release_scheduled()"))
-                .await?;
-            tx.commit().await?;
-            Ok(row.try_get::<Option<i32>, _>(0)?.map(i32::unsigned_abs))
-        })
-        .await
+        let release = || sqlx::query("SELECT countersign.release_scheduled()");
+        let released: Option<i32> = self.run_query(release).await?.scalar()?;
+        Ok(released.map(i32::unsigned_abs))
     }
 
     async fn stall(&self) -> Result<Option<String>, StoreError> {
-        self.run(async |mut tx| {
-            let row = tx
-                .one(sqlx::query("SELECT countersign.schedule_stall()"))
-                .await?;
-            tx.commit().await?;
-            Ok(row.try_get(0)?)
-        })
-        .await
+        let read = || sqlx::query("SELECT countersign.schedule_stall()");
+        Ok(self.run_query(read).await?.scalar()?)
     }
 
     async fn find(&self, filter: &ScheduleFilter, limit: u32) -> Result<SchedulePage, StoreError> {
@@ -44,14 +32,11 @@ impl Schedule for PostgresStore {
                 .await?;
             let find =
                 sqlx::query(include_str!("sql/scheduled.sql")).bind(json!(filter).to_string());
-            let row = tx
-                .one(
-                    find.bind(i64::from(limit))
-                        .bind(SchedulePage::COUNTED.cast_signed()),
-                )
-                .await?;
-            tx.commit().await?;
-            serde_json::from_str(row.try_get(0)?).map_err(|error| {
+            let find = find
+                .bind(i64::from(limit))
+                .bind(SchedulePage::COUNTED.cast_signed());
+            let rows = tx.fetch_and_commit(find).await?;
+            serde_json::from_str(rows.scalar()?).map_err(|error| {
                 Fault::Refused(format!("cannot decode the scheduled events: {error}"))
             })
         })
@@ -72,33 +57,31 @@ impl Schedule for PostgresStore {
 pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
     let delete = "DELETE FROM countersign.outbox_scheduled WHERE event_id = $1 \
                   RETURNING json_build_object('contract', contract_id || '.v' || payload_version, 'dueAt', due_at)::text";
-    Ok(
-        match tx.all(sqlx::query(delete).bind(event)).await?.first() {
-            None => Err(not_scheduled()),
-            row => Ok(json_of(row)?),
-        },
-    )
+    let deleted = tx.fetch(sqlx::query(delete).bind(event)).await?;
+    Ok(match deleted.is_empty() {
+        true => Err(not_scheduled()),
+        false => Ok(deleted.json()?),
+    })
 }
 
 pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {
     let send = "SELECT details::text, suspended, due FROM countersign.send_scheduled_now($1)";
-    let Some(before) = tx.all(sqlx::query(send).bind(event)).await?.pop() else {
+    let before = tx.fetch(sqlx::query(send).bind(event)).await?;
+    let Some((details, suspended, due)) = before.optional()? else {
         return Ok(Err(not_scheduled()));
     };
-    Ok(
-        match (before.try_get("suspended")?, before.try_get("due")?) {
-            (true, _) => Err(Rejection::NotAllowed(
-                "The event is suspended, because this database is a detached copy. \
+    Ok(match (suspended, due) {
+        (true, _) => Err(Rejection::NotAllowed(
+            "The event is suspended, because this database is a detached copy. \
              Send it from the original database."
-                    .to_owned(),
-            )),
-            (false, true) => Err(Rejection::Unchanged(
-                "The event is already due. If it stays scheduled, check `countersign status`."
-                    .to_owned(),
-            )),
-            (false, false) => Ok(json_of(Some(&before))?),
-        },
-    )
+                .to_owned(),
+        )),
+        (false, true) => Err(Rejection::Unchanged(
+            "The event is already due. If it stays scheduled, check `countersign status`."
+                .to_owned(),
+        )),
+        (false, false) => Ok(parse_json(details)?),
+    })
 }
 
 fn not_scheduled() -> Rejection {

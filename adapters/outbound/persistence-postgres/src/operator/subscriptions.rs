@@ -3,14 +3,14 @@
 use super::transaction::SELECTING;
 use super::{audit, bulk_holds, holds, records, replays};
 use crate::PostgresStore;
-use crate::columns::Columns;
+use crate::columns::{Columns, Rows, parse_json};
 use crate::errors::{Fault, Result};
 use crate::jobs::topics::identity;
 use crate::store::Tx;
 use application_core::inbox::ports::PAUSED;
 use application_core::operator::execute::Effect;
 use application_core::operator::ports::records::{RecordPage, RecordSearch, VersionedRetry};
-use application_core::operator::ports::rows::Row as _;
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, ControlTransaction as _, DeliveryHistory, HeldRecord, Hold,
     LatestReceipt, PendingRetry, Refusal, RetryDetails, SubscriptionAction, SubscriptionAdmin,
@@ -20,8 +20,6 @@ use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::identity::CommandId;
 use serde_json::{Value, json};
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 
 #[async_trait::async_trait]
@@ -39,43 +37,32 @@ impl SubscriptionAdmin for PostgresStore {
 
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
         self.run(async |mut tx| {
-            let rows = tx
-                .all(sqlx::query(include_str!("sql/subscriptions.sql")).bind(PAUSED))
-                .await?;
+            let read = sqlx::query(include_str!("sql/subscriptions.sql")).bind(PAUSED);
+            let rows = tx.fetch(read).await?;
             let retries = retries(&mut tx, u32::MAX, 3).await?;
             tx.commit().await?;
-            rows.iter().map(|row| status(row, &retries)).collect()
+            rows.each(|row| status(row, &retries))
         })
         .await
     }
 
     async fn filtered_counts(&self) -> Result<BTreeMap<(String, String), u64>, StoreError> {
         let read = "SELECT consumer_id, topic, filtered FROM countersign.inbox_subscription";
-        self.run(async |tx| {
-            let rows = tx.fetch_and_commit(sqlx::query(read)).await?.0;
-            let count = |row| {
-                let (consumer, topic, filtered): (_, _, i64) = sqlx::FromRow::from_row(row)?;
-                Ok(((consumer, topic), filtered.unsigned_abs()))
-            };
-            rows.iter().map(count).collect()
-        })
-        .await
+        let rows = self.run_query(|| sqlx::query(read)).await?;
+        let count = |(consumer, topic, filtered)| ((consumer, topic), i64::unsigned_abs(filtered));
+        Ok(rows.all()?.into_iter().map(count).collect())
     }
 
     async fn delivery_history(&self) -> Result<BTreeMap<String, DeliveryHistory>, StoreError> {
-        self.run(async |tx| {
-            let read = sqlx::query(include_str!("sql/delivery_history.sql"));
-            let mut all = BTreeMap::new();
-            for row in &tx.fetch_and_commit(read).await?.0 {
-                let (name, minute, applied, failed): (String, i32, i64, i64) =
-                    sqlx::FromRow::from_row(row)?;
-                let history = all.entry(name).or_insert([(0, 0); 60]);
-                history[minute.unsigned_abs() as usize] =
-                    (applied.unsigned_abs(), failed.unsigned_abs());
-            }
-            Ok(all)
-        })
-        .await
+        let read = || sqlx::query(include_str!("sql/delivery_history.sql"));
+        let rows: Vec<(String, i32, i64, i64)> = self.run_query(read).await?.all()?;
+        let mut all = BTreeMap::new();
+        for (name, minute, applied, failed) in rows {
+            let history = all.entry(name).or_insert([(0, 0); 60]);
+            history[minute.unsigned_abs() as usize] =
+                (applied.unsigned_abs(), failed.unsigned_abs());
+        }
+        Ok(all)
     }
 
     async fn receive_only_consumers(&self) -> Result<Vec<LatestReceipt>, StoreError> {
@@ -83,8 +70,8 @@ impl SubscriptionAdmin for PostgresStore {
                                'received_micros', (extract(epoch FROM received_at) * 1000000)::bigint)), '[]')::text \
                       FROM countersign.receive_only_consumers()";
         self.run(async |tx| {
-            let rows = tx.fetch_and_commit(sqlx::query(read)).await?.0;
-            serde_json::from_value(json_of(rows.first())?)
+            let rows = tx.fetch_and_commit(sqlx::query(read)).await?;
+            serde_json::from_value(rows.json()?)
                 .map_err(|error| Fault::Refused(format!("cannot decode the receipts: {error}")))
         })
         .await
@@ -116,7 +103,7 @@ impl SubscriptionAdmin for PostgresStore {
     }
 
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
-        self.run(async |mut tx| {
+        self.run(async |tx| {
             let query = sqlx::query(include_str!("sql/retry_details.sql"))
                 .bind(Vec::from_iter(
                     records.iter().map(|one| one.consumer.id.as_str()),
@@ -127,27 +114,18 @@ impl SubscriptionAdmin for PostgresStore {
                 .bind(Vec::from_iter(records.iter().map(|one| one.topic.as_str())))
                 .bind(Vec::from_iter(records.iter().map(|one| one.partition)))
                 .bind(Vec::from_iter(records.iter().map(|one| one.offset)));
-            let rows = tx.all(query).await?;
-            tx.commit().await?;
-            rows.iter().map(retry_details).collect()
+            let rows = tx.fetch_and_commit(query).await?;
+            rows.all()?.into_iter().map(retry_details).collect()
         })
         .await
     }
 
     async fn hold_filters(&self, bulks: &[&str]) -> Result<BTreeMap<String, Value>, StoreError> {
-        self.run(async |tx| {
-            let filters = "SELECT filter::jsonb->>'records', bulk_id FROM countersign.outbox_bulk \
-                            WHERE bulk_id = ANY ($1) AND filter::jsonb ? 'records'";
-            let found = tx
-                .fetch_and_commit(sqlx::query(filters).bind(bulks))
-                .await?;
-            found
-                .0
-                .iter()
-                .map(|row| Ok((row.try_get("bulk_id")?, json_of(Some(row))?)))
-                .collect()
-        })
-        .await
+        let filters = "SELECT filter::jsonb->>'records', bulk_id FROM countersign.outbox_bulk \
+                        WHERE bulk_id = ANY ($1) AND filter::jsonb ? 'records'";
+        let rows = self.run_query(|| sqlx::query(filters).bind(bulks)).await?;
+        let entry = |(filter, bulk)| Ok((bulk, parse_json(filter)?));
+        rows.all()?.into_iter().map(entry).collect()
     }
 
     async fn failed_attempts(
@@ -161,8 +139,8 @@ impl SubscriptionAdmin for PostgresStore {
                 "SELECT countersign.failed_attempts($1, $2, $3, $4, $5)::text",
                 record,
             );
-            let rows = tx.all(read.bind(record.offset)).await?;
-            match json_of(rows.first())? {
+            let attempts = tx.fetch(read.bind(record.offset)).await?.json()?;
+            match attempts {
                 Value::Array(attempts) => tx.commit().await.map(|()| Some(attempts)),
                 _ => tx.rollback().await.map(|()| None),
             }
@@ -206,11 +184,11 @@ impl Effect<Tx> for SubscriptionAction {
 pub(super) async fn reset(tx: &mut Tx, consumer: &str) -> Result<Result<Value, Refusal>> {
     let lock =
         "SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 FOR NO KEY UPDATE";
-    if tx.all(sqlx::query(lock).bind(consumer)).await?.is_empty() {
+    if !tx.exists(sqlx::query(lock).bind(consumer)).await? {
         return Ok(Err(Refusal::NotHeld));
     }
     let reset = sqlx::query(include_str!("sql/reset_subscription.sql")).bind(consumer);
-    changes("topics", &tx.all(reset).await?)
+    changes("topics", &tx.fetch(reset).await?)
 }
 
 /// Ends a destination's pending handovers.
@@ -227,23 +205,16 @@ pub(super) async fn force_handover(
                                                    'endOffsets', end_offsets))::text FROM forced";
     changes(
         "handovers",
-        &tx.all(sqlx::query(force).bind(destination)).await?,
+        &tx.fetch(sqlx::query(force).bind(destination)).await?,
     )
 }
 
 /// The outcome of a statement that returns its changes as JSON, or null if it made none.
-fn changes(member: &str, rows: &[PgRow]) -> Result<Result<Value, Refusal>> {
-    Ok(match json_of(rows.first())? {
+fn changes(member: &str, rows: &Rows) -> Result<Result<Value, Refusal>> {
+    Ok(match rows.json()? {
         Value::Null => Err(Refusal::Unchanged),
         changed => Ok(json!({ member: changed })),
     })
-}
-
-/// Parses the JSON text in a row's first column; null if there is none.
-pub(super) fn json_of(row: Option<&PgRow>) -> Result<Value> {
-    let text: Option<&str> = row.map_or(Ok(None), |row| row.try_get(0))?;
-    serde_json::from_str(text.unwrap_or("null"))
-        .map_err(|error| Fault::Refused(format!("stored JSON is invalid: {error}")))
 }
 
 async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<PendingRetry>> {
@@ -253,8 +224,8 @@ async fn retries(tx: &mut Tx, limit: u32, per_subscription: u32) -> Result<Vec<P
     tx.fetch(query).await?.each(records::pending_retry)
 }
 
-fn retry_details(row: &PgRow) -> Result<RetryDetails> {
-    let (aggregate, in_outbox, failures, contract): (_, _, &str, _) = sqlx::FromRow::from_row(row)?;
+fn retry_details(row: (Option<String>, bool, &str, Option<String>)) -> Result<RetryDetails> {
+    let (aggregate, in_outbox, failures, contract) = row;
     let mut details = RetryDetails::default();
     details.aggregate = aggregate;
     details.contract = contract;
@@ -264,25 +235,25 @@ fn retry_details(row: &PgRow) -> Result<RetryDetails> {
     Ok(details)
 }
 
-fn status(row: &PgRow, retries: &[PendingRetry]) -> Result<SubscriptionStatus> {
-    let (consumer, topic): (String, String) = (row.try_get("consumer_id")?, row.try_get("topic")?);
+fn status(row: Columns<'_>, retries: &[PendingRetry]) -> Decoded<SubscriptionStatus> {
+    let (consumer, topic): (String, String) = (row.get("consumer_id")?, row.get("topic")?);
     let is_own = |retry: &&PendingRetry| {
         retry.record.consumer.id.as_str() == consumer && retry.record.topic == topic
     };
-    let count = |column| row.try_get(column).map(i64::unsigned_abs);
+
     Ok(SubscriptionStatus {
         oldest_retries: retries.iter().filter(is_own).cloned().collect(),
         consumer,
         topic,
-        group: row.try_get("group_id")?,
+        group: row.get("group_id")?,
         identity: identity(row)?,
-        state: row.try_get("state")?,
-        reason: row.try_get("reason")?,
-        unread: count("unread")?,
-        stored: count("stored")?,
-        held: count("held")?,
-        retrying: count("retrying")?,
-        reported_at: Columns(row).optional_instant("reported_at")?,
-        loss: row.try_get("loss")?,
+        state: row.get("state")?,
+        reason: row.get("reason")?,
+        unread: row.count("unread")?,
+        stored: row.count("stored")?,
+        held: row.count("held")?,
+        retrying: row.count("retrying")?,
+        reported_at: row.optional_instant("reported_at")?,
+        loss: row.get("loss")?,
     })
 }

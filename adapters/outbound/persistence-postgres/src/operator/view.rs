@@ -4,7 +4,6 @@
 
 use super::{audit, failures, holds, replays};
 use crate::PostgresStore;
-use crate::columns::Columns;
 use crate::errors::Result;
 use crate::store::{Statement, Tx};
 use application_core::debezium::cutover::{Cutover, CutoverStore};
@@ -25,7 +24,6 @@ use domain_core::failure::FailureClass;
 use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId, TenantScope};
 use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::State;
-use sqlx::Row as _;
 
 const OFFSET: &str = concat!(
     include_str!("sql/around.sql"),
@@ -104,9 +102,9 @@ impl OperatorView for PostgresStore {
             let fences = tx.fetch(sqlx::query(fences)).await?.each(rows::fence)?;
             let sample = sqlx::query(include_str!("sql/backlog.sql"))
                 .bind(i64::try_from(enough).unwrap_or(i64::MAX));
-            let sample = tx.one(sample).await?;
+            let sample = tx.fetch(sample).await?;
             tx.commit().await?;
-            Ok(rows::outbox(Columns(&sample), epoch, fences)?)
+            Ok(rows::outbox(sample.row()?, epoch, fences)?)
         })
         .await
     }
@@ -273,21 +271,20 @@ impl OperatorView for PostgresStore {
 
 pub(super) async fn event(tx: &mut Tx, id: &EventId) -> Result<Option<StoredEvent>> {
     let query = sqlx::query(include_str!("sql/status.sql")).bind(id.as_str());
-    let Some(row) = tx.all(query).await?.pop() else {
-        return Ok(None);
-    };
-    let mut event = rows::event(Columns(&row), id)?;
-    event.details.partition = row.try_get("partition")?;
-    event.details.created_by = Some(row.try_get("created_by")?);
-    Ok(Some(event))
+    tx.fetch(query).await?.first(|row| {
+        let mut event = rows::event(row, id)?;
+        event.details.partition = row.get("partition")?;
+        event.details.created_by = Some(row.get("created_by")?);
+        Ok(event)
+    })
 }
 
 async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
-    let place = "SELECT position, lane FROM countersign.outbox_event_lane WHERE event_id = $1";
-    let Some(place) = tx.all(sqlx::query(place).bind(id.as_str())).await?.pop() else {
+    let find = "SELECT position, lane FROM countersign.outbox_event_lane WHERE event_id = $1";
+    let find = sqlx::query(find).bind(id.as_str());
+    let Some((position, lane)) = tx.optional::<(i64, Option<i32>)>(find).await? else {
         return tx.commit().await.map(|()| EventHistory::default());
     };
-    let (position, lane): (i64, Option<i32>) = (place.try_get(0)?, place.try_get(1)?);
     let attempts = sqlx::query(ATTEMPTS)
         .bind(lane)
         .bind(position)
@@ -314,12 +311,9 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
 async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     let held = "SELECT FROM countersign.outbox_legal_hold WHERE position = $1";
     let mut notes = EventNotes::default();
-    notes.legal_hold = Some(!tx.all(sqlx::query(held).bind(position)).await?.is_empty());
+    notes.legal_hold = Some(tx.exists(sqlx::query(held).bind(position)).await?);
     let correlation = "SELECT (SELECT head::json ->> 'correlationId' FROM countersign.outbox_head WHERE position = $1)";
-    notes.correlation_id = tx
-        .one(sqlx::query(correlation).bind(position))
-        .await?
-        .try_get(0)?;
+    notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {
         let (at, state) = (

@@ -2,7 +2,6 @@
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
-use sqlx::Row as _;
 use std::collections::BTreeMap;
 
 /// Which appends are rejected. Publishing leaves an absent contract or destination as it is.
@@ -26,22 +25,14 @@ impl PostgresStore {
             let mut rules = AppendRules::default();
             let contracts = "SELECT contract_id, payload_version, requires_sequence \
                              FROM countersign.outbox_route";
-            for row in tx.all(sqlx::query(contracts)).await? {
-                let version = row.try_get::<i32, _>("payload_version")?.unsigned_abs();
-                let contract = (row.try_get("contract_id")?, version);
-                rules
-                    .requires_sequence
-                    .insert(contract, row.try_get("requires_sequence")?);
+            for (id, version, required) in tx.all(sqlx::query(contracts)).await? {
+                let contract = (id, i32::unsigned_abs(version));
+                rules.requires_sequence.insert(contract, required);
             }
             let destinations = "SELECT destination, requires_validation \
                                 FROM countersign.outbox_destination";
-            for row in tx.all(sqlx::query(destinations)).await? {
-                rules.requires_validation.insert(
-                    row.try_get("destination")?,
-                    row.try_get("requires_validation")?,
-                );
-            }
-            tx.commit().await?;
+            let rows = tx.fetch_and_commit(sqlx::query(destinations)).await?;
+            rules.requires_validation = BTreeMap::from_iter(rows.all()?);
             Ok(rules)
         })
         .await
@@ -58,13 +49,13 @@ impl PostgresStore {
             for (name, required) in &rules.requires_validation {
                 if published.requires_validation.get(name) != Some(required) {
                     let set = sqlx::query("SELECT countersign.require_validation($1, $2)");
-                    tx.all(set.bind(name).bind(required)).await?;
+                    tx.execute(set.bind(name).bind(required)).await?;
                 }
             }
             for (contract @ (id, version), required) in &rules.requires_sequence {
                 if published.requires_sequence.get(contract) != Some(required) {
                     let set = sqlx::query("SELECT countersign.require_sequence($1, $2, $3)");
-                    tx.all(set.bind(id).bind(version.cast_signed()).bind(required))
+                    tx.execute(set.bind(id).bind(version.cast_signed()).bind(required))
                         .await?;
                 }
             }

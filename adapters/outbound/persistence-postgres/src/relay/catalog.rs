@@ -1,7 +1,6 @@
 //! The catalog of contracts and destinations that appends are checked against.
 
 use crate::PostgresStore;
-use crate::columns::Columns;
 use crate::errors::Fault;
 use crate::store::{Statement, Tx};
 use application_core::operator::ports::rows::Row as _;
@@ -11,8 +10,6 @@ use application_core::wire::{DestinationFormat, DestinationOptions, Format, Form
 use domain_core::identity::TenantMode;
 use domain_core::lane::Partitioner;
 use serde_json::{Value, json};
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,7 +18,7 @@ pub(crate) const PUBLISH_CONTRACT: &str = "SELECT countersign.publish_contract_a
 /// A handover that waits for a paused subscription would stop the destination for all consumers.
 async fn require_unpaused(tx: &mut Tx, destination: &str) -> Result<(), Fault> {
     let paused = sqlx::query(include_str!("sql/paused_readers.sql")).bind(destination);
-    match tx.one(paused).await?.try_get::<Option<String>, _>(0)? {
+    match tx.scalar::<Option<String>>(paused).await? {
         None => Ok(()),
         Some(names) => Err(Fault::Refused(format!(
             "{destination} cannot use its new partitions while these subscriptions are paused: {names}. Nothing was \
@@ -104,7 +101,8 @@ impl PostgresStore {
             for one in destinations {
                 let before = "SELECT topic, partitions FROM countersign.outbox_destination \
                               WHERE destination = $1";
-                let before = tx.all(sqlx::query(before).bind(&one.name)).await?.pop();
+                let before = sqlx::query(before).bind(&one.name);
+                let before: Option<(String, i32)> = tx.optional(before).await?;
                 let format = formats.destinations.get(&one.name);
                 let publish = sqlx::query(
                     "SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, \
@@ -124,7 +122,7 @@ impl PostgresStore {
                         .to_string(),
                 )
                 .bind(self.capability_level());
-                tx.all(publish).await?;
+                tx.execute(publish).await?;
                 for pin in options
                     .get(&one.name)
                     .into_iter()
@@ -132,19 +130,19 @@ impl PostgresStore {
                 {
                     super::pins::insert(&mut tx, &one.name, pin).await?;
                 }
-                if let Some(before) = before {
+                if let Some((topic, partitions)) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
                         .bind(&one.name)
-                        .bind(before.try_get::<&str, _>("topic")?)
-                        .bind(before.try_get::<i32, _>("partitions")?)
+                        .bind(topic)
+                        .bind(partitions)
                         .bind(groups.get(&one.name).cloned().unwrap_or_default());
-                    if tx.change(handover).await? > 0 {
+                    if tx.execute(handover).await? > 0 {
                         require_unpaused(&mut tx, &one.name).await?;
                     }
                 }
             }
             for one in contracts {
-                tx.all(with_contract(PUBLISH_CONTRACT, one, formats))
+                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats))
                     .await?;
             }
             tx.commit().await
@@ -177,30 +175,23 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
-        self.run(async |mut tx| {
-            let contracts = sqlx::query(
-                "SELECT contract_id, payload_version, destination, aggregate_type, ordered, \
-                        extract(epoch FROM requeue_horizon)::float8 \
-                        AS requeue_horizon, sensitivity, schema \
-                   FROM countersign.outbox_contract",
-            );
-            let rows = tx.all(contracts).await?;
-            tx.commit().await?;
-            let contract = |row: &PgRow| {
-                Ok(PublishedContract {
-                    name: row.try_get("contract_id")?,
-                    version: row.try_get::<i32, _>("payload_version")?.unsigned_abs(),
-                    destination: row.try_get("destination")?,
-                    aggregate: row.try_get("aggregate_type")?,
-                    ordered: row.try_get("ordered")?,
-                    requeue_horizon: Duration::from_secs_f64(row.try_get("requeue_horizon")?),
-                    sensitivity: row.try_get("sensitivity")?,
-                    schema: row.try_get("schema")?,
-                })
-            };
-            rows.iter().map(contract).collect()
-        })
-        .await
+        let query = "SELECT contract_id, payload_version, destination, aggregate_type, ordered, \
+                            extract(epoch FROM requeue_horizon)::float8 \
+                            AS requeue_horizon, sensitivity, schema \
+                       FROM countersign.outbox_contract";
+        let rows = self.run_query(|| sqlx::query(query)).await?;
+        Ok(rows.each(|row| {
+            Ok(PublishedContract {
+                name: row.get("contract_id")?,
+                version: row.get::<i32>("payload_version")?.unsigned_abs(),
+                destination: row.get("destination")?,
+                aggregate: row.get("aggregate_type")?,
+                ordered: row.get("ordered")?,
+                requeue_horizon: Duration::from_secs_f64(row.get("requeue_horizon")?),
+                sensitivity: row.get("sensitivity")?,
+                schema: row.get("schema")?,
+            })
+        })?)
     }
 
     /// Every destination as it is bound now.
@@ -208,23 +199,18 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn destinations(&self) -> Result<Vec<Destination>, StoreError> {
-        self.run(async |mut tx| {
-            let bound = "SELECT destination, topic, partitions, maximum_payload_bytes, tenants \
-                           FROM countersign.outbox_destination";
-            let rows = tx.all(sqlx::query(bound)).await?;
-            tx.commit().await?;
-            let destination = |row: &PgRow| {
-                Ok(Destination {
-                    name: row.try_get("destination")?,
-                    topic: row.try_get("topic")?,
-                    partitions: row.try_get("partitions")?,
-                    maximum_payload_bytes: row.try_get("maximum_payload_bytes")?,
-                    tenants: Columns(row).variant("tenants", TenantMode::from_name)?,
-                })
-            };
-            rows.iter().map(destination).collect()
-        })
-        .await
+        let query = "SELECT destination, topic, partitions, maximum_payload_bytes, tenants \
+                       FROM countersign.outbox_destination";
+        let rows = self.run_query(|| sqlx::query(query)).await?;
+        Ok(rows.each(|row| {
+            Ok(Destination {
+                name: row.get("destination")?,
+                topic: row.get("topic")?,
+                partitions: row.get("partitions")?,
+                maximum_payload_bytes: row.get("maximum_payload_bytes")?,
+                tenants: row.variant("tenants", TenantMode::from_name)?,
+            })
+        })?)
     }
 
     /// The published format and key of each destination.
@@ -234,22 +220,16 @@ impl PostgresStore {
     pub async fn destination_formats(
         &self,
     ) -> Result<BTreeMap<String, DestinationFormat>, StoreError> {
-        self.run(async |mut tx| {
-            let query =
-                "SELECT destination, format, key_source FROM countersign.outbox_destination";
-            let rows = tx.all(sqlx::query(query)).await?;
-            tx.commit().await?;
-            let entry = |row: &PgRow| {
-                let format = DestinationFormat {
-                    format: Columns(row).variant("format", Format::from_name)?,
-                    // The `record` format has no key setting.
-                    key: KeySource::from_name(row.try_get("key_source")?).unwrap_or_default(),
-                };
-                Ok((row.try_get("destination")?, format))
+        let query = "SELECT destination, format, key_source FROM countersign.outbox_destination";
+        let formats = self.run_query(|| sqlx::query(query)).await?.each(|row| {
+            let format = DestinationFormat {
+                format: row.variant("format", Format::from_name)?,
+                // The `record` format has no key setting.
+                key: KeySource::from_name(row.get("key_source")?).unwrap_or_default(),
             };
-            rows.iter().map(entry).collect()
-        })
-        .await
+            Ok((row.get("destination")?, format))
+        })?;
+        Ok(BTreeMap::from_iter(formats))
     }
 
     /// The published options of each destination.
@@ -260,23 +240,19 @@ impl PostgresStore {
     pub async fn destination_options(
         &self,
     ) -> Result<BTreeMap<String, DestinationOptions>, StoreError> {
-        self.run(async |tx| {
-            let query = "SELECT destination, partitioner, coalesce(headers, '{}')::text, \
-                         normalizes_request_ids \
-                           FROM countersign.outbox_destination LEFT \
-                           JOIN countersign.outbox_header_set ON revision = header_revision";
-            let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
-            let entry = |row: &PgRow| {
-                let (name, partitioner, headers, normalizes) = sqlx::FromRow::from_row(row)?;
-                let mut options = DestinationOptions::default();
-                options.partitioner = Partitioner::from_name(partitioner).unwrap_or_default();
-                options.headers = super::formats::declarations(headers)?;
-                options.normalizes_request_ids = normalizes;
-                Ok((name, options))
-            };
-            rows.iter().map(entry).collect()
-        })
-        .await
+        let query = "SELECT destination, partitioner, coalesce(headers, '{}')::text, \
+                     normalizes_request_ids \
+                       FROM countersign.outbox_destination LEFT \
+                       JOIN countersign.outbox_header_set ON revision = header_revision";
+        let rows = self.run_query(|| sqlx::query(query)).await?;
+        let entry = |(name, partitioner, headers, normalizes)| {
+            let mut options = DestinationOptions::default();
+            options.partitioner = Partitioner::from_name(partitioner).unwrap_or_default();
+            options.headers = super::formats::declarations(headers)?;
+            options.normalizes_request_ids = normalizes;
+            Ok((name, options))
+        };
+        rows.all()?.into_iter().map(entry).collect()
     }
 
     /// The destinations that have sent events under their current binding, each with its topic.
@@ -285,15 +261,10 @@ impl PostgresStore {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn written_topics(&self) -> Result<BTreeMap<String, String>, StoreError> {
-        self.run(async |tx| {
-            let query = "SELECT destination, topic FROM countersign.outbox_destination \
-                         WHERE countersign.has_batches(destination, binding_revision)";
-            let rows = tx.fetch_and_commit(sqlx::query(query)).await?.0;
-            rows.iter()
-                .map(|row| Ok(sqlx::FromRow::from_row(row)?))
-                .collect()
-        })
-        .await
+        let query = "SELECT destination, topic FROM countersign.outbox_destination \
+                     WHERE countersign.has_batches(destination, binding_revision)";
+        let rows = self.run_query(|| sqlx::query(query)).await?;
+        Ok(BTreeMap::from_iter(rows.all()?))
     }
 
     /// The current binding revision of each published destination.
@@ -301,18 +272,8 @@ impl PostgresStore {
     /// # Errors
     /// [`StoreError`].
     pub async fn binding_revisions(&self) -> Result<BTreeMap<String, i32>, StoreError> {
-        self.run(async |mut tx| {
-            let query = "SELECT destination, binding_revision FROM countersign.outbox_destination";
-            let rows = tx.all(sqlx::query(query)).await?;
-            tx.commit().await?;
-            let revision = |row: &PgRow| {
-                Ok((
-                    row.try_get("destination")?,
-                    row.try_get("binding_revision")?,
-                ))
-            };
-            rows.iter().map(revision).collect()
-        })
-        .await
+        let query = "SELECT destination, binding_revision FROM countersign.outbox_destination";
+        let rows = self.run_query(|| sqlx::query(query)).await?;
+        Ok(BTreeMap::from_iter(rows.all()?))
     }
 }

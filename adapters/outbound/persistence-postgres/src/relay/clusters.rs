@@ -7,7 +7,6 @@ use crate::store::Tx;
 use application_core::operator::actions::{Invocation, Rejection};
 use application_core::store::StoreError;
 use serde_json::{Value, json};
-use sqlx::{FromRow as _, Row as _};
 
 /// A row of `outbox_cluster`.
 #[doc(hidden)]
@@ -51,20 +50,19 @@ impl PostgresStore {
         cluster: &str,
         worker: &str,
     ) -> Result<(), StoreError> {
-        self.run(async |mut tx| {
-            let refuse = sqlx::query("SELECT countersign.refuse_cluster($1, $2, $3)");
-            tx.all(refuse.bind(destination).bind(cluster).bind(worker))
-                .await?;
-            tx.commit().await
-        })
-        .await
+        let refuse = || {
+            sqlx::query("SELECT countersign.refuse_cluster($1, $2, $3)")
+                .bind(destination)
+                .bind(cluster)
+                .bind(worker)
+        };
+        self.run_query(refuse).await.map(drop)
     }
 }
 
-async fn clusters(tx: &mut Tx) -> sqlx::Result<Vec<DestinationCluster>> {
+async fn clusters(tx: &mut Tx) -> Result<Vec<DestinationCluster>> {
     let query = "SELECT destination, cluster_id, refused_cluster_ids, previous_cluster_id FROM countersign.outbox_cluster";
-    let rows = tx.all(sqlx::query(query)).await?;
-    rows.iter().map(DestinationCluster::from_row).collect()
+    tx.all(sqlx::query(query)).await
 }
 
 /// The store call of `outbox accept-cluster`.
@@ -87,11 +85,7 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
     let accept = sqlx::query("SELECT countersign.accept_cluster($1, $2) AS previous")
         .bind(destination)
         .bind(cluster);
-    let Some(previous) = tx
-        .one(accept)
-        .await?
-        .try_get::<Option<String>, _>("previous")?
-    else {
+    let Some(previous) = tx.scalar::<Option<String>>(accept).await? else {
         return Ok(Err(Rejection::NotAllowed(format!(
             "Cluster {cluster} has not been refused for destination {destination}, which is served on cluster {}. Start \
              a relay on the new cluster, and copy its id from `countersign describe`.",

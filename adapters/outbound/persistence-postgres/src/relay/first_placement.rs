@@ -4,7 +4,6 @@
 
 use crate::PostgresStore;
 use application_core::store::StoreError;
-use sqlx::Row as _;
 
 /// Events moved per transaction.
 const BATCH: i64 = 5_000;
@@ -19,17 +18,14 @@ impl PostgresStore {
             // Waits for a batch that is being opened, and invalidates what a relay has fetched.
             let lock =
                 "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE destination = $1";
-            tx.change(sqlx::query(lock).bind(destination)).await?;
+            tx.execute(sqlx::query(lock).bind(destination)).await?;
             let rebind = "SELECT countersign.rebind($1, $2) WHERE NOT EXISTS ( \
                             SELECT FROM countersign.outbox_lane l JOIN countersign.outbox_window w ON w.lane = l.lane \
                              WHERE l.destination = $1)";
-            let rows = tx
-                .all(sqlx::query(rebind).bind(destination).bind(BATCH))
-                .await?;
-            tx.commit().await?;
-            Ok(rows.first().map_or(Ok(0_i64), |row| row.try_get(0))?)
+            let rebind = sqlx::query(rebind).bind(destination).bind(BATCH);
+            tx.fetch_and_commit(rebind).await?.optional_scalar::<i64>()
         };
-        while self.run(step).await? == BATCH {}
+        while self.run(step).await? == Some(BATCH) {}
         Ok(())
     }
 }

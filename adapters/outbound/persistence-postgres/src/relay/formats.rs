@@ -2,14 +2,13 @@
 //!
 //! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every database and after a restore.
 
-use crate::columns::from_row;
+use crate::columns::{Columns, from_row};
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::wire::{
     ContractFormat, DestinationFormat, Encoder, Encoders, EventFormat, Format, HeaderSet,
     KeySource, Layout,
 };
-use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -51,7 +50,7 @@ pub(crate) async fn load_layouts(
     rows: &[PgRow],
 ) -> Result<(), Fault> {
     for row in rows {
-        let name: Option<&str> = row.try_get("wire_format")?;
+        let name: Option<&str> = Columns(row).get("wire_format")?;
         if let Some(name) = name.filter(|name| lookup(name).is_none()) {
             let layout = load(tx, encoders, name).await?;
             layouts()
@@ -72,7 +71,7 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
         let read = sqlx::query(
             "SELECT headers::text FROM countersign.outbox_header_set WHERE revision = $1",
         );
-        headers = declarations(tx.one(read.bind(revision)).await?.try_get(0)?)?;
+        headers = declarations(tx.fetch(read.bind(revision)).await?.scalar()?)?;
     }
     if !digest.is_empty() {
         let compile = encoders.ok_or_else(|| {
@@ -82,7 +81,7 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
         })?;
         let read =
             sqlx::query("SELECT * FROM countersign.outbox_schema_pin WHERE digest = $1 LIMIT 1");
-        let pin = super::pins::decode(&tx.one(read.bind(digest)).await?)?;
+        let pin = super::pins::decode(tx.fetch(read.bind(digest)).await?.row()?.0)?;
         let encoder = compile(&pin.schema).unwrap_or_else(|reason| Box::new(InvalidSchema(reason)));
         schema = Some((pin.id, encoder));
     }

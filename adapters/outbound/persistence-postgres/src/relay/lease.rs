@@ -8,8 +8,6 @@ use application_core::relay::ports::{LeaseRequest, RouteProblem, RouteProblemKin
 use application_core::store::StoreError;
 use domain_core::identity::LogicalDestinationId;
 use domain_core::lane::Lane;
-use sqlx::FromRow as _;
-use sqlx::postgres::PgRow;
 use std::time::Duration;
 
 /// A row of `share_lanes.sql`.
@@ -74,21 +72,22 @@ async fn renew_and_share(
         .bind(destinations)
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
         .bind(level);
-    let problems = tx.all(renew).await?;
+    let problems: Vec<ProblemRow> = tx.all(renew).await?;
     let share = sqlx::query(include_str!("sql/share_lanes.sql"))
         .bind(token)
         .bind(&lease.busy);
-    let lanes = tx.all(share).await?;
+    let lanes: Vec<LaneRow> = tx.all(share).await?;
     tx.commit().await?;
-    let problems = problems.iter().filter_map(|row| problem(row).transpose());
+    let problems = problems
+        .into_iter()
+        .filter_map(|row| problem(row).transpose());
     Ok((
-        lanes.iter().map(lane).collect::<Result<_, _>>()?,
+        lanes.into_iter().map(lane).collect::<Result<_, _>>()?,
         problems.collect::<Result<_, _>>()?,
     ))
 }
 
-fn lane(row: &PgRow) -> Result<Lane, Fault> {
-    let row = LaneRow::from_row(row)?;
+fn lane(row: LaneRow) -> Result<Lane, Fault> {
     Ok(Lane {
         number: row.lane,
         destination: destination(row.destination)?,
@@ -97,8 +96,7 @@ fn lane(row: &PgRow) -> Result<Lane, Fault> {
 }
 
 /// `None` for a kind that a later release has added, which must not stop this relay.
-fn problem(row: &PgRow) -> Result<Option<RouteProblem>, Fault> {
-    let row = ProblemRow::from_row(row)?;
+fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
     let kind = match (
         row.kind.as_str(),
         row.active_cluster_id.zip(row.other_cluster_id),

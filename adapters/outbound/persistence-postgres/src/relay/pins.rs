@@ -61,7 +61,7 @@ pub(super) async fn insert(tx: &mut Tx, destination: &str, pin: &SchemaPin) -> R
         .bind(pin.id.cast_signed())
         .bind(serde_json::json!(pin.schema).to_string())
         .bind(destination);
-    tx.change(insert).await?;
+    tx.execute(insert).await?;
     Ok(())
 }
 

@@ -12,7 +12,7 @@
 use super::formats::{FormatRow, load_layouts};
 use super::literal::integers;
 use crate::PostgresStore;
-use crate::columns::from_row;
+use crate::columns::{Columns, from_row};
 use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::relay::ports::{
@@ -21,8 +21,8 @@ use application_core::relay::ports::{
 use application_core::store::StoreError;
 use application_core::wire::{Encoders, EventFormats};
 use domain_core::instant::DatabaseInstant;
+use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
-use sqlx::{FromRow as _, Row as _};
 use std::time::Duration;
 
 /// The envelope bytes that all lanes of one fetch share.
@@ -191,10 +191,10 @@ async fn load_events(
         .bind(starts)
         .bind(ends)
         .bind(&positions);
-    let rows = tx.all(query).await?;
+    let rows = tx.fetch(query).await?.0;
     load_layouts(tx, encoders, &rows).await?;
     for row in &rows {
-        let position: i64 = row.try_get("position")?;
+        let position: i64 = Columns(row).get("position")?;
         // Two lanes can select one position: after a failover, one of them may have prefetched it from the old primary.
         let first = positions.partition_point(|other| *other < position);
         let same_position = |(event, _): &&(EventRef, usize)| event.position == position;

@@ -5,7 +5,6 @@ use crate::PostgresStore;
 use application_core::history::ports::verification::{ClaimedVerification, VerificationQueue};
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
-use sqlx::Row as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -36,16 +35,12 @@ impl VerificationQueue for WorkerQueue {
     ) -> Result<Option<ClaimedVerification>, StoreError> {
         let next = self.store.run(async |mut tx| {
             let release = sqlx::query(include_str!("sql/release_verifications.sql"));
-            tx.change(release.bind(self.last_run.load(Ordering::Relaxed)))
+            tx.execute(release.bind(self.last_run.load(Ordering::Relaxed)))
                 .await?;
             let next = sqlx::query(include_str!("sql/next_verification.sql"))
                 .bind(&self.worker)
                 .bind(id.map(CommandId::as_str));
-            let row = tx.all(next).await?.pop();
-            tx.commit().await?;
-            Ok(row
-                .map(|row| row.try_get::<String, _>("report_id"))
-                .transpose()?)
+            tx.fetch_and_commit(next).await?.optional_scalar::<String>()
         });
         match next.await?.and_then(|id| CommandId::parse(id).ok()) {
             Some(id) => {

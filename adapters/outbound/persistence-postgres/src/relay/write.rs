@@ -8,8 +8,8 @@ use crate::store::Tx;
 use application_core::relay::ports::{LaneWrite, WriteOutcome};
 use application_core::store::StoreError;
 use domain_core::identity::ClaimToken;
+use sqlx::FromRow as _;
 use sqlx::postgres::PgRow;
-use sqlx::{FromRow as _, Row as _};
 use std::collections::{HashMap, HashSet};
 
 pub(super) async fn write(
@@ -84,10 +84,10 @@ async fn stored_batches(
     batches: Vec<Vec<u8>>,
 ) -> Result<HashSet<([u8; 16], Phase)>, Fault> {
     let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(batches);
-    let known = tx.all(query).await?;
+    let known = tx.fetch(query).await?;
     let known = known.iter().map(|row| {
-        let window: &[u8] = row.try_get("window_id")?;
-        let phase = match row.try_get("phase")? {
+        let window: &[u8] = row.get("window_id")?;
+        let phase = match row.get("phase")? {
             "OPENED" => Phase::Opened,
             _ => Phase::Settled,
         };
@@ -116,7 +116,7 @@ async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
                 .bind(failure.certainty.as_str())
                 .bind(failure.class.as_str())
                 .bind(&failure.reason);
-            tx.change(trouble).await?;
+            tx.execute(trouble).await?;
         }
         LaneWrite::Park {
             lane, positions, ..
@@ -124,7 +124,7 @@ async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
             let park = sqlx::query(include_str!("sql/park.sql"))
                 .bind(lane)
                 .bind(positions);
-            tx.change(park).await?;
+            tx.execute(park).await?;
         }
         LaneWrite::Open { .. } | LaneWrite::Settle { .. } => {}
     }

@@ -4,18 +4,16 @@
 //! result.
 
 use crate::PostgresStore;
-use crate::columns::Columns;
 use crate::errors::{Fault, Result};
 use crate::store::Tx;
 use application_core::operator::ports::rows;
-use application_core::operator::ports::rows::{Column as _, Row as _};
+use application_core::operator::ports::rows::Row as _;
 use application_core::operator::ports::{
     CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
 };
 use application_core::store::StoreError;
 use domain_core::command::{Command, Session, Update, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, CommandName, SessionId};
-use sqlx::Row as _;
 use std::time::Duration;
 
 /// The start of every query for updates.
@@ -47,7 +45,7 @@ impl CommandStore for PostgresStore {
                 .bind(session.actor.as_str())
                 .bind(&session.profile)
                 .bind(session.capacity);
-            tx.change(open).await?;
+            tx.execute(open).await?;
             let head = "SELECT head FROM countersign.command_session \
                          WHERE session = $1 AND actor = $2 AND profile = $3";
             let head = sqlx::query(head)
@@ -72,7 +70,7 @@ impl CommandStore for PostgresStore {
                 .bind(command.session.as_str())
                 .bind(sequence)
                 .bind(command.id.as_str());
-            tx.change(pending).await?;
+            tx.execute(pending).await?;
             tx.commit().await?;
             Ok(receipt)
         })
@@ -96,7 +94,7 @@ impl CommandStore for PostgresStore {
                     .bind(&worker.as_bytes()[..])
                     .bind(lease.as_secs_f64())
             });
-            tx.change(renew).await?;
+            tx.execute(renew).await?;
             let next = tx.fetch_and_commit(dispatch).await?;
             next.first(|row| rows::dispatched(row, session))
         })
@@ -116,12 +114,12 @@ impl CommandStore for PostgresStore {
             let held = sqlx::query(held)
                 .bind(command.as_str())
                 .bind(&worker.as_bytes()[..]);
-            let held = tx.all(held).await?;
-            let reported = match held.first() {
+            let rows = tx.fetch(held).await?;
+            let reported = match rows.iter().next() {
                 None => outcome(&mut tx, command).await?.map(Reported::Ended),
-                Some(row) if row.try_get::<Option<bool>, _>("held")? != Some(true) => None,
+                Some(row) if row.get::<Option<bool>>("held")? != Some(true) => None,
                 Some(row) => {
-                    let session: SessionId = Columns(row).id("session")?;
+                    let session: SessionId = row.id("session")?;
                     let name = report.name.as_ref();
                     let saved = append(&mut tx, &session, command, report.kind, name, &report.data);
                     let Some(sequence) = saved.await? else {
@@ -129,7 +127,7 @@ impl CommandStore for PostgresStore {
                     };
                     if report.kind.is_outcome() {
                         let end = "DELETE FROM countersign.command_pending WHERE command_id = $1";
-                        tx.change(sqlx::query(end).bind(command.as_str())).await?;
+                        tx.execute(sqlx::query(end).bind(command.as_str())).await?;
                     }
                     Some(Reported::Saved(sequence))
                 }
@@ -148,11 +146,10 @@ impl CommandStore for PostgresStore {
     ) -> Result<Option<(Vec<Update>, i64)>, StoreError> {
         self.run(async |mut tx| {
             let head = "SELECT head FROM countersign.command_session WHERE session = $1";
-            let head = tx.all(sqlx::query(head).bind(session.as_str())).await?;
-            let Some(head) = head.first() else {
+            let head = sqlx::query(head).bind(session.as_str());
+            let Some((head,)) = tx.optional::<(i64,)>(head).await? else {
                 return tx.commit().await.map(|()| None);
             };
-            let head: i64 = head.try_get("head")?;
             let updates = format!(
                 "{UPDATE} WHERE session = $1 AND sequence > $2 AND sequence <= $3 \
                  ORDER BY sequence LIMIT $4"
@@ -179,16 +176,16 @@ impl CommandStore for PostgresStore {
             let accepted = sqlx::query(sqlx::AssertSqlSafe(accepted))
                 .bind(session.as_str())
                 .bind(command.as_str());
-            let accepted = tx.all(accepted).await?;
-            let standing = match accepted.first() {
+            let accepted = tx.fetch(accepted).await?.first(rows::update)?;
+            let status = match accepted {
                 None => None,
-                Some(row) => Some(CommandStatus {
-                    accepted: rows::update(Columns(row))?,
+                Some(accepted) => Some(CommandStatus {
+                    accepted,
                     outcome: outcome(&mut tx, command).await?,
                 }),
             };
             tx.commit().await?;
-            Ok(standing)
+            Ok(status)
         })
         .await
     }
@@ -198,7 +195,7 @@ impl CommandStore for PostgresStore {
 pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
     let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
     let lock = sqlx::query(lock).bind(command.session.as_str());
-    if tx.all(lock).await?.is_empty() {
+    if !tx.exists(lock).await? {
         return Ok(Receipt::NoSession);
     }
     if let Some(known) = known(tx, command).await? {

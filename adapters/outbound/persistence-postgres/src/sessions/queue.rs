@@ -4,13 +4,13 @@
 //! handler runs, so its session keeps admitting commands, cancellations included.
 
 use crate::PostgresStore;
-use crate::columns::Columns;
+use crate::columns::{Columns, scalar};
 use crate::connection::Pool;
 use crate::errors::{Fault, Result};
 use crate::sessions::commands::{admit, append};
 use crate::store::{Statement, Tx, late};
 use application_core::operator::ports::Receipt;
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::sessions::ports::{
     ClaimedCommand, CommandLease, CommandQueue, CommandRetry, CommandRoute, CommandSettled,
     CommandSettlement, SerializationFailure, SessionStore, StoredSession,
@@ -20,7 +20,7 @@ use domain_core::command::{Command, Session, UpdateKind};
 use domain_core::identity::{ClaimToken, CommandId, OperatorId, SessionId};
 use serde_json::json;
 use sqlx::postgres::PgRow;
-use sqlx::{Postgres, Row as _, Transaction};
+use sqlx::{Postgres, Transaction};
 use std::time::Duration;
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::timeout;
@@ -131,12 +131,9 @@ impl SessionStore for PostgresSessions {
                 .bind(&session.profile)
                 .bind(session.capacity)
                 .bind(creator.as_str());
-            tx.change(insert).await?;
-            let row = tx
-                .one(sqlx::query(SESSION).bind(session.id.as_str()))
-                .await?;
-            tx.commit().await?;
-            Ok(stored_session(Columns(&row))?)
+            tx.execute(insert).await?;
+            let read = sqlx::query(SESSION).bind(session.id.as_str());
+            Ok(stored_session(tx.fetch_and_commit(read).await?.row()?)?)
         };
         self.store.run(create).await
     }
@@ -182,7 +179,7 @@ impl SessionStore for PostgresSessions {
                     let dequeue = sqlx::query("SELECT countersign.dequeue_command($1, $2)")
                         .bind(session.as_str())
                         .bind(target.as_str());
-                    tx.change(dequeue).await?;
+                    tx.execute(dequeue).await?;
                     append_outcome(&mut tx, session, target, UpdateKind::Cancelled, "{}").await?;
                     "cancelled"
                 }
@@ -291,12 +288,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         if let Some(tx) = tx {
             return self.commit(tx, settle(claim, settlement)).await;
         }
-        let alone = async |mut tx: Tx| {
-            let row = tx.one(settle(claim, settlement)).await?;
-            tx.commit().await?;
-            settled(&row)
-        };
-        self.store.run(alone).await
+        let rows = self.store.run_query(|| settle(claim, settlement)).await?;
+        Ok(settled(rows.row()?.0)?)
     }
 }
 
@@ -325,7 +318,7 @@ fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> S
 }
 
 fn settled(row: &PgRow) -> Result<CommandSettled> {
-    match row.try_get(0)? {
+    match scalar(row)? {
         "SAVED" => Ok(CommandSettled::Saved),
         "CANCEL_REQUESTED" => Ok(CommandSettled::CancelRequested),
         "FULL" => Ok(CommandSettled::Full),

@@ -5,6 +5,7 @@
 
 use super::DEFAULT_PLANS;
 use crate::PostgresStore;
+use crate::columns::Rows;
 use crate::debezium::cutover;
 use crate::errors::{Fault, Result};
 use crate::store::{Statement, Tx};
@@ -15,8 +16,7 @@ use application_core::debezium::cutover::Ticket;
 use application_core::operator::ports::ActionContext;
 use application_core::store::StoreError;
 use serde_json::json;
-use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
 /// Longer than the second after which autovacuum yields its lock.
@@ -39,8 +39,7 @@ impl Capture for PostgresStore {
     async fn obstacles(&self, plan: &Plan, reads_slot: bool) -> Result<Vec<String>, StoreError> {
         let check = || sqlx::query(include_str!("obstacles.sql")).bind(json!(plan).to_string());
         let rows = self.statement(|| check().bind(reads_slot)).await?;
-        let reasons = rows.iter().map(|row| row.try_get(0));
-        Ok(reasons.collect::<sqlx::Result<_>>().map_err(Fault::from)?)
+        Ok(rows.scalars()?)
     }
 
     async fn relay_is_running(&self) -> Result<bool, StoreError> {
@@ -54,12 +53,12 @@ impl Capture for PostgresStore {
             cutover::enter(&mut tx, ticket).await?;
             let reported =
                 sqlx::query("SELECT FROM countersign.unadopted_tables() AS name WHERE name = $1");
-            let was_reported = !tx.all(reported.bind(&plan.table)).await?.is_empty();
+            let was_reported = tx.exists(reported.bind(&plan.table)).await?;
             let Some(barrier) = with_lock(&mut tx, install(plan)).await? else {
                 return busy(tx).await;
             };
             // The connector may have run since an earlier attempt, so the slot is the only record of what it missed.
-            tx.change(sqlx::query(DISCARD_HELD).bind(&plan.table))
+            tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table))
                 .await?;
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption \
@@ -73,12 +72,12 @@ impl Capture for PostgresStore {
             .bind(json!(plan.mapping).to_string())
             .bind(plan.source.as_ref().map(|source| json!(source).to_string()))
             .bind(barrier);
-            tx.change(adopt).await?;
+            tx.execute(adopt).await?;
             if plan.source.is_none() {
                 // Its earlier rows are still unpublished.
                 let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
                               WHERE name = $1 AND $2";
-                tx.change(sqlx::query(missed).bind(&plan.table).bind(was_reported))
+                tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported))
                     .await?;
                 cutover::commit(&mut tx, ticket).await?;
             }
@@ -91,7 +90,7 @@ impl Capture for PostgresStore {
         self.run(async |mut tx| {
             let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                         AND state = 'HOLDING' FOR UPDATE";
-            if !tx.all(sqlx::query(held).bind(table)).await?.is_empty() {
+            if tx.exists(sqlx::query(held).bind(table)).await? {
                 if with_lock(&mut tx, remove(table)).await?.is_none() {
                     return busy(tx).await;
                 }
@@ -99,7 +98,7 @@ impl Capture for PostgresStore {
                 let returning = "UPDATE countersign.outbox_adoption \
                                  SET state = 'RETURNING' WHERE name = $1";
                 for change in [DISCARD_HELD, DELETE_IF_EMPTY, returning] {
-                    tx.change(sqlx::query(change).bind(table)).await?;
+                    tx.execute(sqlx::query(change).bind(table)).await?;
                 }
             }
             tx.commit().await.map(|()| Lock::Acquired)
@@ -118,7 +117,7 @@ impl Capture for PostgresStore {
             // Decoding reads only flushed WAL, and the barrier's commit may have been asynchronous.
             let flushed = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                            AND barrier > pg_current_wal_flush_lsn()";
-            if !tx.all(sqlx::query(flushed).bind(table)).await?.is_empty() {
+            if tx.exists(sqlx::query(flushed).bind(table)).await? {
                 return Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()));
             }
             let queue = sqlx::query(
@@ -130,10 +129,10 @@ impl Capture for PostgresStore {
             .bind(published.transaction)
             .bind(lsn(published.lsn))
             .bind(published.rows_at_lsn);
-            let queued: i64 = tx.one(queue).await?.try_get(0)?;
+            let queued: i64 = tx.scalar(queue).await?;
             let activate = "UPDATE countersign.outbox_adoption SET state = 'ACTIVE' \
                             WHERE name = $1";
-            tx.change(sqlx::query(activate).bind(table)).await?;
+            tx.execute(sqlx::query(activate).bind(table)).await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await.map(|()| queued.unsigned_abs())
         })
@@ -152,7 +151,7 @@ impl Capture for PostgresStore {
             let retire = "UPDATE countersign.outbox_adoption \
                           SET state = 'RETURNING', barrier = $2::pg_lsn \
                            WHERE name = $1 AND state = 'ACTIVE'";
-            tx.change(sqlx::query(retire).bind(table).bind(barrier))
+            tx.execute(sqlx::query(retire).bind(table).bind(barrier))
                 .await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await.map(|()| Lock::Acquired)
@@ -162,12 +161,8 @@ impl Capture for PostgresStore {
 
     async fn undelivered(&self, table: &str) -> Result<Undelivered, StoreError> {
         let undelivered = || sqlx::query(include_str!("undelivered.sql")).bind(table);
-        let rows = self.statement(undelivered).await?;
-        let has = |column| rows[0].try_get::<bool, usize>(column).map_err(Fault::from);
-        Ok(Undelivered {
-            pending: has(0)?,
-            failed: has(1)?,
-        })
+        let (pending, failed) = self.statement(undelivered).await?.one()?;
+        Ok(Undelivered { pending, failed })
     }
 
     async fn forget(&self, table: &str) -> Result<(), StoreError> {
@@ -206,8 +201,7 @@ impl Slots for PostgresStore {
     async fn slot(&self, name: &str) -> Result<Slot, StoreError> {
         let slot = "SELECT active FROM pg_replication_slots WHERE slot_name = $1 AND database = current_database()";
         let rows = self.statement(|| sqlx::query(slot).bind(name)).await?;
-        let active = rows.first().map(|row| row.try_get(0)).transpose();
-        Ok(match active.map_err(Fault::from)? {
+        Ok(match rows.optional_scalar()? {
             None => Slot::Missing,
             Some(false) => Slot::Idle,
             Some(true) => Slot::InUse,
@@ -215,12 +209,9 @@ impl Slots for PostgresStore {
     }
 
     async fn create_slot(&self, name: &str) -> Result<(), StoreError> {
-        self.run_for(CREATE_DEADLINE, async |mut tx| {
-            let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
-            tx.all(sqlx::query(create).bind(name)).await?;
-            tx.commit().await
-        })
-        .await
+        let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput')";
+        let create = |tx: Tx| tx.fetch_and_commit(sqlx::query(create).bind(name));
+        self.run_for(CREATE_DEADLINE, create).await.map(drop)
     }
 
     async fn advance_slot(&self, name: &str, table: &str) -> Result<u64, StoreError> {
@@ -232,14 +223,15 @@ impl Slots for PostgresStore {
                    FROM countersign.outbox_adoption, pg_replication_slots WHERE name = $2 \
                    AND slot_name = $1",
             );
-            let Some(row) = tx.all(advance.bind(name).bind(table)).await?.pop() else {
+            let advanced: Option<(i64, bool)> = tx.optional(advance.bind(name).bind(table)).await?;
+            let Some((barrier, is_reached)) = advanced else {
                 return Err(Fault::Refused(format!(
                     "replication slot {name} was dropped"
                 )));
             };
             tx.commit().await?;
-            match row.try_get(1)? {
-                true => Ok(row.try_get::<i64, _>(0)?.unsigned_abs()),
+            match is_reached {
+                true => Ok(barrier.unsigned_abs()),
                 false => Err(Fault::Unavailable("the WAL is not flushed yet".to_owned())),
             }
         })
@@ -256,15 +248,14 @@ impl Slots for PostgresStore {
 }
 
 impl PostgresStore {
-    /// Runs one statement in its own transaction.
+    /// Like [`Self::run_query`], with the planner settings for catalog queries.
     pub(super) async fn statement<'q>(
         &self,
         statement: impl Fn() -> Statement<'q> + Sync,
-    ) -> Result<Vec<PgRow>, StoreError> {
+    ) -> Result<Rows, StoreError> {
         self.run(async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
-            let rows = tx.all(statement()).await?;
-            tx.commit().await.map(|()| rows)
+            tx.fetch_and_commit(statement()).await
         })
         .await
     }
@@ -288,9 +279,9 @@ fn remove(table: &str) -> Statement<'_> {
 pub(super) async fn with_lock(tx: &mut Tx, statement: Statement<'_>) -> Result<Option<String>> {
     let limit = format!("SET LOCAL lock_timeout = {}", LOCK_WAIT.as_millis());
     tx.simple(AssertSqlSafe(limit)).await?;
-    match tx.one(statement).await {
+    match tx.fetch(statement).await {
         Err(error) if Fault::is_timeout(&error) => Ok(None),
-        row => Ok(Some(row?.try_get(0)?)),
+        rows => rows?.scalar().map(Some),
     }
 }
 

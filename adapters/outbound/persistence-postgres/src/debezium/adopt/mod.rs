@@ -10,8 +10,7 @@ use crate::PostgresStore;
 use crate::errors::{Fault, Result};
 use application_core::debezium::adopt::{Replication, Route, Table, TableInspector};
 use application_core::store::StoreError;
-use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, Row as _};
+use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
 /// How long the search for a table's topics may take.
@@ -24,15 +23,10 @@ impl TableInspector for PostgresStore {
     }
 
     async fn describe(&self, table: &str) -> Result<Option<Table>, StoreError> {
-        self.run(async |mut tx| {
-            tx.simple(DEFAULT_PLANS).await?;
-            let describe = sqlx::query(include_str!("describe.sql")).bind(table);
-            let rows = tx.all(describe).await?;
-            tx.commit().await?;
-            let table = |row| serde_json::from_str(text(row)?).map_err(undecodable);
-            rows.first().map(table).transpose()
-        })
-        .await
+        let describe = || sqlx::query(include_str!("describe.sql")).bind(table);
+        let rows = self.statement(describe).await?;
+        let table = rows.optional_scalar()?.map(serde_json::from_str);
+        Ok(table.transpose().map_err(undecodable)?)
     }
 
     async fn routed_topics(&self, table: &Table, route: &Route) -> Result<Vec<String>, StoreError> {
@@ -47,14 +41,12 @@ impl TableInspector for PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
             // An empty table would not show that the expression is invalid.
-            tx.all(sqlx::query("SELECT '' ~ $1").bind(&route.pattern))
+            tx.execute(sqlx::query("SELECT '' ~ $1").bind(&route.pattern))
                 .await?;
             let topics = sqlx::query(AssertSqlSafe(topics.as_str()))
                 .bind(&route.pattern)
                 .bind(&route.replacement);
-            let rows = tx.all(topics).await?;
-            tx.commit().await?;
-            rows.iter().map(|row| Ok(row.try_get(0)?)).collect()
+            tx.fetch_and_commit(topics).await?.scalars()
         })
         .await
     }
@@ -63,10 +55,6 @@ impl TableInspector for PostgresStore {
 /// The store's planner settings suit lookups by key, not catalog queries and scans.
 const DEFAULT_PLANS: &str = "SET LOCAL enable_seqscan = on; SET LOCAL enable_hashjoin = on; \
                              SET LOCAL enable_material = on";
-
-fn text(row: &PgRow) -> Result<&str> {
-    Ok(row.try_get(0)?)
-}
 
 fn undecodable(error: serde_json::Error) -> Fault {
     Fault::Refused(format!(

@@ -4,7 +4,7 @@
 //! its successor's.
 
 use super::handover::{busy, with_lock};
-use super::{DEFAULT_PLANS, text, undecodable};
+use super::{DEFAULT_PLANS, undecodable};
 use crate::PostgresStore;
 use crate::debezium::cutover;
 use crate::errors::Result;
@@ -13,8 +13,6 @@ use application_core::debezium::adopt::{Lock, Pass, Plan, PolledRows};
 use application_core::debezium::cutover::Ticket;
 use application_core::store::StoreError;
 use serde_json::json;
-use sqlx::Row as _;
-use sqlx::postgres::PgRow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -30,20 +28,14 @@ impl PolledRows for PostgresStore {
     async fn view_obstacles(&self, plan: &Plan) -> Result<Vec<String>, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
-            let rows = tx
-                .all(of_plan(
-                    "SELECT countersign.polled_obstacles($1::jsonb)",
-                    plan,
-                ))
-                .await?;
-            tx.commit().await?;
-            rows.iter().map(|row| Ok(text(row)?.to_owned())).collect()
+            let obstacles = of_plan("SELECT countersign.polled_obstacles($1::jsonb)", plan);
+            tx.fetch_and_commit(obstacles).await?.scalars()
         })
         .await
     }
 
     async fn activity(&self, table: &str) -> Result<(Duration, u64), StoreError> {
-        self.run(async |mut tx| {
+        self.run(async |tx| {
             let activity = sqlx::query(
                 "SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint, \
                         sum(pg_stat_get_tuples_updated(relid) + \
@@ -51,9 +43,10 @@ impl PolledRows for PostgresStore {
                    FROM (SELECT $1::regclass UNION SELECT relid \
                    FROM pg_partition_tree($1::regclass)) AS part (relid)",
             );
-            let row = tx.one(activity.bind(table)).await?;
-            tx.commit().await?;
-            Ok((Duration::from_millis(count(&row, 0)?), count(&row, 1)?))
+            let rows = tx.fetch_and_commit(activity.bind(table)).await?;
+            let (millis, changes): (i64, i64) = rows.one()?;
+            let now = Duration::from_millis(millis.unsigned_abs());
+            Ok((now, changes.unsigned_abs()))
         })
         .await
     }
@@ -62,9 +55,8 @@ impl PolledRows for PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
             let planned = of_plan("SELECT countersign.plan_polled_rows($1::jsonb, $2)", plan);
-            let planned = tx.one(planned.bind(pass == Pass::History)).await?;
-            tx.commit().await?;
-            count(&planned, 0)
+            let planned: i64 = tx.scalar(planned.bind(pass == Pass::History)).await?;
+            tx.commit().await.map(|()| planned.unsigned_abs())
         })
         .await
     }
@@ -87,7 +79,7 @@ impl PolledRows for PostgresStore {
             .bind(pass == Pass::History)
             .bind(numbers.start().cast_signed())
             .bind(numbers.end().cast_signed());
-            tx.all(import).await?;
+            tx.execute(import).await?;
             tx.commit().await
         })
         .await
@@ -103,10 +95,7 @@ impl PolledRows for PostgresStore {
             enter(&mut tx, ticket).await?;
             let held = "SELECT FROM countersign.outbox_adoption WHERE name = $1 \
                         AND state = 'HOLDING'";
-            let held = !tx
-                .all(sqlx::query(held).bind(&plan.table))
-                .await?
-                .is_empty();
+            let held = tx.exists(sqlx::query(held).bind(&plan.table)).await?;
             if held != raised {
                 let change = match raised {
                     true => install(plan),
@@ -131,7 +120,7 @@ impl PolledRows for PostgresStore {
                               WHERE name = $1::jsonb ->> 'table'"
                     }
                 };
-                tx.change(of_plan(record, plan)).await?;
+                tx.execute(of_plan(record, plan)).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)
         })
@@ -145,15 +134,11 @@ impl PolledRows for PostgresStore {
     ) -> Result<BTreeMap<String, u64>, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
-            let counts = tx
-                .one(of_plan(
-                    "SELECT countersign.switch_polled_table($1::jsonb)::text",
-                    plan,
-                ))
-                .await?;
+            let switch = "SELECT countersign.switch_polled_table($1::jsonb)::text";
+            let counts: String = tx.scalar(of_plan(switch, plan)).await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await?;
-            serde_json::from_str(text(&counts)?).map_err(undecodable)
+            serde_json::from_str(&counts).map_err(undecodable)
         })
         .await
     }
@@ -162,15 +147,15 @@ impl PolledRows for PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             enter(&mut tx, ticket).await?;
             tx.simple("SET LOCAL enable_seqscan = off").await?;
-            let some = "SELECT countersign.drop_polled_rows(ARRAY( \
-                            SELECT row_id FROM countersign.outbox_polled_row \
-                            ORDER BY row_id LIMIT 10000))";
-            let dropped = count(&tx.one(sqlx::query(some)).await?, 0)?;
+            let drop_batch = "SELECT countersign.drop_polled_rows(ARRAY( \
+                                  SELECT row_id FROM countersign.outbox_polled_row \
+                                  ORDER BY row_id LIMIT 10000))";
+            let dropped: i64 = tx.scalar(sqlx::query(drop_batch)).await?;
             if dropped == 0 {
                 tx.simple("DELETE FROM countersign.outbox_polled_plan")
                     .await?;
             }
-            tx.commit().await.map(|()| dropped)
+            tx.commit().await.map(|()| dropped.unsigned_abs())
         })
         .await
     }
@@ -196,8 +181,4 @@ async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
 
 fn of_plan(sql: &'static str, plan: &Plan) -> Statement<'static> {
     sqlx::query(sql).bind(json!(plan).to_string())
-}
-
-fn count(row: &PgRow, column: usize) -> Result<u64> {
-    Ok(row.try_get::<i64, _>(column)?.unsigned_abs())
 }

@@ -1,12 +1,11 @@
 //! Inspects what a connector reads, and keeps a copy of its slot during a handover.
 
 use super::handover::CREATE_DEADLINE;
-use super::{text, undecodable};
+use super::undecodable;
 use crate::PostgresStore;
-use crate::errors::Fault;
+use crate::store::Tx;
 use application_core::debezium::adopt::{Coverage, Filter, Plan, Replication, Source, TableLists};
 use application_core::store::StoreError;
-use sqlx::Row as _;
 use std::time::Duration;
 
 /// How long the search for logical decoding messages may take.
@@ -31,7 +30,7 @@ impl Replication for PostgresStore {
                 .bind(&tables.exclude)
         };
         let rows = self.statement(coverage).await?;
-        Ok(serde_json::from_str(text(&rows[0])?).map_err(undecodable)?)
+        Ok(serde_json::from_str(rows.scalar()?).map_err(undecodable)?)
     }
 
     async fn message_prefixes(
@@ -43,30 +42,24 @@ impl Replication for PostgresStore {
             // A slot has one reader at a time. The server drops a temporary one after an error.
             let copy = "SELECT slot_name::text FROM pg_copy_logical_replication_slot( \
                             $1::name, ('countersign_plan_' || pg_backend_pid())::name, true)";
-            let copy = tx.one(sqlx::query(copy).bind(&source.slot)).await?;
+            let copy: String = tx.scalar(sqlx::query(copy).bind(&source.slot)).await?;
             let messages = sqlx::query(include_str!("messages.sql"))
-                .bind(text(&copy)?)
+                .bind(&copy)
                 .bind(&source.publication)
                 .bind(&prefixes.include)
                 .bind(&prefixes.exclude);
-            let rows = tx.all(messages).await?;
-            tx.all(sqlx::query("SELECT pg_drop_replication_slot($1::name)").bind(text(&copy)?))
+            let rows = tx.fetch(messages).await?;
+            tx.execute(sqlx::query("SELECT pg_drop_replication_slot($1::name)").bind(&copy))
                 .await?;
             tx.commit().await?;
-            rows.iter().map(|row| Ok(text(row)?.to_owned())).collect()
+            rows.scalars()
         })
         .await
     }
 
     async fn renamed_table(&self, table: &str) -> Result<Option<(String, String)>, StoreError> {
-        let rows = self
-            .statement(|| sqlx::query(include_str!("renamed.sql")).bind(table))
-            .await?;
-        Ok(rows
-            .first()
-            .map(sqlx::FromRow::from_row)
-            .transpose()
-            .map_err(Fault::from)?)
+        let renamed = || sqlx::query(include_str!("renamed.sql")).bind(table);
+        Ok(self.statement(renamed).await?.optional()?)
     }
 
     async fn lacks_failover(
@@ -84,25 +77,19 @@ impl Replication for PostgresStore {
 
     async fn create_failover_slot(&self, name: &str) -> Result<(), StoreError> {
         let create = "SELECT FROM pg_create_logical_replication_slot($1::name, 'pgoutput', failover => true)";
-        self.run_for(CREATE_DEADLINE, async |tx| {
-            tx.fetch_and_commit(sqlx::query(create).bind(name))
-                .await
-                .map(drop)
-        })
-        .await
+        let create = |tx: Tx| tx.fetch_and_commit(sqlx::query(create).bind(name));
+        self.run_for(CREATE_DEADLINE, create).await.map(drop)
     }
 
     async fn wal_end(&self) -> Result<u64, StoreError> {
         let end = || sqlx::query("SELECT (pg_current_wal_insert_lsn() - '0/0')::bigint");
-        let end: i64 = self.statement(end).await?[0]
-            .try_get(0)
-            .map_err(Fault::from)?;
+        let end: i64 = self.statement(end).await?.scalar()?;
         Ok(end.unsigned_abs())
     }
 
     async fn copy_name(&self, slot: &str) -> Result<String, StoreError> {
         let name = || sqlx::query("SELECT countersign.slot_copy_name($1)::text").bind(slot);
-        Ok(text(&self.statement(name).await?[0])?.to_owned())
+        Ok(self.statement(name).await?.scalar()?)
     }
 
     async fn copy_slot(&self, from: &str, to: &str) -> Result<(), StoreError> {

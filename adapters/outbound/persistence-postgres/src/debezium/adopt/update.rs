@@ -15,7 +15,7 @@
 
 use super::handover::{busy, install, with_lock};
 use super::queue::{NOTE_MISSED_ROWS, retry_all};
-use super::{DEFAULT_PLANS, SCAN_DEADLINE, text, undecodable};
+use super::{DEFAULT_PLANS, SCAN_DEADLINE, undecodable};
 use crate::PostgresStore;
 use crate::errors::{Fault, Result};
 use crate::operator::audit;
@@ -24,7 +24,6 @@ use application_core::debezium::adopt::{Lock, Mapping, Plan, Repairs, View};
 use application_core::operator::ports::ActionContext;
 use application_core::store::StoreError;
 use serde_json::json;
-use sqlx::Row as _;
 use std::time::Duration;
 
 /// How long rewriting the queue may take. It has every row since a column was renamed.
@@ -58,9 +57,8 @@ impl PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
             let count = sqlx::query("SELECT count(*) FROM countersign.uncaptured_rows($1, $2)");
-            let row = tx.one(count.bind(table).bind(reused_ids)).await?;
-            tx.commit().await?;
-            Ok(row.try_get(0)?)
+            let count = count.bind(table).bind(reused_ids);
+            tx.fetch_and_commit(count).await?.scalar()
         })
         .await
     }
@@ -78,11 +76,8 @@ impl PostgresStore {
                 })?;
             let enabled = "SELECT FROM countersign.adoption_triggers($1) \
                            HAVING bool_and(enabled)";
-            let repaired = tx
-                .all(sqlx::query(enabled).bind(&plan.table))
-                .await?
-                .is_empty();
-            tx.all(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table))
+            let repaired = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
+            tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table))
                 .await?;
             let changed = old.key.column != plan.mapping.key.column
                 || old.view.as_ref().map(View::source)
@@ -94,7 +89,7 @@ impl PostgresStore {
                            countersign.adopted_table(name)) IS NULL \
                              FROM countersign.outbox_adoption WHERE name = $1 \
                              AND capture_mode = 'queue' AND NOT mapping ? 'view'";
-            tx.all(sqlx::query(columns).bind(&plan.table)).await?;
+            tx.execute(sqlx::query(columns).bind(&plan.table)).await?;
             tx.commit().await.map(|()| Some(repaired))
         });
         let Some(repaired) = trigger.await? else {
@@ -107,12 +102,13 @@ impl PostgresStore {
             let update = sqlx::query(
                 "UPDATE countersign.outbox_adoption SET mapping = $2::jsonb WHERE name = $1",
             );
-            tx.change(update.bind(&plan.table).bind(mapping.to_string()))
+            tx.execute(update.bind(&plan.table).bind(mapping.to_string()))
                 .await?;
             audit_as(&mut tx, action).await?;
             for (from, to) in old.renames(&plan.mapping, &columns) {
                 let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
-                tx.all(rename.bind(&plan.table).bind(from).bind(to)).await?;
+                tx.execute(rename.bind(&plan.table).bind(from).bind(to))
+                    .await?;
             }
             let details =
                 json!({ "mapping": mapping, "triggerRepaired": repaired, "retried": retried });
@@ -173,12 +169,9 @@ impl Repairs for PostgresStore {
             audit_as(&mut tx, action).await?;
             retry_all(&mut tx, table).await?;
             let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
-            match tx
-                .one(rename.bind(table).bind(from).bind(to))
-                .await?
-                .try_get(0)?
-            {
-                0_i64 => tx.rollback().await.map(|()| 0),
+            let rename = rename.bind(table).bind(from).bind(to);
+            match tx.scalar::<i64>(rename).await? {
+                0 => tx.rollback().await.map(|()| 0),
                 rows => tx.commit().await.map(|()| rows.unsigned_abs()),
             }
         })
@@ -197,7 +190,7 @@ async fn audit_as(tx: &mut Tx, action: &ActionContext) -> Result<()> {
         "approval": action.approval.as_ref().map(ToString::to_string),
     });
     let set = sqlx::query("SELECT set_config('countersign.action', $1, true)");
-    tx.all(set.bind(action.to_string())).await?;
+    tx.execute(set.bind(action.to_string())).await?;
     Ok(())
 }
 
@@ -209,13 +202,12 @@ async fn adopted(tx: &mut Tx, table: &str) -> Result<(Mapping, Vec<String>)> {
                    AND attrelid = coalesce(to_regclass(mapping #>> '{view,name}'), countersign.adopted_table(name))) \
            FROM countersign.outbox_adoption WHERE name = $1 AND state = 'ACTIVE' FOR UPDATE",
     );
-    let Some(row) = tx.all(read.bind(table)).await?.pop() else {
+    let rows = tx.fetch(read.bind(table)).await?;
+    let Some((mapping, columns)) = rows.optional()? else {
         return Err(Fault::Refused(format!(
             "table {table} is no longer adopted"
         )));
     };
-    Ok((
-        serde_json::from_str(text(&row)?).map_err(undecodable)?,
-        row.try_get(1)?,
-    ))
+    let mapping = serde_json::from_str(mapping).map_err(undecodable)?;
+    Ok((mapping, columns))
 }

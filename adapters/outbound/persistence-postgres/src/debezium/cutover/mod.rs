@@ -15,7 +15,7 @@ use application_core::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::authority::Epoch;
 use serde_json::json;
-use sqlx::{Executor as _, PgConnection, Row as _};
+use sqlx::{Executor as _, PgConnection};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -60,8 +60,8 @@ impl CutoverStore for PostgresStore {
             let claim = "UPDATE countersign.cutover SET run = run + 1 \
                           WHERE state IN ('PLANNED', 'APPROVED', 'RUNNING', 'ABORTING') \
                           RETURNING id";
-            let cutover = match tx.all(sqlx::query(claim)).await?.pop() {
-                Some(row) => read(&mut tx, Some(row.try_get("id")?)).await?,
+            let cutover = match tx.optional(sqlx::query(claim)).await? {
+                Some((id,)) => read(&mut tx, Some(id)).await?,
                 None => None,
             };
             tx.commit().await.map(|()| cutover)
@@ -79,7 +79,7 @@ impl CutoverStore for PostgresStore {
             if let Some(ticket) = supersedes {
                 enter(&mut tx, ticket).await?;
                 let end = "UPDATE countersign.cutover SET state = 'SUPERSEDED' WHERE id = $1";
-                tx.change(sqlx::query(end).bind(ticket.id)).await?;
+                tx.execute(sqlx::query(end).bind(ticket.id)).await?;
             }
             let insert = "INSERT INTO countersign.cutover (id, kind, parameters, steps, \
                           planned_by, frozen_at) \
@@ -92,7 +92,7 @@ impl CutoverStore for PostgresStore {
                 .bind(json!(cutover.steps).to_string())
                 .bind(&cutover.planned_by)
                 .bind(supersedes.map(|ticket| ticket.id));
-            tx.change(insert).await?;
+            tx.execute(insert).await?;
             audit::write(&mut tx, entry).await?;
             tx.commit().await
         })
@@ -110,7 +110,7 @@ impl CutoverStore for PostgresStore {
                 .bind(cutover.run)
                 .bind(cutover.state.as_str())
                 .bind(json!(cutover).to_string());
-            let saved = match tx.change(save).await? {
+            let saved = match tx.execute(save).await? {
                 0 => None,
                 _ => read(&mut tx, Some(cutover.id)).await?,
             };
@@ -146,7 +146,7 @@ impl CutoverGate for PostgresStore {
             if tx.set_frozen(true).await? {
                 let own =
                     "UPDATE countersign.cutover SET frozen_at = clock_timestamp() WHERE id = $1";
-                tx.change(sqlx::query(own).bind(ticket.id)).await?;
+                tx.execute(sqlx::query(own).bind(ticket.id)).await?;
                 let details = json!({ "frozen": true, "cutover": ticket.id });
                 audit::write(&mut tx, &action.entry("freeze", "outbox", &details)).await?;
             }
@@ -173,14 +173,14 @@ impl CutoverGate for PostgresStore {
 /// Lets this transaction change the gate during the cutover. Fails if another runner has taken over.
 pub(crate) async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let enter = sqlx::query("SELECT countersign.enter_cutover($1, $2)");
-    tx.all(enter.bind(ticket.id).bind(ticket.run)).await?;
+    tx.execute(enter.bind(ticket.id).bind(ticket.run)).await?;
     Ok(())
 }
 
 /// Passes the point of no return when this transaction commits. The runner cannot record progress until then.
 pub(crate) async fn commit(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let commit = sqlx::query("SELECT countersign.commit_cutover($1, $2)");
-    tx.all(commit.bind(ticket.id).bind(ticket.run)).await?;
+    tx.execute(commit.bind(ticket.id).bind(ticket.run)).await?;
     Ok(())
 }
 
@@ -195,9 +195,9 @@ async fn enter_gate(tx: &mut Tx, ticket: Ticket, wait: Duration) -> Result<()> {
 
 async fn read(tx: &mut Tx, id: Option<i64>) -> Result<Option<Cutover>> {
     let read = sqlx::query(include_str!("read.sql")).bind(id);
-    let Some(row) = tx.all(read).await?.pop() else {
+    let Some((json,)) = tx.optional::<(String,)>(read).await? else {
         return Ok(None);
     };
-    serde_json::from_str(row.try_get(0)?)
+    serde_json::from_str(&json)
         .map_err(|error| Fault::Refused(format!("a stored cutover cannot be read: {error}")))
 }

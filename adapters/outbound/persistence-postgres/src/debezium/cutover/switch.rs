@@ -28,7 +28,6 @@ use application_core::operator::ports::{ActionContext, ControlTransaction as _};
 use application_core::store::StoreError;
 use domain_core::authority::Authority;
 use serde_json::json;
-use sqlx::Row as _;
 
 const SENTINEL_SCHEMA: &str = r#"{"$schema":"https://json-schema.org/draft/2020-12/schema","type":"object","additionalProperties":false,"required":["cutover"],"properties":{"cutover":{"type":"integer","minimum":1,"maximum":9007199254740991}}}"#;
 
@@ -37,35 +36,34 @@ impl SwitchStore for PostgresStore {
     async fn outbox_facts(&self) -> Result<OutboxFacts, StoreError> {
         self.run(async |mut tx| {
             let read = sqlx::query(include_str!("facts.sql")).bind(SENTINEL_DESTINATION);
-            let (row, epoch) = (tx.one(read).await?, tx.epoch().await?);
+            let (rows, epoch) = (tx.fetch(read).await?, tx.epoch().await?);
             tx.commit().await?;
+            let row = rows.row()?;
             Ok(OutboxFacts {
                 epoch,
-                pending: row.try_get("pending")?,
-                blocked: row.try_get("blocked")?,
-                paused: row.try_get("paused")?,
-                relay_running: row.try_get("relay_running")?,
-                topics: row.try_get("topics")?,
-                sentinel_topic: row.try_get("sentinel_topic")?,
+                pending: row.get("pending")?,
+                blocked: row.get("blocked")?,
+                paused: row.get("paused")?,
+                relay_running: row.get("relay_running")?,
+                topics: row.get("topics")?,
+                sentinel_topic: row.get("sentinel_topic")?,
             })
         })
         .await
     }
 
     async fn publish_sentinel_contract(&self) -> Result<(), StoreError> {
-        self.run(async |mut tx| {
-            let publish = "SELECT countersign.publish_contract($1, 1, $2, 'cutover', \
-                           false, '7 days', 'internal', $3) \
-                            WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract \
-                            WHERE contract_id = $1)";
-            let publish = sqlx::query(publish)
+        let publish = "SELECT countersign.publish_contract($1, 1, $2, 'cutover', \
+                       false, '7 days', 'internal', $3) \
+                        WHERE NOT EXISTS (SELECT FROM countersign.outbox_contract \
+                        WHERE contract_id = $1)";
+        let publish = || {
+            sqlx::query(publish)
                 .bind(SENTINEL_CONTRACT)
                 .bind(SENTINEL_DESTINATION)
-                .bind(SENTINEL_SCHEMA);
-            tx.all(publish).await?;
-            tx.commit().await
-        })
-        .await
+                .bind(SENTINEL_SCHEMA)
+        };
+        self.run_query(publish).await.map(drop)
     }
 
     async fn append_sentinel(&self, ticket: Ticket, event_id: &str) -> Result<(), StoreError> {
@@ -78,18 +76,14 @@ impl SwitchStore for PostgresStore {
     }
 
     async fn sentinel(&self, event_id: &str) -> Result<Option<Sentinel>, StoreError> {
-        self.run(async |mut tx| {
-            let read = sqlx::query("SELECT * FROM countersign.sentinel_status($1)").bind(event_id);
-            let row = tx.all(read).await?.pop();
-            tx.commit().await?;
-            let Some(row) = row else { return Ok(None) };
-            Ok(Some(Sentinel {
-                state: row.try_get("state")?,
-                envelope_sha256: row.try_get("envelope_sha256")?,
-                earlier_pending: row.try_get("earlier_pending")?,
-            }))
-        })
-        .await
+        let read = || sqlx::query("SELECT * FROM countersign.sentinel_status($1)").bind(event_id);
+        Ok(self.run_query(read).await?.first(|row| {
+            Ok(Sentinel {
+                state: row.get("state")?,
+                envelope_sha256: row.get("envelope_sha256")?,
+                earlier_pending: row.get("earlier_pending")?,
+            })
+        })?)
     }
 
     async fn switch(
@@ -106,7 +100,7 @@ impl SwitchStore for PostgresStore {
                 return tx.rollback().await.map(|()| false);
             }
             if to == Authority::Cdc {
-                tx.all(sqlx::query("SELECT countersign.cdc_activate()"))
+                tx.execute(sqlx::query("SELECT countersign.cdc_activate()"))
                     .await?;
             }
             append(&mut tx, ticket, sentinel).await?;
@@ -126,6 +120,6 @@ impl SwitchStore for PostgresStore {
 
 async fn append(tx: &mut Tx, ticket: Ticket, event_id: &str) -> Result<()> {
     let append = sqlx::query("SELECT countersign.append_sentinel($1, $2)");
-    tx.all(append.bind(ticket.id).bind(event_id)).await?;
+    tx.execute(append.bind(ticket.id).bind(event_id)).await?;
     Ok(())
 }

@@ -11,7 +11,7 @@ use application_core::history::ports::erasure::{
     Erasure, ErasureOffset, ErasureRefusal, ErasureStepCommand, ErasureStore, ErasureSubject,
 };
 use application_core::operator::execute::Effect;
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{ActionContext, ActionOutcome, InvalidData, Refusal};
 use application_core::store::StoreError;
 use domain_core::erasure::ErasureState;
@@ -151,7 +151,7 @@ impl PostgresStore {
         self.run_for(deadline, async |mut tx| {
             // Every relay polls here, and a refused statement would be an error in the server's log.
             let allowed = "SELECT WHERE has_function_privilege('countersign.advance_erasure(text)', 'EXECUTE')";
-            if tx.all(sqlx::query(allowed)).await?.is_empty() {
+            if !tx.exists(sqlx::query(allowed)).await? {
                 tx.commit().await?;
                 let missing = "the database user lacks the role countersign_operator";
                 return Err(Fault::Unready(missing.to_owned()));
@@ -182,7 +182,7 @@ impl Effect<Tx> for ErasureSubject {
             .bind(self.tenant().map(|one| one.as_str()))
             .bind(context.operator.as_str())
             .bind(context.reference.as_str());
-        tx.change(insert).await?;
+        tx.execute(insert).await?;
         Ok(Ok(self.outcome(id)))
     }
 }
@@ -199,8 +199,8 @@ impl Effect<Tx> for ErasureStepCommand {
     ) -> Result<Result<Value, Self::Refusal>> {
         let (id, operator) = (self.erasure.as_str(), context.operator.as_str());
         let lock = "SELECT state, requested_by, approved_by FROM countersign.outbox_erasure WHERE erasure_id = $1 FOR NO KEY UPDATE";
-        let row = tx.one(sqlx::query(lock).bind(id)).await?;
-        let row = Columns(&row);
+        let row = tx.fetch(sqlx::query(lock).bind(id)).await?;
+        let row = row.row()?;
         let before = row.variant("state", ErasureState::from_name)?;
         let requester = identities::resolve(tx, row.text("requested_by")?, operator).await?;
         let approver: Option<&str> = row.get("approved_by")?;
@@ -216,7 +216,7 @@ impl Effect<Tx> for ErasureStepCommand {
             .bind(id)
             .bind(state)
             .bind(operator);
-        tx.change(step).await?;
+        tx.execute(step).await?;
         Ok(Ok(json!({ "erasureId": id, "state": state })))
     }
 }

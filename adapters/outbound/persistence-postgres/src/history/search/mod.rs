@@ -14,7 +14,7 @@ use application_core::history::ports::search::{
 use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::HeldRecord;
 use application_core::operator::ports::rows;
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::store::StoreError;
 use domain_core::audit::AuditRow;
 use domain_core::consumption::Consumption;
@@ -25,7 +25,7 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::tail::{Poll, TailCursor};
 use domain_core::trouble::State;
 use serde_json::json;
-use sqlx::{QueryBuilder, Row as _};
+use sqlx::QueryBuilder;
 
 /// Ranges of 960 positions that one transaction indexes.
 const INDEX_STEP: i32 = 25;
@@ -39,11 +39,8 @@ impl EventSearch for PostgresStore {
     }
 
     async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError> {
-        self.run(async |tx| {
-            let find = sqlx::query(include_str!("outcomes.sql")).bind(positions);
-            tx.fetch_and_commit(find).await?.each(outcome)
-        })
-        .await
+        let find = || sqlx::query(include_str!("outcomes.sql")).bind(positions);
+        Ok(self.run_query(find).await?.each(outcome)?)
     }
 
     async fn erasures(&self, query: &EventQuery) -> Result<Vec<ErasedEvents>, StoreError> {
@@ -77,7 +74,7 @@ impl EventSearch for PostgresStore {
 /// Does one step of indexing, and returns whether another is due.
 pub(crate) async fn index(mut tx: Tx) -> Result<bool> {
     let step = sqlx::query("SELECT countersign.index_history($1)").bind(INDEX_STEP);
-    let more = tx.one(step).await?.try_get(0)?;
+    let more = tx.scalar(step).await?;
     tx.commit().await.map(|()| more)
 }
 
@@ -153,16 +150,17 @@ async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<Fou
         .bind(page.cursor)
         .bind(page.newest_first)
         .bind(i32::try_from(page.limit).unwrap_or(i32::MAX));
-    let found = tx.one(find).await?;
+    let found = tx.fetch(find).await?;
+    let found = found.row()?;
     Ok(FoundPage {
-        events: events(tx, found.try_get("positions")?).await?,
-        next: found.try_get("next")?,
+        events: events(tx, found.get("positions")?).await?,
+        next: found.get("next")?,
     })
 }
 
 async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBatch> {
     let end = sqlx::query("SELECT coalesce(max(position), 0) FROM countersign.outbox_event");
-    let after: i64 = tx.one(end).await?.try_get(0)?;
+    let after: i64 = tx.scalar(end).await?;
     let page = PageRequest {
         cursor: Some(after + 1),
         newest_first: true,
@@ -184,7 +182,7 @@ async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBat
 /// Each statement has its own snapshot, and [`Poll`] depends on their order.
 async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> Result<TailBatch> {
     let ended = sqlx::query("SELECT countersign.writers_ended($1)").bind(&cursor.writers);
-    let writers_ended = tx.one(ended).await?.try_get(0)?;
+    let writers_ended = tx.scalar(ended).await?;
     let ranges = cursor.gaps.iter().copied();
     let (lows, highs): (Vec<_>, Vec<_>) = ranges.chain([(cursor.after + 1, i64::MAX)]).unzip();
     let read = sqlx::query(include_str!("poll.sql"))
@@ -197,13 +195,13 @@ async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> R
         writers_ended,
         truncated: positions.len() == usize::from(TAIL_BATCH),
         positions,
-        open_writers: tx.one(open).await?.try_get(0)?,
+        open_writers: tx.scalar(open).await?,
     };
     let (cursor, passed) = cursor.advance(&poll);
     let matching = sqlx::query("SELECT countersign.matching_events($1, $2::jsonb)")
         .bind(&poll.positions[..passed])
         .bind(filter(query));
-    let matching = tx.one(matching).await?.try_get(0)?;
+    let matching = tx.scalar(matching).await?;
     Ok(TailBatch {
         events: events(tx, matching).await?,
         cursor,

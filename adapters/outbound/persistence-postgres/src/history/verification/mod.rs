@@ -10,7 +10,7 @@ use application_core::history::ports::verification::{
     Verification, VerificationItem, VerificationReports, VerificationRequest,
 };
 use application_core::operator::execute::Effect;
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, ControlTransaction as _, Refusal,
 };
@@ -104,7 +104,7 @@ impl Effect<Tx> for VerificationRequest {
             .bind(destination)
             .bind(self.since.map(DatabaseInstant::epoch_micros))
             .bind(context.operator.as_str());
-        tx.change(insert).await?;
+        tx.execute(insert).await?;
         Ok(Ok(
             json!({ "reportId": id.as_str(), "destination": destination }),
         ))

@@ -12,7 +12,7 @@ use application_core::history::ports::verification::{
     ClaimedVerification, DeliveredEvent, ObservedRecord, OutboxRecord, RecordDigest, RunEnd,
     VerificationQueue, VerificationRun,
 };
-use application_core::operator::ports::rows::{Column as _, Decoded, Row as _};
+use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::relay::ports::OutboxEvent;
 use application_core::store::StoreError;
 use domain_core::identity::CommandId;
@@ -231,7 +231,7 @@ impl VerificationRun for Run {
     async fn has_unmatched(&mut self) -> Result<bool, StoreError> {
         let any = "SELECT FROM countersign.outbox_verification_expected WHERE run = $1 LIMIT 1";
         let (_, rows) = self.step(|| sqlx::query(any).bind(self.number)).await?;
-        Ok(!rows.0.is_empty())
+        Ok(!rows.is_empty())
     }
 
     async fn record_unexplained(&mut self, records: &[OutboxRecord]) -> Result<(), StoreError> {

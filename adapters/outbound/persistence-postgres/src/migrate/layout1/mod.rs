@@ -3,12 +3,13 @@
 //! Invariant: every step is one transaction that also records the import's progress, and all rows are copied inside the
 //! server. Ids, envelopes, hashes and keys do not change, and nothing is fenced until every row has been checked.
 
-use super::query::{run, texts};
+use super::query::{all, run, texts};
 use super::{Step, Task, step_with_retries};
 use crate::PostgresStore;
+use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
 use application_core::store::StoreError;
-use sqlx::{Connection as _, PgConnection, Row as _};
+use sqlx::{Connection as _, FromRow as _, PgConnection, Row as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -50,6 +51,7 @@ struct Source {
     literal: String,
     phase: Option<String>,
 }
+from_row!(Source: name, identifier, literal, phase);
 
 impl PostgresStore {
     /// Imports layout 1 into a migrated schema, or resumes the import, and passes its progress to `report`.
@@ -95,16 +97,7 @@ impl PostgresStore {
 
 /// Performs the next step of the import in the open transaction.
 pub(super) async fn step(connection: &mut PgConnection, from: &Layout1) -> sqlx::Result<Step> {
-    let rows = run(connection, &format!("{DISCOVER} ORDER BY 1")).await?;
-    let sources = rows.iter().map(|row| {
-        Ok(Source {
-            name: row.try_get("name")?,
-            identifier: row.try_get("identifier")?,
-            literal: row.try_get("literal")?,
-            phase: row.try_get("phase")?,
-        })
-    });
-    let sources: Vec<Source> = sources.collect::<sqlx::Result<_>>()?;
+    let sources: Vec<Source> = all(connection, &format!("{DISCOVER} ORDER BY 1")).await?;
     // Compiling a batch's statements would take longer than running them.
     run(connection, "SET LOCAL jit = off").await?;
     if let Some(source) = sources.iter().find(|source| source.is_in_progress()) {
@@ -209,11 +202,11 @@ impl Source {
         let mut changes = Vec::new();
         for row in run(connection, &self.sql(sql)).await? {
             if row.len() > 1
-                && let Some(problem) = row.try_get(1)?
+                && let (_, Some(problem)) = <(Option<&str>, _)>::from_row(&row)?
             {
                 return Ok(self.rejection(INTERRUPTED, &[problem]));
             }
-            changes.push(row.try_get(0)?);
+            changes.push(scalar(&row)?);
         }
         Ok(Step::More(changes))
     }

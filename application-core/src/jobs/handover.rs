@@ -21,6 +21,17 @@ pub struct TopicWatch {
     pub inspector: Arc<dyn TopicInspector>,
 }
 
+/// Why a handover keeps waiting.
+#[derive(Debug, thiserror::Error)]
+enum Incomplete {
+    #[error("group {group}: {reason}")]
+    Offsets { group: String, reason: String },
+    #[error("{}", .0.join(", "))]
+    Behind(Vec<String>),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
 impl BackgroundJobs {
     pub(super) async fn record_topic_ids(&self, job: Job<'_>, watch: &TopicWatch) {
         loop {
@@ -64,23 +75,22 @@ impl BackgroundJobs {
 
 impl TopicWatch {
     /// Completes a handover, or returns what it waits for.
-    async fn complete(&self, handover: &mut Handover) -> Result<(), String> {
-        let not_saved = |error: StoreError| error.to_string();
+    async fn complete(&self, handover: &mut Handover) -> Result<(), Incomplete> {
         let mut behind = Vec::new();
         for group in handover.groups.clone() {
             let (identity, offsets) = self
                 .inspector
                 .group_offsets(&handover.topic, &group, handover.old_partitions)
                 .await
-                .map_err(|error| format!("group {group}: {error}"))?;
+                .map_err(|reason| Incomplete::Offsets {
+                    group: group.clone(),
+                    reason,
+                })?;
             if handover.end_offsets.is_none() || handover.identity.change_to(&identity).is_some() {
                 handover.end_offsets =
                     Some(offsets.iter().map(|partition| partition.end).collect());
                 handover.identity = identity;
-                self.store
-                    .save_handover(handover)
-                    .await
-                    .map_err(not_saved)?;
+                self.store.save_handover(handover).await?;
             }
             let targets = offsets.iter().zip(handover.end_offsets.iter().flatten());
             let left: i64 = targets
@@ -91,12 +101,9 @@ impl TopicWatch {
             }
         }
         if !behind.is_empty() {
-            return Err(behind.join(", "));
+            return Err(Incomplete::Behind(behind));
         }
-        self.store
-            .complete_handover(handover)
-            .await
-            .map_err(not_saved)
+        Ok(self.store.complete_handover(handover).await?)
     }
 }
 
@@ -109,7 +116,7 @@ fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) 
     (target.min(offsets.end) - committed.unwrap_or(0).max(offsets.start)).max(0)
 }
 
-fn waiting(destination: &str, reason: &str) -> Finding {
+fn waiting(destination: &str, reason: &Incomplete) -> Finding {
     Finding {
         code: "HANDOVER_WAITS",
         about: destination

@@ -1,6 +1,7 @@
 //! Advances an interaction: timeouts, revocation and the decision.
 
 use super::adapters::{Accepted, Access, Claim, Context, find};
+use super::bind::MessageError;
 use super::cache::{Confirmation, Key, Transaction};
 use super::contain::contain;
 use super::definition::{Cancellation, Interaction};
@@ -281,12 +282,11 @@ impl Executor {
         record.decide(decision);
     }
 
-    fn aggregate(&self, run: &Run<'_>, record: &Record) -> Result<Option<Value>, String> {
+    fn aggregate(&self, run: &Run<'_>, record: &Record) -> Result<Option<Value>, MessageError> {
         let Some(adapter) = &run.interaction.aggregation else {
             return Ok(None);
         };
-        let aggregator =
-            find(&self.setup.adapters.aggregators, adapter).map_err(|error| error.to_string())?;
+        let aggregator = find(&self.setup.adapters.aggregators, adapter)?;
         let values: Vec<_> = record
             .branches()
             .iter()
@@ -310,7 +310,7 @@ impl Executor {
         let shallow = is_shallow(&output, MAX_DEPTH + 32);
         shallow
             .then_some(Some(output))
-            .ok_or_else(|| "its output is nested too deeply".to_owned())
+            .ok_or(MessageError::TooDeep("its output"))
     }
 
     /// Whether a time limit can be enforced: it has passed, and no result stored before it is still

@@ -1,10 +1,47 @@
 //! Builds a message from its bindings, and validates it before it is stored.
 
+use super::Error;
 use super::adapters::Context;
+use super::contain::Panicked;
 use super::definition::{Binding, Bindings, SchemaId, Sender, Token};
 use super::ports::Schemas;
 use super::record::BranchRecord;
 use serde_json::{Map, Value};
+
+/// Why a message, a step's input or an aggregation's output cannot be built or accepted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MessageError {
+    #[error("subject parameter `{0}` has no value")]
+    MissingParameter(String),
+    #[error(
+        "subject parameter `{name}` does not match its token type; a valid value is `{example}`"
+    )]
+    InvalidParameter { name: String, example: String },
+    #[error("cannot bind {0}")]
+    Unbindable(String),
+    #[error("the payload is invalid: {0}")]
+    InvalidPayload(String),
+    #[error("at {pointer}: expected the request's {field}")]
+    Correlation {
+        pointer: String,
+        field: &'static str,
+    },
+    #[error("{0} is nested too deeply")]
+    TooDeep(&'static str),
+    /// The message of a schema, an adapter or the transport.
+    #[error("{0}")]
+    Rejected(String),
+    #[error(transparent)]
+    Panicked(#[from] Panicked),
+    #[error(transparent)]
+    Executor(#[from] Error),
+}
+
+impl From<String> for MessageError {
+    fn from(message: String) -> Self {
+        Self::Rejected(message)
+    }
+}
 
 /// The values that bindings can read.
 pub(super) struct Sources<'a> {
@@ -22,7 +59,7 @@ impl Sources<'_> {
         sender: &Sender,
         bindings: &Bindings,
         schemas: &dyn Schemas,
-    ) -> Result<(String, Value), String> {
+    ) -> Result<(String, Value), MessageError> {
         let mut tokens = Vec::new();
         for token in &sender.address.0 {
             tokens.push(match token {
@@ -35,13 +72,10 @@ impl Sources<'_> {
                     {
                         Some(Value::String(value)) if domain.contains(&value) => value,
                         Some(_) => {
-                            let example = domain.example();
-                            return Err(format!(
-                                "subject parameter `{name}` does not match its token type; \
-                                 a valid value is `{example}`"
-                            ));
+                            let (name, example) = (name.clone(), domain.example());
+                            return Err(MessageError::InvalidParameter { name, example });
                         }
-                        None => return Err(format!("subject parameter `{name}` has no value")),
+                        None => return Err(MessageError::MissingParameter(name.clone())),
                     }
                 }
             });
@@ -51,11 +85,10 @@ impl Sources<'_> {
             // An absent optional source leaves its destination out; the schema decides if that is valid.
             if let Some(value) = self.value(binding) {
                 *destination(&mut payload, pointer)
-                    .ok_or_else(|| format!("cannot bind {pointer}"))? = value;
+                    .ok_or_else(|| MessageError::Unbindable(pointer.clone()))? = value;
             }
         }
-        matches_any(schemas, &sender.payloads, &payload)
-            .map_err(|why| format!("the payload is invalid: {why}"))?;
+        matches_any(schemas, &sender.payloads, &payload).map_err(MessageError::InvalidPayload)?;
         Ok((tokens.join("."), payload))
     }
 

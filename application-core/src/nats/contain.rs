@@ -22,12 +22,6 @@ impl From<Panicked> for Error {
     }
 }
 
-impl From<Panicked> for String {
-    fn from(panicked: Panicked) -> Self {
-        panicked.to_string()
-    }
-}
-
 /// Calls a synchronous adapter of this kind.
 pub(super) fn contain<T>(kind: &'static str, call: impl FnOnce() -> T) -> Result<T, Panicked> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|_| Panicked(kind))

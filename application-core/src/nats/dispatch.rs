@@ -178,7 +178,8 @@ impl Executor {
         let message = message.and_then(|(subject, payload)| {
             self.validate(schema, &payload)?;
             let message = outgoing(run, request, branch, subject, payload.to_string());
-            self.setup.transport.check_size(&message).map(|()| message)
+            self.setup.transport.check_size(&message)?;
+            Ok(message)
         });
         match message {
             Ok(message) => {

@@ -6,7 +6,7 @@
 
 use super::adapters::{Context, find};
 use super::admit::key_reused;
-use super::bind::{Sources, matches_any};
+use super::bind::{MessageError, Sources, matches_any};
 use super::cache::{Home, Key, Transaction};
 use super::contain::contain;
 use super::definition::{Action, Binding, Bindings, Sender, Step, Token};
@@ -68,7 +68,7 @@ impl Executor {
             let admission = Arc::new(draft.clone());
             transaction.record.admit(admission.clone(), Vec::new());
             self.begin_step(&admission, &steps, &mut transaction)
-                .map_err(Error::Input)?;
+                .map_err(|error| Error::Input(error.to_string()))?;
             if defers {
                 // The step was begun only to validate it.
                 transaction.record.progress = Progress::default();
@@ -230,7 +230,7 @@ impl Executor {
         admission: &Admission,
         steps: &[Step],
         transaction: &mut Transaction,
-    ) -> Result<(), String> {
+    ) -> Result<(), MessageError> {
         let (record, now) = (&mut *transaction.record, transaction.now_ms);
         let index = record.progress.steps.len();
         let step = &steps[index];
@@ -246,28 +246,24 @@ impl Executor {
         } else {
             progress.stage.take().unwrap_or_default()
         };
-        let text = |error: Error| error.to_string();
-        let (limit_ms, grace_ms) = self.time_limits(step).map_err(text)?;
+        let (limit_ms, grace_ms) = self.time_limits(step)?;
         context.deadline_ms = Some(now + limit_ms);
         let until_ms = now + limit_ms + grace_ms;
         if let Some(adapter) = &step.input_adapter {
             self.validate(adapter.input_schema.as_ref(), &input)?;
-            let transform = find(&self.setup.adapters.transforms, adapter).map_err(text)?;
+            let transform = find(&self.setup.adapters.transforms, adapter)?;
             input = contain("transform", || transform(&context, &input))??;
             self.validate(adapter.output_schema.as_ref(), &input)?;
             if !is_shallow(&input, MAX_DEPTH) {
-                return Err("the transform's output is nested too deeply".into());
+                return Err(MessageError::TooDeep("the transform's output"));
             }
         }
         progress.attempt = Some(match &step.action {
             Action::Interaction(name) => {
-                let interaction = self.interaction(name).map_err(text)?;
+                let interaction = self.interaction(name)?;
                 let mut child = self.child(admission, index, name, &input);
-                progress.steps[index].operation = Some(
-                    self.check_arguments(interaction, &mut child)
-                        .map_err(text)?
-                        .1,
-                );
+                progress.steps[index].operation =
+                    Some(self.check_arguments(interaction, &mut child)?.1);
                 StepAttempt {
                     until_ms,
                     input,
@@ -275,7 +271,7 @@ impl Executor {
                 }
             }
             Action::Send(name, bindings) => {
-                let sender = self.sender(name).map_err(text)?;
+                let sender = self.sender(name)?;
                 let sources = Sources {
                     context: &context,
                     input: &input,

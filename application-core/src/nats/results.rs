@@ -5,6 +5,7 @@
 
 use super::adapters::{Access, Verdict, find};
 use super::advance::Run;
+use super::bind::MessageError;
 use super::cache::{Key, Transaction};
 use super::contain::contain;
 use super::definition::{Dispatch, Interaction, Receiver, Results};
@@ -387,7 +388,7 @@ impl Executor {
                 Err(_) if route.reread => Err("invalid"),
                 Err(violation) => {
                     record.progress.last_invalid_result =
-                        Some(self.report_invalid(candidate.peer, &violation));
+                        Some(self.report_invalid(candidate.peer, &violation.to_string()));
                     Err("invalid")
                 }
             };
@@ -486,7 +487,11 @@ impl Executor {
     }
 
     /// Validates a message, and returns its correlation fields or the violation.
-    fn read_attempt<'a>(&self, route: Route<'_>, value: &'a Value) -> Result<Attempt<'a>, String> {
+    fn read_attempt<'a>(
+        &self,
+        route: Route<'_>,
+        value: &'a Value,
+    ) -> Result<Attempt<'a>, MessageError> {
         let schema = &route.receiver.payload;
         let stricter = route.results.verifier.input_schema.as_ref();
         self.validate(Some(schema), value)?;
@@ -496,7 +501,10 @@ impl Executor {
         )?;
         let [_, branch, peer, attempt, fence] = route.pointers();
         let field = |pointer| value.pointer(pointer).unwrap_or(&Value::Null);
-        let expected = |pointer, name| format!("at {pointer}: expected the request's {name}");
+        let expected = |pointer: &str, field| MessageError::Correlation {
+            pointer: pointer.to_owned(),
+            field,
+        };
         let number = field(attempt)
             .as_u64()
             .and_then(|it| u32::try_from(it).ok());

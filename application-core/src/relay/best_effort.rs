@@ -110,7 +110,8 @@ pub fn record(
         traceparent: traceparent.map(str::to_owned),
         tracestate: tracestate.map(str::to_owned),
     };
-    Ok(super::render::render(&event, envelope, format)?.record)
+    let rendered = super::render::render(&event, envelope, format);
+    Ok(rendered.map_err(|error| error.to_string())?.record)
 }
 
 #[cfg(test)]

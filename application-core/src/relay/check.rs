@@ -5,7 +5,7 @@
 use super::render::{UNPINNED, render};
 use crate::relay::ports::{Contracts, OutboxEvent, PendingEvent};
 use crate::wire::{EventFormat, WireRecord};
-use domain_core::envelope::Envelope;
+use domain_core::envelope::{Envelope, LayoutError};
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::hashing::{PartitionKey, envelope_sha256};
 use domain_core::identity::SYSTEM_SCOPE;
@@ -19,6 +19,21 @@ pub const GIVE_UP_AFTER: (u32, u32) = (3, 4);
 /// The record of an event that has a wire format, or the state and failure of a rejected event.
 pub(super) type Verdict = Result<Option<WireRecord>, (State, Failure)>;
 
+/// Why a stored envelope is not the one that was appended.
+#[derive(Debug, thiserror::Error)]
+enum IntegrityError {
+    #[error(
+        "the stored envelope does not match its SHA-256 hash; the row was changed or corrupted"
+    )]
+    Hash,
+    #[error("the stored envelope is not valid UTF-8")]
+    NotUtf8,
+    #[error(transparent)]
+    Layout(#[from] LayoutError),
+    #[error("the envelope's event id differs from its row's event id")]
+    EventId,
+}
+
 /// Validates one event. `None` when its contract is not known yet.
 pub(super) fn validate(
     waiting: &PendingEvent,
@@ -27,7 +42,7 @@ pub(super) fn validate(
 ) -> Option<Verdict> {
     let envelope = match read(&waiting.event) {
         Ok(envelope) => envelope,
-        Err(reason) => return Some(hold(FailureClass::RecordIntegrity, reason)),
+        Err(error) => return Some(hold(FailureClass::RecordIntegrity, error.to_string())),
     };
     let (contract, version) = (envelope.contract_id, envelope.payload_version);
     if format.is_some_and(EventFormat::lacks_pin) {
@@ -38,17 +53,17 @@ pub(super) fn validate(
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
         // A derived contract names every wrong field, and an encoder only the first.
-        Some(Err(reason))
+        Some(Err(error))
             if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
         {
             contracts.requeue_horizon(contract, version)?;
             let findings = contracts.check(contract, version, envelope.payload).err();
             return Some(hold(
                 FailureClass::InvalidPayload,
-                findings.unwrap_or(reason),
+                findings.unwrap_or_else(|| error.to_string()),
             ));
         }
-        Some(Err(reason)) => return Some(hold(FailureClass::InvalidPayload, reason)),
+        Some(Err(error)) => return Some(hold(FailureClass::InvalidPayload, error.to_string())),
     };
     if scope.unwrap_or_else(|| aggregate_key(&envelope)).as_str() != waiting.event.key {
         let reason = "the stored ordering key does not match the envelope's aggregate";
@@ -68,18 +83,14 @@ pub(super) fn validate(
 }
 
 /// The document, when hash and identity of the row are the document's own.
-fn read(event: &OutboxEvent) -> Result<Envelope<'_>, String> {
+fn read(event: &OutboxEvent) -> Result<Envelope<'_>, IntegrityError> {
     if envelope_sha256(&event.envelope).as_bytes() != &event.envelope_sha256 {
-        return Err(
-            "the stored envelope does not match its SHA-256 hash; the row was changed or corrupted"
-                .to_owned(),
-        );
+        return Err(IntegrityError::Hash);
     }
-    let document = std::str::from_utf8(&event.envelope)
-        .map_err(|_| "the stored envelope is not valid UTF-8".to_owned())?;
-    let envelope = Envelope::read(document).map_err(|error| error.to_string())?;
+    let document = std::str::from_utf8(&event.envelope).map_err(|_| IntegrityError::NotUtf8)?;
+    let envelope = Envelope::read(document)?;
     if envelope.event_id != event.event_id {
-        return Err("the envelope's event id differs from its row's event id".to_owned());
+        return Err(IntegrityError::EventId);
     }
     Ok(envelope)
 }

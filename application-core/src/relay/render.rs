@@ -3,7 +3,7 @@
 use crate::relay::ports::OutboxEvent;
 use crate::wire::metadata;
 use crate::wire::metadata::{ATTRIBUTE_PREFIX, CONTENT_TYPE, Field, STRUCTURED};
-use crate::wire::{EventFormat, Format, KeySource, WireRecord, record};
+use crate::wire::{EventFormat, Format, KeySource, RenderError, WireRecord, record};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::PartitionKey;
 use serde_json::Value;
@@ -21,12 +21,12 @@ pub(crate) struct Rendered {
     pub(crate) scope: Option<PartitionKey>,
 }
 
-/// Renders an event, or says why its payload does not fit the format.
+/// Renders an event, or returns why its payload does not fit the format.
 pub(crate) fn render(
     event: &OutboxEvent,
     envelope: &Envelope<'_>,
     format: &EventFormat,
-) -> Result<Rendered, String> {
+) -> Result<Rendered, RenderError> {
     // A real aggregate always has a tenant scope and a type, so these keys never equal an aggregate's.
     let scope_of = |key: &str| Some(PartitionKey::derive("", envelope.destination, "", key));
     let tombstone = format.contract.tombstone;
@@ -46,7 +46,11 @@ pub(crate) fn render(
         base => (base, Vec::new()),
     };
     let (value, mut headers) = match base {
-        Format::Published(_) => return Err("a published layout cannot contain another".to_owned()),
+        Format::Published(_) => {
+            return Err(RenderError::Format(
+                "a published layout cannot contain another",
+            ));
+        }
         Format::Record => {
             let mut record = record::parse(envelope.payload)?;
             let key = record.key.as_deref().map(String::from_utf8_lossy);
@@ -57,9 +61,15 @@ pub(crate) fn render(
         // The envelope has its own metadata, so only the id, contract and version are repeated.
         Format::Envelope if !tombstone => (Some(event.envelope.clone()), plain(&fields[..3])),
         Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
-            let (id, encoder) = format.destination.format.pin().ok_or(UNPINNED)?;
+            let (id, encoder) = format
+                .destination
+                .format
+                .pin()
+                .ok_or(RenderError::Format(UNPINNED))?;
             let mut value = [&[0][..], &id.to_be_bytes()].concat();
-            encoder.encode(envelope.payload, &mut value)?;
+            encoder
+                .encode(envelope.payload, &mut value)
+                .map_err(RenderError::Encoder)?;
             (Some(value), plain(&fields))
         }
         Format::Envelope

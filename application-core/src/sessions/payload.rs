@@ -19,6 +19,21 @@ const MAX_STRING_BYTES: usize = 64 * 1024;
 const TRUNCATED_MESSAGE_BYTES: usize = 8 * 1024;
 const MAX_VIOLATIONS: usize = 20;
 
+/// Why a value cannot be sent to clients.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PayloadError {
+    #[error("it is not valid JSON")]
+    NotJson,
+    #[error("it must be a JSON object")]
+    NotObject,
+    #[error("{}", .0.join("; "))]
+    Violations(Vec<String>),
+    #[error(
+        "it has {bytes} bytes and the limit is {limit}; store it elsewhere and send a reference"
+    )]
+    TooLarge { bytes: usize, limit: usize },
+}
+
 /// Lists the limits that a value breaks, if it may nest `levels` deep. Application keys and values are not quoted.
 pub fn violations(value: &Value, levels: usize) -> Vec<String> {
     let mut found = Vec::new();
@@ -31,7 +46,7 @@ pub fn violations(value: &Value, levels: usize) -> Vec<String> {
 /// # Errors
 /// The broken rules.
 pub fn encode(value: &Value) -> Result<String, String> {
-    encode_within(value, MAX_BYTES)
+    encode_within(value, MAX_BYTES).map_err(|error| error.to_string())
 }
 
 /// The wire form of a saved payload. Numbers that DASP forbids become strings with the same digits. A payload that
@@ -97,20 +112,18 @@ pub(super) fn quote_unsafe_numbers(text: &str) -> String {
     quoted
 }
 
-fn encode_within(value: &Value, limit: usize) -> Result<String, String> {
+pub(super) fn encode_within(value: &Value, limit: usize) -> Result<String, PayloadError> {
     if !value.is_object() {
-        return Err("it must be a JSON object".to_owned());
+        return Err(PayloadError::NotObject);
     }
     let found = violations(value, MAX_DEPTH);
     if !found.is_empty() {
-        return Err(found.join("; "));
+        return Err(PayloadError::Violations(found));
     }
     let text = value.to_string();
     if text.len() > limit {
-        return Err(format!(
-            "it has {} bytes and the limit is {limit}; store it elsewhere and send a reference",
-            text.len()
-        ));
+        let bytes = text.len();
+        return Err(PayloadError::TooLarge { bytes, limit });
     }
     Ok(text)
 }

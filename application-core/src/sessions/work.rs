@@ -3,6 +3,7 @@
 //! Invariant: a command whose worker was lost is done again only when that changes nothing; otherwise its outcome is
 //! uncertain, for ever. An outcome is told to the store until it answers.
 
+use super::payload::PayloadError;
 use super::{Host, payload};
 use crate::clock::Timer;
 use crate::operator::ports::Report;
@@ -66,9 +67,10 @@ impl Outcome {
 }
 
 /// The effect has happened and cannot be rolled back, so numbers are converted instead of rejected.
-fn portable(output: &str) -> Result<String, String> {
+fn portable(output: &str) -> Result<String, PayloadError> {
     let output = serde_json::from_str(&payload::quote_unsafe_numbers(output));
-    payload::encode(&output.map_err(|_| "it is not valid JSON".to_owned())?)
+    let output = output.map_err(|_| PayloadError::NotJson)?;
+    payload::encode_within(&output, payload::MAX_BYTES)
 }
 
 impl Host {

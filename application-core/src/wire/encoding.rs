@@ -8,6 +8,7 @@ mod java;
 
 pub(crate) use java::quote;
 
+use super::RenderError;
 use expand::{Expanded, Expansion};
 use serde::Deserialize;
 
@@ -70,16 +71,18 @@ struct Converted {
 pub(super) fn value_bytes(
     value: Option<String>,
     encoding: Option<&serde_json::Value>,
-) -> Result<Option<Vec<u8>>, String> {
+) -> Result<Option<Vec<u8>>, RenderError> {
     let Some(encoding) = encoding else {
         return Ok(value.map(String::into_bytes));
     };
-    let encoding =
-        Encoding::deserialize(encoding).map_err(|_| "/encoding: unsupported encoding")?;
+    let encoding = Encoding::deserialize(encoding)
+        .map_err(|_| RenderError::at("/encoding", "unsupported encoding"))?;
     if encoding.converter == Converter::Bytes {
-        let bytes =
-            value.map(|text| decode_hex(&text).ok_or("/value: must be a bytea in hex form"));
-        return Ok(bytes.transpose()?);
+        let bytes = value.map(|text| {
+            decode_hex(&text)
+                .ok_or_else(|| RenderError::at("/value", "must be a bytea in hex form"))
+        });
+        return bytes.transpose();
     }
     let is_blank = |text: &String| text.chars().all(|letter| letter <= ' ');
     if encoding.tombstone && value.as_ref().is_none_or(is_blank) {
@@ -110,7 +113,7 @@ impl Encoding {
         }
     }
 
-    fn payload(&self, value: Option<String>) -> Result<Converted, String> {
+    fn payload(&self, value: Option<String>) -> Result<Converted, RenderError> {
         let expanded = match (&self.expand, &value) {
             (Some(expansion), Some(text)) => {
                 expansion.expand(text, self.converter == Converter::Json)?
@@ -126,11 +129,12 @@ impl Encoding {
         Ok(Converted { text, schema })
     }
 
-    fn wrap(&self, envelope: &Envelope, payload: Converted) -> Result<Converted, String> {
+    fn wrap(&self, envelope: &Envelope, payload: Converted) -> Result<Converted, RenderError> {
         if self.values.len() != envelope.fields.len() {
-            return Err(
-                "/encoding/values: must have one value for each field of the envelope".to_owned(),
-            );
+            return Err(RenderError::at(
+                "/encoding/values",
+                "must have one value for each field of the envelope",
+            ));
         }
         let additional = envelope
             .fields
@@ -181,7 +185,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn encode(value: &str, encoding: &Value) -> Result<String, String> {
+    fn encode(value: &str, encoding: &Value) -> Result<String, RenderError> {
         let bytes = value_bytes(Some(value.to_owned()), Some(encoding))?;
         Ok(String::from_utf8(bytes.unwrap()).unwrap())
     }
@@ -225,7 +229,12 @@ mod tests {
             ),
             (deep.as_str(), expanding()),
         ] {
-            assert!(!encode(value, &encoding).unwrap_err().contains("secret"));
+            assert!(
+                !encode(value, &encoding)
+                    .unwrap_err()
+                    .to_string()
+                    .contains("secret")
+            );
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a set renders in the order of its names, and an error never quotes the payload.
 
+use super::RenderError;
 use super::metadata::{self, ATTRIBUTE_PREFIX, CONTENT_TYPE, Field};
 use super::pointer::Pointer;
 use std::collections::BTreeMap;
@@ -26,6 +27,23 @@ enum Source {
     Constant(String),
     Metadata(Field),
     Payload(Pointer),
+}
+
+/// The rule that a header declaration breaks.
+#[derive(Debug, thiserror::Error)]
+enum DeclarationError {
+    #[error("the name must be 1 to {MAX_NAME_BYTES} visible ASCII characters, without a colon")]
+    InvalidName,
+    #[error("the name is reserved; choose another")]
+    ReservedName,
+    #[error("the value must have at most {MAX_VALUE_BYTES} bytes and no control characters")]
+    InvalidValue,
+    #[error(
+        "the value must be a constant with any braces doubled, \
+         one JSON pointer such as {{/shipping/region}}, or one of {}",
+        metadata::ALL.map(|field| format!("{{{}}}", field.header)).join(", ")
+    )]
+    UnknownSource,
 }
 
 impl HeaderSet {
@@ -58,7 +76,7 @@ impl HeaderSet {
         &self,
         fields: impl Iterator<Item = &'a (Field, String)> + Clone,
         payload: &str,
-    ) -> Result<Vec<(String, Option<String>)>, String> {
+    ) -> Result<Vec<(String, Option<String>)>, RenderError> {
         let mut headers = Vec::new();
         for (name, source) in &self.0 {
             let value = match source {
@@ -71,9 +89,14 @@ impl HeaderSet {
                     let fits = |value: &Option<String>| {
                         value.as_ref().map_or(0, String::len) <= MAX_VALUE_BYTES
                     };
-                    pointer.scalar_in(payload).ok().filter(fits).ok_or_else(|| format!(
-                        "{pointer}: must be a string, number or boolean of at most {MAX_VALUE_BYTES} bytes, because it is sent as header {name}"
-                    ))?
+                    let value = pointer.scalar_in(payload).ok().filter(fits);
+                    value.ok_or_else(|| {
+                        let rule = format!(
+                            "must be a string, number or boolean of at most {MAX_VALUE_BYTES} bytes, \
+                             because it is sent as header {name}"
+                        );
+                        RenderError::at(pointer.to_string(), rule)
+                    })?
                 }
             };
             headers.extend(value.map(|value| (name.clone(), Some(value))));
@@ -82,12 +105,10 @@ impl HeaderSet {
     }
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), DeclarationError> {
     let is_legal = |byte: u8| byte.is_ascii_graphic() && byte != b':';
     if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_legal) {
-        return Err(format!(
-            "the name must be 1 to {MAX_NAME_BYTES} visible ASCII characters, without a colon"
-        ));
+        return Err(DeclarationError::InvalidName);
     }
     let lower_case = name.to_ascii_lowercase();
     if RESERVED_NAMES.contains(&name)
@@ -96,17 +117,15 @@ fn check_name(name: &str) -> Result<(), String> {
             .any(|prefix| lower_case.starts_with(prefix))
         || metadata::ALL.iter().any(|field| field.header == name)
     {
-        return Err("the name is reserved; choose another".to_owned());
+        return Err(DeclarationError::ReservedName);
     }
     Ok(())
 }
 
 impl Source {
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, DeclarationError> {
         if text.len() > MAX_VALUE_BYTES || text.contains(char::is_control) {
-            return Err(format!(
-                "the value must have at most {MAX_VALUE_BYTES} bytes and no control characters"
-            ));
+            return Err(DeclarationError::InvalidValue);
         }
         if !text
             .replace("{{", "")
@@ -127,15 +146,7 @@ impl Source {
         let source = field
             .map(Self::Metadata)
             .or_else(|| Pointer::parse(inner).map(Self::Payload));
-        source.ok_or_else(|| {
-            let fields = metadata::ALL
-                .map(|field| format!("{{{}}}", field.header))
-                .join(", ");
-            format!(
-                "the value must be a constant with any braces doubled, \
-                     one JSON pointer such as {{/shipping/region}}, or one of {fields}"
-            )
-        })
+        source.ok_or(DeclarationError::UnknownSource)
     }
 }
 
@@ -182,7 +193,8 @@ mod tests {
             let error = parse("h", "{/a}")
                 .unwrap()
                 .render([].iter(), &format!(r#"{{"a":{value}}}"#))
-                .unwrap_err();
+                .unwrap_err()
+                .to_string();
             assert!(
                 error.starts_with("/a: must be") && !error.contains("secret"),
                 "{error}"

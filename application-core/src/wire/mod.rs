@@ -126,6 +126,27 @@ pub struct WireRecord {
     pub timestamp: Option<i64>,
 }
 
+/// Why an event does not fit its wire format. It never quotes the payload.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RenderError {
+    /// A member of the payload breaks a rule.
+    #[error("{pointer}: {rule}")]
+    Member { pointer: String, rule: String },
+    /// The format cannot be applied to the event as a whole.
+    #[error("{0}")]
+    Format(&'static str),
+    /// The message of an [`Encoder`].
+    #[error("{0}")]
+    Encoder(String),
+}
+
+impl RenderError {
+    fn at(pointer: impl Into<String>, rule: impl Into<String>) -> Self {
+        let (pointer, rule) = (pointer.into(), rule.into());
+        Self::Member { pointer, rule }
+    }
+}
+
 /// The records of a batch by position. An event that is absent is sent as a plain envelope with the hashed key.
 pub type WireRecords = BTreeMap<i64, WireRecord>;
 

@@ -2,15 +2,16 @@
 //!
 //! Invariant: nothing is added to the record, and an error never quotes the payload.
 
-use super::WireRecord;
 use super::encoding::value_bytes;
+use super::{RenderError, WireRecord};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 /// Reads `{"key", "value", "headers", "timestamp", "encoding"}`. An absent member counts as null.
-pub(crate) fn parse(payload: &str) -> Result<WireRecord, String> {
-    let mut members: Map<String, Value> = serde_json::from_str(payload)
-        .map_err(|_| "the payload of a `record` event must be a JSON object".to_owned())?;
+pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
+    let mut members: Map<String, Value> = serde_json::from_str(payload).map_err(|_| {
+        RenderError::Format("the payload of a `record` event must be a JSON object")
+    })?;
     let key: Option<String> = take(&mut members, "key", "a string or null")?;
     let value = take(&mut members, "value", "a string or null")?;
     let headers = take(
@@ -20,15 +21,17 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, String> {
     )?;
     let timestamp: Option<i64> = take(&mut members, "timestamp", TIMESTAMP)?;
     if timestamp.is_some_and(i64::is_negative) {
-        return Err(format!("/timestamp: must be {TIMESTAMP}"));
+        return Err(RenderError::at(
+            "/timestamp",
+            format!("must be {TIMESTAMP}"),
+        ));
     }
     let encoding: Option<Value> = take(&mut members, "encoding", "an object")?;
     if !members.is_empty() {
-        return Err(
+        return Err(RenderError::Format(
             "the payload of a `record` event may have only the members key, value, \
-             headers, timestamp and encoding"
-                .to_owned(),
-        );
+             headers, timestamp and encoding",
+        ));
     }
     Ok(WireRecord {
         key: key.map(String::into_bytes),
@@ -44,7 +47,7 @@ fn take<T: DeserializeOwned>(
     members: &mut Map<String, Value>,
     name: &str,
     rule: &str,
-) -> Result<Option<T>, String> {
+) -> Result<Option<T>, RenderError> {
     serde_json::from_value(members.remove(name).unwrap_or_default())
-        .map_err(|_| format!("/{name}: must be {rule}"))
+        .map_err(|_| RenderError::at(format!("/{name}"), format!("must be {rule}")))
 }

@@ -306,7 +306,7 @@ impl Registry {
         let mut pending = root.references.unwrap_or_default();
         schema.imports = names(&pending);
         while let Some(link) = pending.pop() {
-            admit(&schema).map_err(RegistryError::Rejected)?;
+            admit(&schema).map_err(|error| RegistryError::Rejected(error.into()))?;
             if schema.references.iter().all(|one| one.name != link.name) {
                 let parent = root.subject.as_deref().unwrap_or_default();
                 let subject = in_context_of(parent, &link.subject);
@@ -370,9 +370,7 @@ impl Registry {
         if let Some(login) = &self.login {
             request = request.header(
                 AUTHORIZATION,
-                login()
-                    .and_then(|login| login.header())
-                    .map_err(RegistryError::Configuration)?,
+                login().map_err(RegistryError::Configuration)?.header()?,
             );
         }
         let request = request
@@ -397,16 +395,17 @@ impl Registry {
 }
 
 impl RegistryLogin {
-    fn header(&self) -> Result<HeaderValue, String> {
+    fn header(&self) -> Result<HeaderValue, RegistryError> {
+        let invalid = |reason: &str| RegistryError::Configuration(reason.to_owned());
         let text = match self {
             Self::Basic(pair) if !pair.expose_secret().contains(':') => {
-                return Err("its Basic login must be `user:password`".to_owned());
+                return Err(invalid("its Basic login must be `user:password`"));
             }
             Self::Basic(pair) => format!("Basic {}", STANDARD.encode(pair.expose_secret())),
             Self::Bearer(token) => format!("Bearer {}", token.expose_secret()),
         };
-        let mut header =
-            HeaderValue::try_from(text).map_err(|_| "its token has a control character")?;
+        let mut header = HeaderValue::try_from(text)
+            .map_err(|_| invalid("its token has a control character"))?;
         header.set_sensitive(true);
         Ok(header)
     }

@@ -1,5 +1,6 @@
 //! A compiled schema of any of the three formats.
 
+use crate::error::{BodyError, SchemaError};
 use crate::integers::with_plain_integers;
 use crate::{avro, protobuf};
 use application_core::wire::{Encoder, RecordType, RegistrySchema, SchemaType};
@@ -36,7 +37,7 @@ pub fn incompatibilities(writer: &RegistrySchema, reader: &RegistrySchema) -> Ve
             "the versions are encoded in different formats".to_owned(),
         ]),
     };
-    compare().unwrap_or_else(|invalid| vec![invalid])
+    compare().unwrap_or_else(|invalid| vec![invalid.to_string()])
 }
 
 /// Whether a schema is an Avro union, which lets several record types share a subject.
@@ -46,19 +47,19 @@ pub fn is_union(schema: &RegistrySchema) -> bool {
 }
 
 /// Checks the limits on a schema's size.
-pub(crate) fn admit(schema: &RegistrySchema) -> Result<(), String> {
+pub(crate) fn admit(schema: &RegistrySchema) -> Result<(), SchemaError> {
     let bytes: usize = schema.references.iter().map(|one| one.schema.len()).sum();
     match schema.schema.len() + bytes > MAX_SCHEMA_BYTES || schema.references.len() > MAX_REFERENCES
     {
-        true => Err(format!(
+        true => Err(SchemaError(format!(
             "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes and {MAX_REFERENCES} references; remove unused types"
-        )),
+        ))),
         false => Ok(()),
     }
 }
 
 impl Codec {
-    pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, String> {
+    pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, SchemaError> {
         admit(schema)?;
         match schema.schema_type {
             SchemaType::Avro => {
@@ -77,7 +78,7 @@ impl Codec {
                     title: document["title"].as_str().unwrap_or_default().to_owned(),
                 })
             }
-            _ => Err("the schema's type is not supported".to_owned()),
+            _ => Err(SchemaError::new("the schema's type is not supported")),
         }
     }
 
@@ -96,12 +97,12 @@ impl Codec {
     }
 
     /// The JSON of the bytes after a record's schema id.
-    pub(crate) fn decode(&self, body: &[u8]) -> Result<String, String> {
+    pub(crate) fn decode(&self, body: &[u8]) -> Result<String, BodyError> {
         match self {
             Self::Avro(schema) => schema.decode(body),
             Self::Protobuf(schema) => schema.decode(body),
             Self::Json { .. } => {
-                String::from_utf8(body.to_vec()).map_err(|_| "it is not UTF-8".to_owned())
+                String::from_utf8(body.to_vec()).map_err(|_| BodyError::Invalid("it is not UTF-8"))
             }
         }
     }
@@ -117,5 +118,6 @@ impl Encoder for Codec {
                 Ok(())
             }
         }
+        .map_err(|error| error.to_string())
     }
 }

@@ -124,7 +124,9 @@ impl Cache {
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
             Ok((schema, rules)) => match rules.for_reading() {
-                None => Codec::compile(&schema).map(Arc::new).map_err(unreadable),
+                None => Codec::compile(&schema)
+                    .map(Arc::new)
+                    .map_err(|error| unreadable(error.into())),
                 Some(rules) => Err(unreadable(format!(
                     "its values are changed by {rules}, which Countersign cannot run; \
                      read this topic with Confluent's deserializer"

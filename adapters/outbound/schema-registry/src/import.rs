@@ -1,6 +1,7 @@
 //! Reads schema files for `contracts add`, and derives their contracts.
 
 use crate::codec::{Codec, MAX_REFERENCES, MAX_SCHEMA_BYTES, admit};
+use crate::error::SchemaError;
 use crate::{avro, json_schema, protobuf};
 use application_core::wire::{Reference, RegistrySchema, SchemaType};
 use serde_json::Value;
@@ -38,7 +39,7 @@ pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySch
 }
 
 /// The full name of the record that `message` names, or else of the only one that could be meant.
-fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, String> {
+fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, SchemaError> {
     let types = documents.iter().flat_map(|one| {
         one.as_array()
             .map_or(std::slice::from_ref(one), Vec::as_slice)
@@ -62,14 +63,13 @@ fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, S
     });
     match (candidates.next(), candidates.next()) {
         (Some(name), None) => Ok(name.clone()),
-        _ if records.is_empty() => Err(
-            "an event must be an Avro record, but the files have none at their top level"
-                .to_owned(),
-        ),
-        _ => Err(format!(
+        _ if records.is_empty() => Err(SchemaError::new(
+            "an event must be an Avro record, but the files have none at their top level",
+        )),
+        _ => Err(SchemaError(format!(
             "choose one of the records with --message: {}",
             records.join(", ")
-        )),
+        ))),
     }
 }
 
@@ -93,7 +93,7 @@ fn add_import(
     origin: &Path,
     name: String,
     depth: usize,
-) -> Result<(), String> {
+) -> Result<(), SchemaError> {
     if schema.references.iter().any(|one| one.name == name) {
         return Ok(());
     }
@@ -102,9 +102,9 @@ fn add_import(
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
     {
-        return Err(format!(
+        return Err(SchemaError(format!(
             "the import of {name} is circular, or is not a plain relative path"
-        ));
+        )));
     }
     let found = origin
         .ancestors()
@@ -115,7 +115,9 @@ fn add_import(
         return Ok(());
     }
     let text = read(&found.ok_or_else(|| {
-        format!("the import {name} is not in the file's directory or above it; copy it there")
+        SchemaError(format!(
+            "the import {name} is not in the file's directory or above it; copy it there"
+        ))
     })?)?;
     let imports = protobuf::imports(&name, &text)?;
     for import in &imports {
@@ -161,7 +163,7 @@ pub fn ignored_logical_types(schema: &RegistrySchema) -> Vec<String> {
 }
 
 /// A file's text, regardless of how it was checked out.
-fn read(file: &Path) -> Result<String, String> {
+fn read(file: &Path) -> Result<String, SchemaError> {
     // A file may be larger than its schema, because comments and unused Avro types are dropped.
     let text = library_input::SCHEMA
         .read_to_string(file)
@@ -172,6 +174,7 @@ fn read(file: &Path) -> Result<String, String> {
                 MAX_SCHEMA_BYTES >> 20
             ),
             _ => format!("{}: {error}", file.display()),
-        })?;
+        })
+        .map_err(SchemaError)?;
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
 }

@@ -8,6 +8,7 @@ mod avro;
 mod client;
 mod codec;
 mod decoder;
+mod error;
 mod import;
 mod integers;
 mod json_schema;

@@ -1,5 +1,6 @@
 //! The JSON text of a decoded record, within a size limit.
 
+use crate::error::BodyError;
 use serde::Serialize;
 use std::io;
 
@@ -19,16 +20,16 @@ impl Output {
         }
     }
 
-    pub(crate) fn raw(&mut self, text: &str) -> Result<(), String> {
-        io::Write::write_all(self, text.as_bytes()).map_err(|error| error.to_string())
+    pub(crate) fn raw(&mut self, text: &str) -> Result<(), BodyError> {
+        Ok(io::Write::write_all(self, text.as_bytes())?)
     }
 
-    pub(crate) fn value(&mut self, value: impl Serialize) -> Result<(), String> {
-        serde_json::to_writer(self, &value).map_err(|error| error.to_string())
+    pub(crate) fn value(&mut self, value: impl Serialize) -> Result<(), BodyError> {
+        serde_json::to_writer(self, &value).map_err(|error| BodyError::Output(error.into()))
     }
 
     /// Starts the next member of an open object.
-    pub(crate) fn member(&mut self, name: &str) -> Result<(), String> {
+    pub(crate) fn member(&mut self, name: &str) -> Result<(), BodyError> {
         if !self.json.ends_with(b"{") {
             self.raw(",")?;
         }

@@ -61,6 +61,7 @@ impl Case {
         self.codec
             .decode(body)
             .map(|json| serde_json::from_str(&json).unwrap())
+            .map_err(|error| error.to_string())
     }
 }
 

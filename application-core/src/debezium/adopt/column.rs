@@ -73,14 +73,27 @@ impl TimeMode {
     }
 }
 
+/// Why Debezium's representation of a column cannot be reproduced.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ColumnError {
+    #[error("table {table} has no column {column}")]
+    Missing { table: String, column: String },
+    #[error(
+        "column {column} has the type {type_name}; the supported types are text, json, uuid, enums, integers, \
+         boolean, date and timestamps"
+    )]
+    Type { column: String, type_name: String },
+    #[error("column {0} is not reproduced with this time.precision.mode")]
+    TimeMode(String),
+    #[error("column {0} has a constant date or time as its default")]
+    ConstantDefault(String),
+}
+
 const EPOCH: &str = "1970-01-01T00:00:00";
 
 impl Column {
     /// The column without a converter, and the members of its Connect schema.
-    ///
-    /// # Errors
-    /// Why Debezium's representation cannot be reproduced.
-    pub(super) fn field(&self, time: TimeMode) -> Result<(Field, String), String> {
+    pub(super) fn field(&self, time: TimeMode) -> Result<(Field, String), ColumnError> {
         let digits = self.precision.unwrap_or(6);
         // The last part is the value that stands in for a default that a function computes.
         let (kind, connect_type, name, computed) = match self.type_name.as_str() {
@@ -116,11 +129,8 @@ impl Column {
             },
             "timestamptz" => (Kind::Zoned, "string", "time.ZonedTimestamp", EPOCH),
             other => {
-                return Err(format!(
-                    "column {} has the type {other}; the supported types are text, json, uuid, enums, integers, \
-                     boolean, date and timestamps",
-                    self.name
-                ));
+                let (column, type_name) = (self.name.clone(), other.to_owned());
+                return Err(ColumnError::Type { column, type_name });
             }
         };
         let zoned = self.type_name == "timestamptz";
@@ -133,10 +143,7 @@ impl Column {
             }
             Some(Default::Computed) => Some(computed.to_owned()),
             Some(Default::Literal(_)) if self.is_temporal() => {
-                return Err(format!(
-                    "column {} has a constant date or time as its default",
-                    self.name
-                ));
+                return Err(ColumnError::ConstantDefault(self.name.clone()));
             }
             Some(Default::Literal(text)) => Some(text),
         };

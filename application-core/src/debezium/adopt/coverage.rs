@@ -3,7 +3,7 @@
 //! Invariant: a handover needs a connector that reads all of the table. One that skips rows still advances its offset,
 //! so those rows would count as published.
 
-use super::route::Pattern;
+use super::route::{Pattern, PatternError};
 use super::settings::has_reference;
 use super::{Coverage, Filter, Plan, Remark, Replication, Source};
 use crate::debezium::ports::connect::ConnectorConfig;
@@ -203,7 +203,7 @@ impl Reader<'_> {
                 list if has_reference(&key, list) => Err(Remark::unresolved(&key)),
                 list => any_of(list)
                     .map(Some)
-                    .map_err(|problem| Remark::blocking(&key, problem)),
+                    .map_err(|problem| Remark::blocking(&key, problem.to_string())),
             }
         };
         Ok(Filter {
@@ -218,7 +218,7 @@ impl Reader<'_> {
 }
 
 /// One expression for a list of Java expressions. A comma that is escaped or in brackets does not separate them.
-fn any_of(list: &str) -> Result<String, String> {
+fn any_of(list: &str) -> Result<String, PatternError> {
     let (mut depth, mut escaped) = (0, false);
     let is_separator = |letter: char| {
         match (std::mem::take(&mut escaped), letter) {

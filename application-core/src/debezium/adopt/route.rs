@@ -18,11 +18,20 @@ pub(super) struct Replacement {
     pub(super) constant: Option<String>,
 }
 
+/// Why an expression or a replacement cannot be translated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PatternError {
+    #[error("{0} not supported")]
+    Unsupported(&'static str),
+    #[error("it refers to a group that route.topic.regex does not have among its first nine")]
+    UnknownGroup,
+}
+
 impl Pattern {
     /// # Errors
     /// The construct that cannot be translated.
-    pub(super) fn translate(java: &str) -> Result<Self, String> {
-        let unsupported = |what: &str| Err(format!("{what} not supported"));
+    pub(super) fn translate(java: &str) -> Result<Self, PatternError> {
+        let unsupported = |construct| Err(PatternError::Unsupported(construct));
         let (mut text, mut groups) = (String::new(), Vec::new());
         let (mut in_class, mut after_quantifier) = (false, false);
         let mut rest = java;
@@ -87,7 +96,7 @@ impl Pattern {
 
     /// # Errors
     /// A reference to a group that does not exist.
-    pub(super) fn replacement(&self, java: &str) -> Result<Replacement, String> {
+    pub(super) fn replacement(&self, java: &str) -> Result<Replacement, PatternError> {
         let (mut text, mut constant) = (String::new(), true);
         let mut rest = java;
         while let Some((literal, reference)) = rest.split_once('$') {
@@ -109,9 +118,7 @@ impl Pattern {
             };
             let number = number.filter(|number| *number <= self.groups.len().min(9));
             text += &literal.replace('\\', "");
-            match number.ok_or(
-                "it refers to a group that route.topic.regex does not have among its first nine",
-            )? {
+            match number.ok_or(PatternError::UnknownGroup)? {
                 0 => text += r"\&",
                 number => text += &format!(r"\{number}"),
             }

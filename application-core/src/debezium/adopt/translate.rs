@@ -2,7 +2,7 @@
 //!
 //! The router is documented at <https://debezium.io/documentation/reference/stable/transformations/outbox-event-router.html>.
 
-use super::column::TimeMode;
+use super::column::{ColumnError, TimeMode};
 use super::route::Pattern;
 use super::{Field, Header, Kind, Mapping, Remark, Route, Settings, Source, Table};
 use serde_json::{Value, json};
@@ -279,14 +279,17 @@ impl Translator<'_> {
     /// A column and its schema. After a problem it returns a placeholder, so that the other problems are found too.
     fn field(&mut self, setting: &str, name: &str) -> (Field, String) {
         let field = match self.table.columns.iter().find(|column| column.name == name) {
-            None => Err(format!("table {} has no column {name}", self.table.name)),
-            Some(column) if column.is_temporal() && self.time.is_none() => Err(format!(
-                "column {name} is not reproduced with this time.precision.mode"
-            )),
+            None => Err(ColumnError::Missing {
+                table: self.table.name.clone(),
+                column: name.to_owned(),
+            }),
+            Some(column) if column.is_temporal() && self.time.is_none() => {
+                Err(ColumnError::TimeMode(name.to_owned()))
+            }
             Some(column) => column.field(self.time.unwrap_or(TimeMode::Adaptive)),
         };
         field.unwrap_or_else(|problem| {
-            self.block(setting, problem);
+            self.block(setting, problem.to_string());
             (Field::text(name), String::new())
         })
     }
@@ -311,9 +314,9 @@ impl Translator<'_> {
         };
         let mut constant = None;
         match Pattern::translate(regex) {
-            Err(problem) => self.block("route.topic.regex", problem),
+            Err(problem) => self.block("route.topic.regex", problem.to_string()),
             Ok(pattern) => match pattern.replacement(replacement) {
-                Err(problem) => self.block("route.topic.replacement", problem),
+                Err(problem) => self.block("route.topic.replacement", problem.to_string()),
                 Ok(translated) => {
                     (route.pattern, route.replacement) = (pattern.text, translated.text);
                     constant = translated.constant;

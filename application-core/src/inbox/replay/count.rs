@@ -3,7 +3,7 @@
 //! Invariant: counting has no side effects, and the same events always give the same count and hash.
 
 use super::plan::Selector;
-use super::{Bounds, Session, Stage, truncated};
+use super::{Bounds, ReplayError, Session, Stage, truncated};
 use crate::inbox::ports::{OffsetRange, Record, Replay, ReplayReport};
 use domain_core::hashing::Sha256Digest;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ pub(super) async fn count(
     session: &dyn Session,
     replay: &Replay,
     selector: Selector,
-) -> Result<ReplayReport, String> {
+) -> Result<ReplayReport, ReplayError> {
     let (topic, requested) = (&replay.topic, replay.scope.part);
     let (mut ranges, mut incomplete) = (Vec::new(), Vec::new());
     for Bounds { log, since, until } in session.bounds().await? {

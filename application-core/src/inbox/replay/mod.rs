@@ -14,6 +14,7 @@ pub use port::{Bounds, Broker, Observation, Observer, Session, Stop};
 use crate::clock::{Clock, Timer};
 use crate::inbox::consume::{Reader, chain};
 use crate::inbox::ports::{Inbox, OffsetRange, Replay, ReplayReport};
+use crate::store::StoreError;
 use domain_core::identity::CommandId;
 use domain_core::topic::TopicIdentity;
 use futures_util::future::join;
@@ -52,6 +53,22 @@ pub enum Stage {
     Running,
 }
 
+/// Why a replay could not be counted or run.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    /// The message of a [`Broker`], a [`Session`] or [`pin_topic`].
+    #[error("{0}")]
+    Topic(String),
+    #[error("{}", chain(.0))]
+    Store(#[from] StoreError),
+}
+
+impl From<String> for ReplayError {
+    fn from(message: String) -> Self {
+        Self::Topic(message)
+    }
+}
+
 impl Replays<'_> {
     /// Serves requests until the future is dropped. A long count and a long replay do not delay each other.
     ///
@@ -82,13 +99,13 @@ impl Replays<'_> {
                 && let Err(error) = self.execute(&replay, ranges, inbox).await
             {
                 self.observer
-                    .observe(Observation::Failed(&replay.id, &error));
+                    .observe(Observation::Failed(&replay.id, &error.to_string()));
             }
             self.timer.sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn count(&self, replay: &Replay) -> Result<ReplayReport, String> {
+    async fn count(&self, replay: &Replay) -> Result<ReplayReport, ReplayError> {
         let observed = self.broker.identify(&replay.topic).await?;
         pin_topic(self.inbox, &replay.id, &observed, Stage::Counting).await?;
         let selector = self.selector(replay).await?;
@@ -101,13 +118,13 @@ impl Replays<'_> {
         replay: &Replay,
         ranges: &[OffsetRange],
         inbox: Arc<dyn Inbox>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ReplayError> {
         let selector = self.selector(replay).await?;
         let plan = Plan::new(replay, ranges, selector, Arc::clone(&self.clock));
         let session = self.broker.open(replay)?;
         self.observer.observe(Observation::Started(&replay.id));
         let stop = Box::pin(self.report_until_over(replay, ranges, &*session));
-        session.consume(Arc::new(plan), inbox, stop).await
+        Ok(session.consume(Arc::new(plan), inbox, stop).await?)
     }
 
     async fn report_until_over(
@@ -130,14 +147,14 @@ impl Replays<'_> {
         }
     }
 
-    async fn selector(&self, replay: &Replay) -> Result<Selector, String> {
+    async fn selector(&self, replay: &Replay) -> Result<Selector, StoreError> {
         let filter = match self.inbox.topics() {
             Some(store) => store.replay_filter(&replay.id).await,
             None => Ok(None),
         };
         Ok(Selector {
             scope: replay.scope.clone(),
-            filter: filter.map_err(|error| chain(&error))?,
+            filter: filter?,
             reader: Arc::clone(&self.reader),
         })
     }
@@ -176,7 +193,7 @@ async fn progress(
     session: &dyn Session,
     topic: &str,
     ranges: &[OffsetRange],
-) -> Result<ReplayReport, String> {
+) -> Result<ReplayReport, ReplayError> {
     let reasons = session.stall_reasons();
     let trouble = (!reasons.is_empty()).then(|| reasons.join("; "));
     let partitions = ranges.iter().map(|range| range.partition).collect();

@@ -3,6 +3,7 @@
 //! Invariant: a document on which Debezium's task would fail is sent unchanged.
 
 use super::java;
+use crate::wire::RenderError;
 use serde::Deserialize;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -76,7 +77,7 @@ struct NoSchema;
 
 impl Expansion {
     /// Expands a payload for the JSON converter, or else for the string converter.
-    pub(super) fn expand(&self, text: &str, json: bool) -> Result<Expanded, String> {
+    pub(super) fn expand(&self, text: &str, json: bool) -> Result<Expanded, RenderError> {
         if !text.starts_with(['{', '[']) {
             return Ok(Expanded::No);
         }
@@ -89,8 +90,11 @@ impl Expansion {
             Ok(node) => node,
             Err(Unreadable::Invalid) => return Ok(Expanded::No),
             Err(Unreadable::TooDeep) => {
-                return Err(format!(
-                    "/value: cannot be expanded, because it is nested more than {MAXIMUM_DEPTH} levels deep"
+                return Err(RenderError::at(
+                    "/value",
+                    format!(
+                        "cannot be expanded, because it is nested more than {MAXIMUM_DEPTH} levels deep"
+                    ),
                 ));
             }
         };

@@ -1,12 +1,13 @@
 //! Derives the JSON Schema of the payloads that an Avro record can encode.
 
 use super::{Field, Kind, Schema};
+use crate::error::SchemaError;
 use crate::json_schema::{base64, document, float, integer, nullable, object, reference};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 impl Schema {
-    pub(crate) fn contract(&self) -> Result<Value, String> {
+    pub(crate) fn contract(&self) -> Result<Value, SchemaError> {
         let root = self.event()?.index;
         let used = self.reachable(root);
         let definitions = self

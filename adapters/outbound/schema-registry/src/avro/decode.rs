@@ -3,12 +3,11 @@
 //! Invariant: nothing is allocated for a declared length, and every value adds to the limited output.
 
 use super::{Kind, Logical, Schema, Type};
+use crate::error::BodyError;
 use crate::output::Output;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use shared_contract::json::MAXIMUM_DEPTH;
-
-const TRUNCATED: &str = "it is truncated, or declares a wrong length";
 
 struct Reader<'a> {
     types: &'a [Type],
@@ -17,7 +16,7 @@ struct Reader<'a> {
 }
 
 impl Schema {
-    pub(crate) fn decode(&self, body: &[u8]) -> Result<String, String> {
+    pub(crate) fn decode(&self, body: &[u8]) -> Result<String, BodyError> {
         let mut reader = Reader {
             types: &self.types,
             rest: body,
@@ -30,28 +29,29 @@ impl Schema {
         }
         match reader.rest.len() {
             0 => Ok(reader.output.finish()),
-            extra => Err(format!("it has {extra} bytes after its end")),
+            extra => Err(BodyError::TrailingBytes(extra)),
         }
     }
 }
 
 /// Reads a zigzag varint.
-pub(crate) fn read_long(rest: &mut &[u8]) -> Result<i64, &'static str> {
-    let zigzag = prost_reflect::prost::encoding::decode_varint(rest).map_err(|_| TRUNCATED)?;
+pub(crate) fn read_long(rest: &mut &[u8]) -> Result<i64, BodyError> {
+    let zigzag =
+        prost_reflect::prost::encoding::decode_varint(rest).map_err(|_| BodyError::Truncated)?;
     Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
 }
 
 impl<'a> Reader<'a> {
-    fn value(&mut self, index: usize, depth: usize) -> Result<(), String> {
+    fn value(&mut self, index: usize, depth: usize) -> Result<(), BodyError> {
         if depth > MAXIMUM_DEPTH {
-            return Err(format!("it nests more than {MAXIMUM_DEPTH} levels"));
+            return Err(BodyError::TooDeep);
         }
         let Type { kind, logical, .. } = &self.types[index];
         match kind {
             Kind::Null => self.output.raw("null"),
             Kind::Boolean => match self.array()? {
                 [byte @ (0 | 1)] => self.output.value(byte == 1),
-                _ => Err("it has an invalid boolean".to_owned()),
+                _ => Err(BodyError::Invalid("it has an invalid boolean")),
             },
             Kind::Int | Kind::Long => {
                 let number = read_long(&mut self.rest)?;
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
         &mut self,
         members: impl IntoIterator<Item = (&'a String, usize)>,
         depth: usize,
-    ) -> Result<(), String> {
+    ) -> Result<(), BodyError> {
         self.output.raw("{")?;
         for (place, (name, index)) in members.into_iter().enumerate() {
             self.output.raw(if place == 0 { "" } else { "," })?;
@@ -107,7 +107,7 @@ impl<'a> Reader<'a> {
         self.output.raw("}")
     }
 
-    fn member(&mut self, name: &str, index: usize, depth: usize) -> Result<(), String> {
+    fn member(&mut self, name: &str, index: usize, depth: usize) -> Result<(), BodyError> {
         self.output.value(name)?;
         self.output.raw(":")?;
         self.value(index, depth + 1)
@@ -116,8 +116,8 @@ impl<'a> Reader<'a> {
     fn blocks(
         &mut self,
         [open, close]: [&str; 2],
-        item: impl Fn(&mut Self) -> Result<(), String>,
-    ) -> Result<(), String> {
+        item: impl Fn(&mut Self) -> Result<(), BodyError>,
+    ) -> Result<(), BodyError> {
         self.output.raw(open)?;
         let mut separator = "";
         loop {
@@ -137,7 +137,7 @@ impl<'a> Reader<'a> {
     }
 
     /// JSON has no such numbers, so they are spelt as in Protobuf's mapping.
-    fn float(&mut self, number: impl Into<f64> + Copy + serde::Serialize) -> Result<(), String> {
+    fn float(&mut self, number: impl Into<f64> + Copy + serde::Serialize) -> Result<(), BodyError> {
         match number.into() {
             f64::INFINITY => self.output.value("Infinity"),
             f64::NEG_INFINITY => self.output.value("-Infinity"),
@@ -146,37 +146,37 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn binary(&mut self, size: usize, logical: Option<Logical>) -> Result<(), String> {
+    fn binary(&mut self, size: usize, logical: Option<Logical>) -> Result<(), BodyError> {
         let bytes = self.take(size)?;
         self.output.value(match logical {
             Some(Logical::Decimal(decimal)) => decimal
                 .format(bytes)
-                .ok_or("it has a decimal with too many digits")?,
+                .ok_or(BodyError::Invalid("it has a decimal with too many digits"))?,
             _ => STANDARD.encode(bytes),
         })
     }
 
-    fn text(&mut self) -> Result<&'a str, String> {
+    fn text(&mut self) -> Result<&'a str, BodyError> {
         let size = self.length()?;
         std::str::from_utf8(self.take(size)?)
-            .map_err(|_| "it has a string that is not UTF-8".to_owned())
+            .map_err(|_| BodyError::Invalid("it has a string that is not UTF-8"))
     }
 
-    fn choose<T>(&mut self, choices: &'a [T]) -> Result<&'a T, String> {
-        Ok(choices
-            .get(self.length()?)
-            .ok_or("it has an unknown enum symbol or union branch")?)
+    fn choose<T>(&mut self, choices: &'a [T]) -> Result<&'a T, BodyError> {
+        choices.get(self.length()?).ok_or(BodyError::Invalid(
+            "it has an unknown enum symbol or union branch",
+        ))
     }
 
-    fn length(&mut self) -> Result<usize, String> {
-        Ok(usize::try_from(read_long(&mut self.rest)?).map_err(|_| TRUNCATED)?)
+    fn length(&mut self) -> Result<usize, BodyError> {
+        usize::try_from(read_long(&mut self.rest)?).map_err(|_| BodyError::Truncated)
     }
 
-    fn take(&mut self, size: usize) -> Result<&'a [u8], String> {
-        Ok(self.rest.split_off(..size).ok_or(TRUNCATED)?)
+    fn take(&mut self, size: usize) -> Result<&'a [u8], BodyError> {
+        self.rest.split_off(..size).ok_or(BodyError::Truncated)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], String> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], BodyError> {
         Ok(self.take(N)?.try_into().expect("N bytes were taken"))
     }
 }

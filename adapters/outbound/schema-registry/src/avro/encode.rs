@@ -3,6 +3,7 @@
 //! Invariant: an array or map is one block, and a map's keys are sorted.
 
 use super::{Field, Kind, Logical, Schema, Type};
+use crate::error::EncodeError;
 use crate::integers::EXACT_INTEGERS;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -21,28 +22,33 @@ struct Writer<'a> {
     depth: usize,
 }
 
-/// An error is a JSON pointer followed by `: ` and the rule.
-type Written = Result<(), String>;
+type Written = Result<(), EncodeError>;
+
+/// The error for a value that breaks a rule. Each enclosing value extends its pointer with [`within`].
+fn mismatch(rule: impl Into<String>) -> EncodeError {
+    EncodeError::Avro {
+        pointer: String::new(),
+        rule: rule.into(),
+    }
+}
+
+fn within(segment: impl std::fmt::Display, mut error: EncodeError) -> EncodeError {
+    if let EncodeError::Avro { pointer, .. } = &mut error {
+        *pointer = format!("/{segment}{pointer}");
+    }
+    error
+}
 
 impl Schema {
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Written {
-        let value = serde_json::from_str(payload)
-            .map_err(|error| format!("the payload is not JSON: {error}"))?;
+        let value = serde_json::from_str(payload).map_err(EncodeError::NotJson)?;
         // Without a chosen record, the payload is a value of the root type.
         let event = self.event().ok().filter(|_| !self.message.is_empty());
         let (index, branch) = event.map_or((0, None), |event| (event.index, event.branch));
         if let Some(branch) = branch {
             write_long(body, branch);
         }
-        self.writer(body, false)
-            .value(index, &value)
-            .map_err(|error| {
-                if error.starts_with('/') {
-                    error
-                } else {
-                    format!("payload{error}")
-                }
-            })
+        self.writer(body, false).value(index, &value)
     }
 
     /// A registry accepts a default that does not fit its field's type.
@@ -78,7 +84,7 @@ impl Writer<'_> {
     fn value(&mut self, index: usize, value: &Value) -> Written {
         self.default_values += usize::from(self.in_default);
         if self.depth > 2 * MAXIMUM_DEPTH || self.default_values > MAX_DEFAULT_VALUES {
-            return Err(": is nested too deeply, or needs too many defaults".to_owned());
+            return Err(mismatch("is nested too deeply, or needs too many defaults"));
         }
         let expected = &self.types[index];
         self.depth += 1;
@@ -88,7 +94,7 @@ impl Writer<'_> {
                 self.block(values.iter().enumerate(), |writer, (place, item)| {
                     writer
                         .value(*items, item)
-                        .map_err(|error| format!("/{place}{error}"))
+                        .map_err(|error| within(place, error))
                 })
             }
             (Kind::Map(values), Value::Object(members)) => {
@@ -99,7 +105,7 @@ impl Writer<'_> {
                     writer.bytes(key.as_bytes());
                     writer
                         .value(*values, item)
-                        .map_err(|error| format!("/*{error}"))
+                        .map_err(|error| within("*", error))
                 })
             }
             (Kind::Union { branches, .. }, _) if self.in_default => {
@@ -115,8 +121,8 @@ impl Writer<'_> {
             _ => self
                 .scalar(expected, value)
                 .ok_or_else(|| match expected.logical {
-                    Some(logical) => format!(": must be {}", logical.rule()),
-                    None => format!(": does not fit the Avro type {}", expected.name),
+                    Some(logical) => mismatch(format!("must be {}", logical.rule())),
+                    None => mismatch(format!("does not fit the Avro type {}", expected.name)),
                 }),
         };
         self.depth -= 1;
@@ -129,15 +135,15 @@ impl Writer<'_> {
             let given = members.get(&field.name);
             let value = given
                 .or(field.default.as_ref())
-                .ok_or_else(|| format!("/{}: is required", field.name))?;
+                .ok_or_else(|| within(&field.name, mismatch("is required")))?;
             known += usize::from(given.is_some());
             self.in_default |= given.is_none();
             let written = self.value(field.index, value);
             self.in_default = in_default;
-            written.map_err(|error| format!("/{}{error}", field.name))?;
+            written.map_err(|error| within(&field.name, error))?;
         }
         match known < members.len() {
-            true => Err(": has a field that the Avro record lacks".to_owned()),
+            true => Err(mismatch("has a field that the Avro record lacks")),
             false => Ok(()),
         }
     }
@@ -185,7 +191,10 @@ impl Writer<'_> {
                 } else {
                     "one of these types:"
                 };
-                format!(": must be {form} {}", labels.collect::<Vec<_>>().join(", "))
+                mismatch(format!(
+                    "must be {form} {}",
+                    labels.collect::<Vec<_>>().join(", ")
+                ))
             })?;
         self.length(place);
         self.value(branches[place], inner)
@@ -200,7 +209,7 @@ impl Writer<'_> {
             self.value(*index, value).is_ok()
         });
         fits.then_some(())
-            .ok_or_else(|| ": is required, because its default does not fit its type".to_owned())
+            .ok_or_else(|| mismatch("is required, because its default does not fit its type"))
     }
 
     fn scalar(&mut self, expected: &Type, value: &Value) -> Option<()> {

@@ -4,6 +4,7 @@
 
 use super::names::split;
 use super::{Field, Kind, Logical, Schema, Type};
+use crate::error::SchemaError;
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
@@ -15,7 +16,10 @@ struct Comparison<'a> {
     reasons: Vec<String>,
 }
 
-pub(crate) fn incompatibilities(writer: &Schema, reader: &Schema) -> Result<Vec<String>, String> {
+pub(crate) fn incompatibilities(
+    writer: &Schema,
+    reader: &Schema,
+) -> Result<Vec<String>, SchemaError> {
     let (written, read) = (writer.event()?.index, reader.event()?.index);
     let mut comparison = Comparison {
         writer,

@@ -18,6 +18,7 @@ pub(crate) use logical::timestamp_schema;
 pub(crate) use names::{full_name, inline};
 pub(crate) use text::{read, without_comments};
 
+use crate::error::SchemaError;
 use logical::Logical;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -77,7 +78,7 @@ struct Field {
 
 impl Schema {
     /// Compiles the result of [`inline`].
-    pub(crate) fn parse(document: &Value, message: &str) -> Result<Self, String> {
+    pub(crate) fn parse(document: &Value, message: &str) -> Result<Self, SchemaError> {
         let mut schema = Self {
             message: message.to_owned(),
             ..Self::default()
@@ -87,7 +88,7 @@ impl Schema {
     }
 
     /// `field` names the nearest field around the definition.
-    fn add(&mut self, definition: &Value, field: &str) -> Result<usize, String> {
+    fn add(&mut self, definition: &Value, field: &str) -> Result<usize, SchemaError> {
         let keyword = definition
             .as_str()
             .or(definition["type"].as_str())
@@ -106,7 +107,7 @@ impl Schema {
             ..Type::default()
         });
         let name = own_name.unwrap_or_else(|| keyword.to_owned());
-        let invalid = |part: &str| format!("Avro type {name} has no valid {part}");
+        let invalid = |part: &str| SchemaError(format!("Avro type {name} has no valid {part}"));
         let kind = match keyword {
             "null" => Kind::Null,
             "boolean" => Kind::Boolean,
@@ -145,7 +146,7 @@ impl Schema {
                             default: field.get("default").cloned(),
                         })
                     });
-                Kind::Record(fields.collect::<Result<_, String>>()?)
+                Kind::Record(fields.collect::<Result<_, SchemaError>>()?)
             }
             _ => self.union(
                 definition
@@ -168,7 +169,7 @@ impl Schema {
         Ok(index)
     }
 
-    fn union(&mut self, definitions: &[Value], field: &str) -> Result<Kind, String> {
+    fn union(&mut self, definitions: &[Value], field: &str) -> Result<Kind, SchemaError> {
         let branches = definitions
             .iter()
             .map(|one| self.add(one, field))

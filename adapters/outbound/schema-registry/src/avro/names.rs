@@ -1,5 +1,6 @@
 //! Resolves Avro's named types across documents.
 
+use crate::error::SchemaError;
 use serde_json::Value;
 use shared_contract::json::MAXIMUM_DEPTH;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ struct Outline {
 
 /// A self-contained copy of `root`, in which each named type of `documents` is defined at its first use. Every definition
 /// has its namespace, and every other use has the full name.
-pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, String> {
+pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaError> {
     let mut names = Names::default();
     let mut outlines = Vec::from_iter(documents.iter().map(|_| Outline::default()));
     for (document, outline) in documents.iter().zip(&mut outlines) {
@@ -39,10 +40,10 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, String>
             let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
             // Avro's Java parser takes the type without a namespace, and its specification the other.
             if comes_later && names.definitions.contains_key(short) {
-                return Err(format!(
+                return Err(SchemaError(format!(
                     "the Avro name {short} is ambiguous, because parsers read it as {name} or as the type without a \
                      namespace; rename one of the two types"
-                ));
+                )));
             }
         }
     }
@@ -115,11 +116,16 @@ impl<'a> Names<'a> {
         outline.defined.extend(name);
     }
 
-    fn resolve(&mut self, schema: &Value, namespace: &str, depth: usize) -> Result<Value, String> {
+    fn resolve(
+        &mut self,
+        schema: &Value,
+        namespace: &str,
+        depth: usize,
+    ) -> Result<Value, SchemaError> {
         if depth > MAXIMUM_DEPTH {
-            return Err(format!(
+            return Err(SchemaError(format!(
                 "the Avro schema nests more than {MAXIMUM_DEPTH} levels of types; flatten it"
-            ));
+            )));
         }
         let mut copy = schema.clone();
         match (schema, schema["type"].as_str()) {
@@ -131,9 +137,9 @@ impl<'a> Names<'a> {
                     .get_key_value(&qualified)
                     .or_else(|| self.definitions.get_key_value(name));
                 let (name, definition) = found.ok_or_else(|| {
-                    format!(
+                    SchemaError(format!(
                         "Avro type {qualified} is not defined; pass the file that defines it too"
-                    )
+                    ))
                 })?;
                 copy = self.define(&name.clone(), definition, depth)?;
             }
@@ -156,12 +162,21 @@ impl<'a> Names<'a> {
                     None => self.resolve(&schema["type"], namespace, depth + 1)?,
                 }
             }
-            _ => return Err("the Avro schema has a field, array or map without a type".to_owned()),
+            _ => {
+                return Err(SchemaError::new(
+                    "the Avro schema has a field, array or map without a type",
+                ));
+            }
         }
         Ok(copy)
     }
 
-    fn define(&mut self, name: &str, definition: &Value, depth: usize) -> Result<Value, String> {
+    fn define(
+        &mut self,
+        name: &str,
+        definition: &Value,
+        depth: usize,
+    ) -> Result<Value, SchemaError> {
         if !self.written.insert(name.to_owned()) {
             return Ok(name.into());
         }

@@ -2,6 +2,7 @@
 
 use super::names::split;
 use super::{Kind, Schema, read_long};
+use crate::error::SchemaError;
 
 /// The record that events are written as.
 pub(super) struct EventRecord {
@@ -11,7 +12,7 @@ pub(super) struct EventRecord {
 }
 
 impl Schema {
-    pub(super) fn event(&self) -> Result<EventRecord, String> {
+    pub(super) fn event(&self) -> Result<EventRecord, SchemaError> {
         let branches = match &self.types[0].kind {
             Kind::Record(_) => {
                 return Ok(EventRecord {
@@ -41,14 +42,14 @@ impl Schema {
         let names = Vec::from_iter(records().map(|(name, _)| name));
         match (candidates.next(), candidates.next()) {
             (Some((_, event)), None) => Ok(event),
-            _ if names.is_empty() => Err(format!(
+            _ if names.is_empty() => Err(SchemaError(format!(
                 "an event must be an Avro record, but the schema's type is {}",
                 self.types[0].name
-            )),
-            _ => Err(format!(
+            ))),
+            _ => Err(SchemaError(format!(
                 "choose one of the union's records with --message: {}",
                 names.join(", ")
-            )),
+            ))),
         }
     }
 

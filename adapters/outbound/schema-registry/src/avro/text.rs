@@ -1,12 +1,15 @@
 //! Reads the text of an Avro schema as Avro's Java parser does: comments and `\u0000` are allowed.
 
+use crate::error::SchemaError;
 use serde_json::Value;
 use shared_contract::json::MAXIMUM_DEPTH;
 
 /// Parses a schema's text, within the depth limit.
-pub(crate) fn read(text: &str) -> Result<Value, String> {
+pub(crate) fn read(text: &str) -> Result<Value, SchemaError> {
     let invalid = |reason: String| {
-        format!("the Avro schema is not JSON of at most {MAXIMUM_DEPTH} levels: {reason}")
+        SchemaError(format!(
+            "the Avro schema is not JSON of at most {MAXIMUM_DEPTH} levels: {reason}"
+        ))
     };
     let schema = serde_json::from_str(&without_comments(text))
         .map_err(|error| invalid(error.to_string()))?;

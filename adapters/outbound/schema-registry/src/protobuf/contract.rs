@@ -2,6 +2,7 @@
 
 use super::{Schema, reachable};
 use crate::avro::timestamp_schema;
+use crate::error::SchemaError;
 use crate::json_schema::{
     base64, document, float, integer, integer_pattern, nullable, object, reference, text,
 };
@@ -12,8 +13,8 @@ use serde_json::{Value, json};
 const MAX_DURATION_SECONDS: u64 = 315_576_000_000;
 
 impl Schema {
-    pub(crate) fn contract(&self) -> Result<Value, String> {
-        let (_, event) = self.event.as_ref()?;
+    pub(crate) fn contract(&self) -> Result<Value, SchemaError> {
+        let (_, event) = self.event.as_ref().map_err(SchemaError::clone)?;
         let mut messages = reachable(event)?;
         messages.retain(|_, message| {
             message == event || !message.is_map_entry() && well_known(message).is_none()

@@ -4,10 +4,14 @@
 
 use super::Schema;
 use super::contract::well_known;
+use crate::error::SchemaError;
 use prost_reflect::{Cardinality, FieldDescriptor, Kind, MessageDescriptor, Value};
 use std::collections::BTreeSet;
 
-pub(crate) fn incompatibilities(writer: &Schema, reader: &Schema) -> Result<Vec<String>, String> {
+pub(crate) fn incompatibilities(
+    writer: &Schema,
+    reader: &Schema,
+) -> Result<Vec<String>, SchemaError> {
     let mut pending = vec![(writer.event.clone()?.1, reader.event.clone()?.1)];
     let (mut compared, mut reasons) = (BTreeSet::new(), Vec::new());
     while let Some((written, read)) = pending.pop() {

@@ -4,6 +4,7 @@
 
 use super::ANY;
 use super::contract::well_known;
+use crate::error::BodyError;
 use crate::output::Output;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,13 +21,12 @@ struct Writer<'a> {
     output: Output,
 }
 
-type Written = Result<(), String>;
+type Written = Result<(), BodyError>;
 
-pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<String, String> {
+pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<String, BodyError> {
     let may_have_any = descriptor.parent_pool().get_message_by_name(ANY).is_some();
     let write = |skips_defaults| {
-        let message =
-            DynamicMessage::decode(descriptor.clone(), body).map_err(|error| error.to_string())?;
+        let message = DynamicMessage::decode(descriptor.clone(), body)?;
         let mut writer = Writer {
             body,
             options: SerializeOptions::new().skip_default_fields(skips_defaults),
@@ -45,7 +45,7 @@ pub(super) fn decode(descriptor: MessageDescriptor, body: &[u8]) -> Result<Strin
 
 impl Writer<'_> {
     /// The JSON of a message that has no `Any`.
-    fn serialize(&self, message: &DynamicMessage) -> Result<String, String> {
+    fn serialize(&self, message: &DynamicMessage) -> Result<String, BodyError> {
         let mut output = Output::for_body(self.body);
         match message
             .serialize_with_options(&mut serde_json::Serializer::new(&mut output), &self.options)
@@ -53,13 +53,12 @@ impl Writer<'_> {
             // The library writes maps in a random order, and a receiver's inbox compares the bytes of a redelivered body.
             Ok(()) if has_unordered_map(message) => sorted(&output.finish())
                 .map(|json| json.get().to_owned())
-                .map_err(|_| "its JSON form cannot be sorted".to_owned()),
+                .map_err(|_| BodyError::Invalid("its JSON form cannot be sorted")),
             Ok(()) => Ok(output.finish()),
-            Err(error) if error.is_io() => Err(error.to_string()),
-            Err(_) => Err(
-                "it has a value without a JSON form, such as a timestamp that is out of range"
-                    .to_owned(),
-            ),
+            Err(error) if error.is_io() => Err(BodyError::Output(error.into())),
+            Err(_) => Err(BodyError::Invalid(
+                "it has a value without a JSON form, such as a timestamp that is out of range",
+            )),
         }
     }
 
@@ -96,8 +95,7 @@ impl Writer<'_> {
             return self.output.value(STANDARD.encode(bytes));
         };
         let has_own_form = descriptor.full_name() == ANY || well_known(&descriptor).is_some();
-        let packed =
-            DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
+        let packed = DynamicMessage::decode(descriptor, bytes)?;
         check_depth(&packed, depth)?;
         if has_own_form {
             self.output.member("value")?;
@@ -136,7 +134,7 @@ impl Writer<'_> {
         }
         let rest: BTreeMap<String, Box<RawValue>> =
             serde_json::from_str(&self.serialize(&message)?)
-                .map_err(|_| "it has a message that is not a JSON object")?;
+                .map_err(|_| BodyError::Invalid("it has a message that is not a JSON object"))?;
         for (name, json) in rest {
             if !taken.contains_key(name.as_str()) {
                 self.output.member(&name)?;
@@ -235,7 +233,7 @@ fn sorted(json: &str) -> serde_json::Result<Box<RawValue>> {
 
 fn check_depth(message: &DynamicMessage, depth: usize) -> Written {
     if depth >= MAXIMUM_DEPTH {
-        return Err(format!("it nests more than {MAXIMUM_DEPTH} levels"));
+        return Err(BodyError::TooDeep);
     }
     children(message)
         .into_iter()

@@ -13,6 +13,7 @@ pub(crate) use evolution::incompatibilities;
 pub(crate) use source::imports;
 
 use crate::avro::{read_long, write_long};
+use crate::error::{BodyError, EncodeError, SchemaError};
 use application_core::wire::RegistrySchema;
 use prost_reflect::prost::Message as _;
 use prost_reflect::prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
@@ -27,11 +28,11 @@ pub(crate) struct Schema {
     /// The entry types of `map<>` fields, which message indexes do not count.
     implied: BTreeSet<String>,
     /// The event's message and its index in the file, or why there is none. Decoding does not need it.
-    event: Result<(usize, MessageDescriptor), String>,
+    event: Result<(usize, MessageDescriptor), SchemaError>,
 }
 
 impl Schema {
-    pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, String> {
+    pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, SchemaError> {
         let ((file, implied), wanted) = (source::compile(schema)?, schema.message.as_str());
         let is_only = wanted.is_empty() && file.messages().len() == 1;
         let event = file
@@ -41,12 +42,14 @@ impl Schema {
         let event = event.ok_or_else(|| {
             let names: Vec<_> = file.messages().map(|one| one.name().to_owned()).collect();
             if names.is_empty() {
-                return "the file defines no message; pass the one with the event".to_owned();
+                return SchemaError::new(
+                    "the file defines no message; pass the one with the event",
+                );
             }
-            format!(
+            SchemaError(format!(
                 "choose one of the file's top-level messages with --message: {}",
                 names.join(", ")
-            )
+            ))
         });
         Ok(Self {
             file,
@@ -55,20 +58,17 @@ impl Schema {
         })
     }
 
-    pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), String> {
-        let (index, event) = self.event.as_ref()?;
+    pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), EncodeError> {
+        let (index, event) = self.event.as_ref().map_err(SchemaError::clone)?;
         // The library's message can quote a value.
         let message = DynamicMessage::deserialize(
             event.clone(),
             &mut serde_json::Deserializer::from_str(payload),
         )
-        .map_err(|error| {
-            format!(
-                "the value at line {}, column {} does not fit its field of {}",
-                error.line(),
-                error.column(),
-                event.full_name()
-            )
+        .map_err(|error| EncodeError::Protobuf {
+            line: error.line(),
+            column: error.column(),
+            message: event.full_name().to_owned(),
         })?;
         // The path [0] is abbreviated to an empty one.
         if *index > 0 {
@@ -76,15 +76,15 @@ impl Schema {
         }
         write_long(body, *index as i64);
         let mut bytes = message.encode_to_vec();
-        sort_maps(event, &mut bytes).ok_or("the encoded message cannot be read back")?;
+        sort_maps(event, &mut bytes).ok_or(EncodeError::Unreadable)?;
         body.extend(bytes);
         Ok(())
     }
 
-    pub(crate) fn decode(&self, mut body: &[u8]) -> Result<String, String> {
-        let descriptor = self
-            .indexed_message(&mut body)
-            .ok_or("its message indexes name no message of the schema")?;
+    pub(crate) fn decode(&self, mut body: &[u8]) -> Result<String, BodyError> {
+        let descriptor = self.indexed_message(&mut body).ok_or(BodyError::Invalid(
+            "its message indexes name no message of the schema",
+        ))?;
         json::decode(descriptor, body)
     }
 
@@ -105,14 +105,14 @@ impl Schema {
 }
 
 /// A message and all that it contains, by name, unless one of them is unsupported.
-fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescriptor>, String> {
+fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescriptor>, SchemaError> {
     let (mut found, mut pending) = (BTreeMap::new(), vec![root.clone()]);
     while let Some(message) = pending.pop() {
         if message.full_name() == ANY || message.fields().any(|field| field.is_group()) {
-            return Err(format!(
+            return Err(SchemaError(format!(
                 "{} uses {ANY} or a group, which are not supported in a contract; use a oneof or a message field",
                 root.full_name()
-            ));
+            )));
         }
         if found
             .insert(message.full_name().to_owned(), message.clone())

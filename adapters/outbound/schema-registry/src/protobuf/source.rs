@@ -1,6 +1,7 @@
 //! Compiles `.proto` sources in memory.
 
 use super::built_in::built_in;
+use crate::error::SchemaError;
 use application_core::wire::RegistrySchema;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -27,7 +28,7 @@ impl FileResolver for Sources {
 /// Returns the file, and the full names of the entry types that its `map<>` fields imply.
 pub(super) fn compile(
     schema: &RegistrySchema,
-) -> Result<(FileDescriptor, BTreeSet<String>), String> {
+) -> Result<(FileDescriptor, BTreeSet<String>), SchemaError> {
     let references = schema
         .references
         .iter()
@@ -35,7 +36,7 @@ pub(super) fn compile(
     let files = references
         .chain([(ROOT, &schema.schema)])
         .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)));
-    let files: BTreeMap<String, File> = files.collect::<Result<_, String>>()?;
+    let files: BTreeMap<String, File> = files.collect::<Result<_, SchemaError>>()?;
     let (root, mut implied) = (files[ROOT].file_descriptor_proto(), BTreeSet::new());
     // A registry prints the entry types of a descriptor as declared messages.
     if files[ROOT].source().is_some() {
@@ -45,7 +46,7 @@ pub(super) fn compile(
     // The debug form has the line and column.
     compiler
         .open_file(ROOT)
-        .map_err(|error| format!("{error:?}"))?;
+        .map_err(|error| SchemaError(format!("{error:?}")))?;
     let file = compiler.descriptor_pool().get_file_by_name(ROOT);
     Ok((file.expect("it was just compiled"), implied))
 }
@@ -67,7 +68,7 @@ fn implied_entries(scope: &str, messages: &[DescriptorProto], found: &mut BTreeS
 }
 
 /// A file's imports, except those that every registry has built in.
-pub(crate) fn imports(name: &str, text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn imports(name: &str, text: &str) -> Result<Vec<String>, SchemaError> {
     let mut imports = parse(name, text)?
         .file_descriptor_proto()
         .dependency
@@ -76,7 +77,7 @@ pub(crate) fn imports(name: &str, text: &str) -> Result<Vec<String>, String> {
     Ok(imports)
 }
 
-fn parse(name: &str, text: &str) -> Result<File, String> {
+fn parse(name: &str, text: &str) -> Result<File, SchemaError> {
     // Some registries return a serializer's Base64 descriptor as it was registered.
     if let Ok(bytes) = STANDARD.decode(text)
         && let Ok(file) = File::decode_file_descriptor_proto(&bytes[..])
@@ -87,20 +88,18 @@ fn parse(name: &str, text: &str) -> Result<File, String> {
     }
     // The parser is recursive.
     if nesting(text) > MAXIMUM_DEPTH {
-        return Err(format!(
+        return Err(SchemaError(format!(
             "{name} nests more than {MAXIMUM_DEPTH} levels; flatten it"
-        ));
+        )));
     }
     File::from_source(name, text).map_err(|error| {
-        match text
-            .lines()
-            .any(|line| line.trim_start().starts_with("edition"))
-        {
+        let is_edition = |line: &str| line.trim_start().starts_with("edition");
+        SchemaError(match text.lines().any(is_edition) {
             true => format!(
                 "{name}: Protobuf editions are not supported; use syntax = \"proto3\" or \"proto2\""
             ),
             false => format!("{error:?}"),
-        }
+        })
     })
 }
 

@@ -28,6 +28,7 @@ fn decode(message: &[u8]) -> Result<Value, String> {
     codec()
         .decode(&[&[0], message].concat())
         .map(|json| json.parse().unwrap())
+        .map_err(|error| error.to_string())
 }
 
 #[test]
@@ -78,7 +79,10 @@ fn a_map_always_decodes_to_the_same_bytes() {
     for payload in [plain, json!({"list": [packed], "map": {}, "weight": 0.0})] {
         let mut body = Vec::new();
         codec().encode(&payload.to_string(), &mut body).unwrap();
-        assert_eq!(codec().decode(&body), codec().decode(&body));
+        assert_eq!(
+            codec().decode(&body).unwrap(),
+            codec().decode(&body).unwrap()
+        );
         assert_eq!(decode(&body[1..]), Ok(payload));
     }
 }

@@ -74,7 +74,9 @@ fn compare(oracle: &str, schemas: u32) {
             }
             Request::Decode(body) => {
                 let (codec, _) = current.as_ref().unwrap();
-                codec.decode(&hex::decode(body).unwrap())
+                codec
+                    .decode(&hex::decode(body).unwrap())
+                    .map_err(|error| error.to_string())
             }
         };
         let line = serde_json::to_string(&answer).unwrap() + "\n";

@@ -81,7 +81,8 @@ pub trait OperatorStore: Send + Sync {
     ) -> Result<Option<Vec<u8>>, StoreError>;
 
     /// Like [`document`](Self::document), for the events of a bulk action after a position. Each is audited with a copy of
-    /// `entry` that has the event as its subject. The default suits a store that cannot export.
+    /// `entry` that has the event as its subject. The default fails, because an empty page would mean that there is
+    /// nothing to export.
     #[doc(hidden)]
     async fn export_bulk(
         &self,
@@ -89,7 +90,10 @@ pub trait OperatorStore: Send + Sync {
         _: i64,
         _: &AuditEntry,
     ) -> Result<ExportPage, StoreError> {
-        Ok(ExportPage::default())
+        Err(StoreError::Refused {
+what: "this store cannot export the events of a bulk action; read their payloads one at a time".to_owned(),
+unready: false,
+})
     }
 
     /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit

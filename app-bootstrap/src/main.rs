@@ -29,6 +29,6 @@ fn failed(error: &anyhow::Error) -> ExitCode {
     if output == Some(io::ErrorKind::BrokenPipe) {
         return ExitCode::SUCCESS;
     }
-    inbound_cli::complain(format_args!("{error:#}"));
+    inbound_cli::print_stderr(format_args!("{error:#}"));
     ExitCode::FAILURE
 }

@@ -192,7 +192,7 @@ mod tests {
         let mut changed = rows.clone();
         changed[0].entry.reason = Some("x".to_owned());
         assert_eq!(verify(&[], &changed), Err(AuditError::Seal(1)));
-        // Who seals everything anew is found by whoever has an older export.
+        // An older export reveals that the whole chain was sealed again.
         let forged = chain(&["a", "x", "c"]);
         assert_eq!(verify(&[], &forged), Ok(3));
         assert_eq!(verify(&rows, &forged), Err(AuditError::Differs(2)));

@@ -13,7 +13,8 @@ use application_core::debezium::cutover::{CutoverStore, Procedure};
 use application_core::debezium::ports::connect::KafkaConnect;
 use application_core::operator::ports::ActionContext;
 use inbound_cli::{
-    AdoptAction, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, Database, Exit, complain, say,
+    AdoptAction, AdoptFiles, AdoptHandover, AdoptPlan, AdoptRepair, Database, Exit, print_line,
+    print_stderr,
 };
 use outbound_kafka_connect::ConnectClient;
 use outbound_persistence_postgres::PostgresStore;
@@ -276,7 +277,7 @@ impl Adoption {
                 return self.update(&plan, &status, &action).await;
             }
             if preflight::preflight(&self.profile, self.json).await? != ExitCode::SUCCESS {
-                complain(
+                print_stderr(
                     "the relay could not publish with this profile, so the table was not adopted",
                 );
                 return Ok(Exit::NotReady);
@@ -363,13 +364,13 @@ impl Adoption {
             ),
         };
         match (self.json, missed) {
-            (true, _) => say(
+            (true, _) => print_line(
                 json!({ "updated": table, "triggerRestored": missed.is_some(), "uncapturedRows": missed }),
             )?,
-            (false, None) => say(format_args!(
+            (false, None) => print_line(format_args!(
                 "updated {table} and queued its quarantined rows again"
             ))?,
-            (false, Some(rows)) => say(format_args!(
+            (false, Some(rows)) => print_line(format_args!(
                 "updated {table} and restored its trigger; rows that were inserted without it are not published.\n\
                  Up to {rows} rows in the table were missed. List them with `SELECT countersign.uncaptured_rows('{}', {reused_ids})`, \
                  then delete and insert again those that are not history. `countersign status` reports the table until you \

@@ -10,7 +10,7 @@ use application_core::debezium::cutover::publisher::{
 };
 use application_core::debezium::cutover::{Event, Observer, Procedure, Runner};
 use domain_core::topic::StreamSubject;
-use inbound_cli::{CutoverCommand, CutoverPrinter, CutoverSession, Database, Exit, complain};
+use inbound_cli::{CutoverCommand, CutoverPrinter, CutoverSession, Database, Exit, print_stderr};
 use outbound_messaging_kafka::KafkaWriteAccess;
 use outbound_persistence_postgres::PostgresStore;
 use serde_json::Value;
@@ -99,7 +99,7 @@ pub(super) fn session(store: Arc<PostgresStore>, json: bool) -> anyhow::Result<C
     tokio::spawn(async move {
         signals.stop().await;
         signalled.interrupted.store(true, Ordering::Relaxed);
-        complain(
+        print_stderr(
             "stopping the cutover; a second signal exits at once and may leave appends frozen",
         );
         signals.stop_again().await;

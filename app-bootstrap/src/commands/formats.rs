@@ -1,7 +1,7 @@
 //! Runs the `journal` and `bundle` commands, which their formats' crates implement, and assigns their exit codes.
 
 use clap::Subcommand;
-use inbound_cli::{Exit, complain, say};
+use inbound_cli::{Exit, print_line, print_stderr};
 use outbound_contract_asyncapi::command::{self as asyncapi, Report, ResourceArgs};
 use outbound_contract_asyncapi::{Refused, ResourcesError};
 use outbound_journal::command as journal;
@@ -68,7 +68,7 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
         owned: resource.owned,
         config: resource.config,
     });
-    let outcome = server.run_on_version(&version, wanted, say).await?;
+    let outcome = server.run_on_version(&version, wanted, print_line).await?;
     let mut exit = if outcome.differs {
         Exit::Failed
     } else {
@@ -85,13 +85,13 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
 
 fn warn(warnings: &[outbound_contract_asyncapi::Finding]) {
     for warning in warnings {
-        complain(format_args!("warning: {warning}"));
+        print_stderr(format_args!("warning: {warning}"));
     }
 }
 
 fn print(report: &Report) -> io::Result<Exit> {
     warn(&report.warnings);
-    report.lines.iter().try_for_each(say)?;
+    report.lines.iter().try_for_each(print_line)?;
     Ok(if report.passed {
         Exit::Done
     } else {
@@ -100,6 +100,6 @@ fn print(report: &Report) -> io::Result<Exit> {
 }
 
 fn fail(error: impl Into<anyhow::Error>, exit: Exit) -> Exit {
-    complain(format_args!("{:#}", error.into()));
+    print_stderr(format_args!("{:#}", error.into()));
     exit
 }

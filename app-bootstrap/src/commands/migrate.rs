@@ -4,7 +4,7 @@ use crate::commands::publish;
 use crate::config::{self, Profile, Secret};
 use crate::runtime::database;
 use anyhow::{Context as _, bail};
-use inbound_cli::{Database, Migrate, say};
+use inbound_cli::{Database, Migrate, print_line};
 use outbound_persistence_postgres::{Layout1, Layout1Import, PostgresStore};
 use std::path::Path;
 
@@ -21,9 +21,9 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
         None => Layout1::Detect,
     };
     // A write error must not interrupt the migration; the summary reports it afterwards.
-    apply(file, &store, &from, |change| drop(say(change))).await?;
+    apply(file, &store, &from, |change| drop(print_line(change))).await?;
     if !store.platform().await?.missing_roles.is_empty() {
-        return Ok(say(SINGLE_USER)?);
+        return Ok(print_line(SINGLE_USER)?);
     }
     inbound_cli::migrate(async |_| Ok(())).await
 }
@@ -37,7 +37,7 @@ pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Re
         }
         false => "This user may not create roles, so the service must connect as this user.",
     };
-    Ok(say(format_args!(
+    Ok(print_line(format_args!(
         "Schema `countersign` is ready to store receipts. {access}"
     ))?)
 }

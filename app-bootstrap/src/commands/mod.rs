@@ -31,7 +31,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use inbound_cli::{
     Command, ConfigCommand, ContractsCommand, Exit, GlobalOptions, SecretRef, WithContractActions,
-    say,
+    print_line,
 };
 use inbound_operator_http::{fetch, sockets};
 use outbound_persistence_postgres::{SCHEMA_VERSION, migration_script, receipts_script};
@@ -227,7 +227,7 @@ async fn dispatch(
         Command::Migrate(options) => migrate::run(profile, options).await?,
         Command::Preflight => return preflight::preflight(&load()?, json).await,
         Command::Serve => serve::run(profile, &Host::Binary).await?,
-        Command::Config(ConfigCommand::Show) if json => say(load()?.as_json())?,
+        Command::Config(ConfigCommand::Show) if json => print_line(load()?.as_json())?,
         Command::Config(ConfigCommand::Show) => write!(io::stdout(), "{}", load()?.as_text())?,
         Command::Config(ConfigCommand::Check) => {
             let profile = &load()?;
@@ -306,14 +306,14 @@ fn print_cards(json: bool) -> anyhow::Result<()> {
         all["identity"] = serde_json::to_value(Identity::of_this_build())?;
         all["scenarios"] = serde_json::to_value(scenarios())?;
         all["cards"] = serde_json::to_value(cards)?;
-        say(all)?;
+        print_line(all)?;
         return Ok(());
     }
     for card in cards {
         let maturity = serde_json::to_value(card.maturity)?;
         let maturity = maturity.as_str().unwrap_or_default();
-        say(format_args!("{:<45} {maturity}", card.card_id))?;
+        print_line(format_args!("{:<45} {maturity}", card.card_id))?;
     }
-    say(status)?;
+    print_line(status)?;
     Ok(())
 }

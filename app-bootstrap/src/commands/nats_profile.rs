@@ -7,7 +7,7 @@ use crate::runtime::nats as executor;
 use crate::runtime::process::ProcessTimer;
 use anyhow::Context as _;
 use application_core::clock::Timer as _;
-use inbound_cli::{Command, ConfigCommand, Exit, Migrate, say};
+use inbound_cli::{Command, ConfigCommand, Exit, Migrate, print_line};
 use outbound_telemetry::NatsMetrics;
 use std::path::Path;
 use std::time::Duration;
@@ -39,12 +39,12 @@ pub(super) async fn dispatch(
     match command {
         Command::Migrate(options) => migrate(&nats, options).await?,
         Command::Config(ConfigCommand::Show) if json => {
-            say(config::settings_as_json(file, &nats.settings))?
+            print_line(config::settings_as_json(file, &nats.settings))?
         }
         Command::Config(ConfigCommand::Show) => {
-            say(config::settings_as_text(file, &nats.settings).trim_end())?
+            print_line(config::settings_as_text(file, &nats.settings).trim_end())?
         }
-        Command::Config(ConfigCommand::Check) => say(format_args!(
+        Command::Config(ConfigCommand::Check) => print_line(format_args!(
             "{} is valid; `countersign bundle check` checks its bundle",
             file.display()
         ))?,
@@ -83,15 +83,15 @@ pub(super) async fn status(
                 if !warnings.is_empty() {
                     line["warnings"] = warnings.clone().into();
                 }
-                say(line)?
+                print_line(line)?
             }
-            Some(reason) => say(format_args!("! NATS operations cannot run: {reason}"))?,
-            None => say(
+            Some(reason) => print_line(format_args!("! NATS operations cannot run: {reason}"))?,
+            None => print_line(
                 "NATS operations can run: the store, the servers, the streams and the consumers are available.",
             )?,
         }
         for warning in warnings.iter().filter(|_| !json) {
-            say(format_args!("? {warning}"))?;
+            print_line(format_args!("? {warning}"))?;
         }
         match interval() {
             Some(interval) => ProcessTimer.sleep(interval).await,
@@ -108,11 +108,13 @@ async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     };
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
     let store = executor::postgres(nats, key, url)?;
-    store.migrate_schema(|change| drop(say(change))).await?;
+    store
+        .migrate_schema(|change| drop(print_line(change)))
+        .await?;
     let next = match store.platform().await?.missing_roles.is_empty() {
         true => "Grant countersign_executor to the user in nats.database.",
         false => "This user may not create roles, so use it in nats.database too.",
     };
-    say(format_args!("Schema `countersign` is up to date. {next}"))?;
+    print_line(format_args!("Schema `countersign` is up to date. {next}"))?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::{contracts, migrate};
 use crate::config::{Profile, Secret};
 use crate::runtime::database;
 use anyhow::Context as _;
-use inbound_cli::{ContractsCommand, Database, Exit, complain, divert_prose};
+use inbound_cli::{ContractsCommand, Database, Exit, divert_prose, print_stderr};
 use outbound_persistence_postgres::{Layout1, PostgresStore};
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ pub(super) async fn run(
     )
     .await?;
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
-        complain("nothing was changed");
+        print_stderr("nothing was changed");
         return Ok(Exit::NotReady.into());
     }
     let owner_key = if user.database.is_some() {
@@ -37,7 +37,7 @@ pub(super) async fn run(
                 .is_same_database(&database::open(profile, key, url)?)
                 .await?
         {
-            complain(format!(
+            print_stderr(format!(
                 "nothing was changed, because `{owner_key}` and the profile's `{key}` connect to different databases; \
                  check the host and the database name in both URLs"
             ));
@@ -46,12 +46,12 @@ pub(super) async fn run(
     }
     divert_prose(
         json,
-        migrate::apply(&profile.file, &owner, &Layout1::Detect, complain),
+        migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr),
     )
     .await?;
     grant_roles(profile, &owner).await?;
     if !preflight::passes(profile, Stage::BeforePublication, json).await? {
-        complain("the schema is up to date, but nothing was published");
+        print_stderr("the schema is up to date, but nothing was published");
         return Ok(Exit::NotReady.into());
     }
     let publish = ContractsCommand::Publish {
@@ -78,7 +78,7 @@ async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result
                          have an administrator grant it"
                 )
             })?;
-            complain(format!("granted {role} to {user}"));
+            print_stderr(format!("granted {role} to {user}"));
         }
     }
     Ok(())

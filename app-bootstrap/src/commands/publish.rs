@@ -9,7 +9,7 @@ use application_core::store::StoreError;
 use application_core::wire::Formats;
 use contracts::Contract;
 use domain_core::identity::LogicalDestinationId;
-use inbound_cli::{Binding, Project, complain};
+use inbound_cli::{Binding, Project, print_stderr};
 use outbound_messaging_kafka::Kafka;
 use outbound_persistence_postgres::{Destination, PostgresStore};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,7 +61,7 @@ pub(crate) async fn publish(
     }
     if !offline && !profile.uses_jetstream() {
         for (topic, warning) in kafka::sample::warnings(profile, store).await {
-            complain(format_args!("warning: topic {topic}: {warning}"));
+            print_stderr(format_args!("warning: topic {topic}: {warning}"));
         }
     }
     note_unused(store, contracts).await?;
@@ -80,7 +80,7 @@ fn report_added_partitions(before: &[Destination], after: &[Destination]) {
         if let Some(old) = before.iter().find(is_same)
             && old.partitions < new.partitions
         {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "note: destination {} now uses {} partitions instead of {} in topic {}. This moves most keys and \
                  cannot be undone. New events wait until its consumer groups have read the earlier ones; see \
                  runbooks/HANDOVER_WAITS.md",
@@ -109,7 +109,7 @@ async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<()
             .filter(|(stem, retired)| *retired == is_retired && local.contains(stem) == is_retired);
         let stems: Vec<_> = differing.map(|(stem, _)| stem.as_str()).collect();
         if !stems.is_empty() {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "note: these versions are {advice}: {}",
                 stems.join(", ")
             ));

@@ -9,7 +9,7 @@ use application_core::wire::{
 };
 use contracts::Contract;
 use contracts::command::withdrawal_advice;
-use inbound_cli::{AddContract, complain, say};
+use inbound_cli::{AddContract, print_line, print_stderr};
 use outbound_persistence_postgres::PostgresStore;
 use outbound_schema_registry::{
     Registry, RegistryError, RuleSet, contract_of, encoder, ignored_logical_types, is_union,
@@ -65,12 +65,12 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     if let Some(name) = add.to.as_deref().filter(|name| {
         profile.destination_format(name).format.schema_type() != Some(schema.schema_type)
     }) {
-        complain(format_args!(
+        print_stderr(format_args!(
             "note: events are sent under this schema only once destinations.{name}.format names its format"
         ));
     }
     for warning in ignored_logical_types(&schema) {
-        complain(format_args!("warning: {warning}"));
+        print_stderr(format_args!("warning: {warning}"));
     }
     project.add_registered(add, &schema, derived)
 }
@@ -167,7 +167,7 @@ pub(super) async fn options(
         }
         if registers {
             let (stem, id) = (one.contract.stem(), pin.map_or(id, |pin| pin.id));
-            say(format_args!(
+            print_line(format_args!(
                 "{stem} has schema id {id} under subject {}",
                 one.subject
             ))?;

@@ -250,7 +250,7 @@ fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
 }
 
 #[test]
-fn operators_have_roles_and_nobody_gets_in_without_a_token() {
+fn operators_have_roles_and_need_a_token() {
     let operators = r#"
 [operators]
 listen = "127.0.0.1:8085"

@@ -12,7 +12,7 @@ use countersign_operations::{Attestation, Config, Operations, Policy, PostgresSt
 use domain_core::hashing::Sha256Digest;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use inbound_cli::{Exit, OperationCommand, complain};
+use inbound_cli::{Exit, OperationCommand, print_stderr};
 use inbound_operator_http::{Answer, Body, OperatorServer, Page, pages};
 use outbound_telemetry::NatsMetrics;
 use secrecy::ExposeSecret as _;
@@ -72,7 +72,7 @@ pub(crate) async fn command(
         signals = interrupted => signals?,
     };
     drop(stop);
-    complain("interrupted; waiting for steps in flight, or for a second signal");
+    print_stderr("interrupted; waiting for steps in flight, or for a second signal");
     let exit = tokio::select! {
         biased;
         () = &mut executor => timeout(LAST_OUTCOME, work).await.ok(),
@@ -81,12 +81,12 @@ pub(crate) async fn command(
             Some(exit)
         }
         () = signals.stop_again() => {
-            complain(ABANDONED);
+            print_stderr(ABANDONED);
             None
         }
     };
     exit.unwrap_or_else(|| {
-        complain(
+        print_stderr(
             "the operation is not cancelled; \
                   repeat the command with the same key to get its outcome",
         );

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a formatted panic message is never printed, because it can quote a payload or a secret.
 
-use inbound_cli::complain;
+use inbound_cli::print_stderr;
 use inbound_operator_http::is_handling_request;
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -56,10 +56,10 @@ fn report(info: &PanicHookInfo<'_>, first: &watch::Sender<Option<Panic>>) {
         Err(_) => "HTTP request".to_owned(),
     };
     // This bypasses the buffered log, because a panic in a C library's callback aborts the process.
-    complain(format_args!("{task} {cause}"));
+    print_stderr(format_args!("{task} {cause}"));
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
-        complain(format_args!("backtrace:\n{backtrace}"));
+        print_stderr(format_args!("backtrace:\n{backtrace}"));
     }
     if is_fatal {
         first.send_modify(|first| {

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The code for failed events.
-pub(super) const TROUBLE: &str = "TROUBLE";
+pub(super) const FAILED_EVENTS: &str = "TROUBLE";
 pub(crate) const RELAY_STARTING: &str = "RELAY_STARTING";
 
 /// A condition that operators should know about.
@@ -85,7 +85,7 @@ impl Finding {
     /// Events have failed and need an operator.
     pub(crate) fn failed_events(events: u64) -> Self {
         Self {
-            code: TROUBLE,
+            code: FAILED_EVENTS,
             about: About::Whole("outbox"),
             stops: &[],
             text: format!(

@@ -114,7 +114,7 @@ mod tests {
                 "######..........##",
             ),
         ];
-        for (what, seen, said) in table {
+        for (case, seen, expected) in table {
             let mut readiness = Readiness::default();
             let judged = (0..).zip(seen.chars()).map(|(second, sign)| {
                 let now = MonotonicInstant::since_origin(Duration::from_secs(second));
@@ -124,7 +124,7 @@ mod tests {
                     '.'
                 }
             });
-            assert_eq!(judged.collect::<String>(), said, "{what}");
+            assert_eq!(judged.collect::<String>(), expected, "{case}");
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Invariant: every stall has a finding, which is logged once when it starts and once when it clears. A database
 //! outage is also logged when it shows a new cause.
 
-use super::finding::{RELAY_STARTING, TROUBLE};
+use super::finding::{FAILED_EVENTS, RELAY_STARTING};
 use super::progress::{LaneHead, Progress};
 use super::readiness::{Debounce, Readiness};
 use super::{About, Finding, LaneReport, Level, Line, LogEntry, Reason, Report, Role};
@@ -29,7 +29,7 @@ pub(super) const QUOTA: &str = "quota";
 const LOGGED_SINGLY: usize = 3;
 /// The most causes that are logged for one database outage.
 const LOGGED_CAUSES: usize = 8;
-const STORE_AWAY: &str = "STORE_AWAY";
+const STORE_UNAVAILABLE: &str = "STORE_AWAY";
 /// The codes that their sources log, with more detail than the finding has.
 const LOGGED_AT_SOURCE: [&str; 5] = [
     "DEAD_LETTER",
@@ -255,7 +255,7 @@ impl HealthState {
         let mut found = Vec::new();
         if let Some((since, why)) = &self.store_outage {
             let finding = Finding {
-                code: STORE_AWAY,
+                code: STORE_UNAVAILABLE,
                 about: About::Whole("database"),
                 stops: &[Role::Relay, Role::Append],
                 text: format!("{why}. The relay retries automatically."),
@@ -381,7 +381,10 @@ impl HealthState {
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
-        if reasons.iter().all(|one| one.finding.code != STORE_AWAY) {
+        if reasons
+            .iter()
+            .all(|one| one.finding.code != STORE_UNAVAILABLE)
+        {
             lines.extend(
                 self.progress
                     .take_log_lines()
@@ -392,7 +395,7 @@ impl HealthState {
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
             // Events that failed in this process get their own lines below.
-            let detailed = finding.code == TROUBLE && !self.unlogged.is_empty();
+            let detailed = finding.code == FAILED_EVENTS && !self.unlogged.is_empty();
             let started = !before.contains_key(&key) && !detailed;
             if started && since.until(now) < LOG_DELAY || LOGGED_AT_SOURCE.contains(&finding.code) {
                 continue;
@@ -404,7 +407,7 @@ impl HealthState {
                 }
                 continue;
             }
-            let new_cause = finding.code == STORE_AWAY
+            let new_cause = finding.code == STORE_UNAVAILABLE
                 && self.logged_causes.len() < LOGGED_CAUSES
                 && self.logged_causes.insert(finding.text.clone());
             if started || new_cause {
@@ -414,7 +417,7 @@ impl HealthState {
         }
         for ((code, about), since) in before {
             if !self.logged.contains_key(&(code, about.clone())) {
-                if code == STORE_AWAY {
+                if code == STORE_UNAVAILABLE {
                     self.logged_causes.clear();
                 }
                 let text = format!(

@@ -93,17 +93,17 @@ fn a_start_is_a_warning_only_if_it_is_slow() {
 #[test]
 fn logs_a_broker_outage_once_across_lane_changes() {
     let mut state = with_lanes(2);
-    let away = || {
+    let unavailable = || {
         Err(failure(
             FailureClass::BrokerUnavailable,
             "no broker answers",
         ))
     };
-    state.probe(at(1), away(), |_| away());
+    state.probe(at(1), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 1), [], "it may be over in a moment");
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "BROKER_UNAVAILABLE")]);
-    state.probe(at(2), away(), |_| away());
-    // The relay says the same later, and gives a lane to others: nothing new.
+    state.probe(at(2), unavailable(), |_| unavailable());
+    // The relay reports the same failure later and releases a lane. Neither is logged.
     let failure = failure(FailureClass::BrokerUnavailable, "time ran out");
     state.observe(
         Observation::LaneWaits {
@@ -113,7 +113,7 @@ fn logs_a_broker_outage_once_across_lane_changes() {
         at(20),
     );
     state.observe(Observation::Lanes(vec![lane(0)]), at(21));
-    state.probe(at(29), away(), |_| away());
+    state.probe(at(29), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 29), []);
     state.probe(at(30), Ok(()), |_| Ok(()));
     assert_eq!(
@@ -147,8 +147,8 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
         (
             "no broker answers",
             |one| {
-                let away = failure(FailureClass::BrokerUnavailable, "no broker answers");
-                one.probe(at(1), Err(away), |_| Ok(()));
+                let unavailable = failure(FailureClass::BrokerUnavailable, "no broker answers");
+                one.probe(at(1), Err(unavailable), |_| Ok(()));
             },
             &[Append, Consumer],
         ),
@@ -233,7 +233,7 @@ fn logs_each_cause_of_a_database_outage_once() {
 #[test]
 fn logs_few_failed_events_singly_and_many_together() {
     let mut state = with_lanes(1);
-    let trouble = |event: usize| Observation::Trouble {
+    let failed_event = |event: usize| Observation::Trouble {
         lane: lane(0),
         event_id: format!("event-{event}"),
         state: State::Exhausted,
@@ -242,8 +242,8 @@ fn logs_few_failed_events_singly_and_many_together() {
             &format!("{event} bytes too many"),
         ),
     };
-    state.observe(trouble(1), at(1));
-    state.observe(trouble(2), at(1));
+    state.observe(failed_event(1), at(1));
+    state.observe(failed_event(2), at(1));
     let lines = state.take_log_lines(at(1));
     assert_eq!(lines.len(), 2);
     for (line, event) in lines.iter().zip(1..) {
@@ -254,7 +254,7 @@ fn logs_few_failed_events_singly_and_many_together() {
             assert!(line.text.contains(&part), "{part}: {lines:?}");
         }
     }
-    (0..3_810).for_each(|event| state.observe(trouble(event), at(2)));
+    (0..3_810).for_each(|event| state.observe(failed_event(event), at(2)));
     let lines = state.take_log_lines(at(2));
     assert_eq!(lines.len(), 1);
     assert!(lines[0].text.contains("3810 events"), "{lines:?}");
@@ -268,7 +268,7 @@ fn logs_few_failed_events_singly_and_many_together() {
     state.set_failed_events(at(4), 2);
     assert_eq!(logged(&mut state, 5), [(Level::Warn, "TROUBLE")]);
     // One that the store has counted is requeued and given up again.
-    state.observe(trouble(1), at(6));
+    state.observe(failed_event(1), at(6));
     assert_eq!(state.report(at(6)).in_trouble, 2);
 }
 

@@ -82,13 +82,13 @@ impl Principal {
 
     /// Combines roles: the union of their permissions, and the intersection of their destinations and tenants.
     pub fn with_roles<'r>(name: OperatorId, roles: impl IntoIterator<Item = &'r Role>) -> Self {
-        let nobody = Self {
+        let unprivileged = Self {
             name,
             permissions: BTreeSet::new(),
             destinations: Reach::All,
             tenants: Reach::All,
         };
-        roles.into_iter().fold(nobody, |mut principal, role| {
+        roles.into_iter().fold(unprivileged, |mut principal, role| {
             principal.permissions.extend(&role.permissions);
             principal.destinations = principal.destinations.intersect(&role.destinations);
             principal.tenants = principal.tenants.intersect(&role.tenants);
@@ -141,8 +141,8 @@ mod tests {
             ["shop", "stock", "mail"].map(|name| ada.destinations.covers(&destination(name)));
         assert_eq!(reached, [true, false, false]);
         assert!(ada.is_limited());
-        let nobody = Principal::with_roles(name.clone(), []);
-        assert!(Permission::ALL.iter().all(|one| !nobody.may(*one)));
+        let unprivileged = Principal::with_roles(name.clone(), []);
+        assert!(Permission::ALL.iter().all(|one| !unprivileged.may(*one)));
         assert!(!Principal::owner(name).is_limited());
     }
 }

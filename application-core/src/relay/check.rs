@@ -104,7 +104,7 @@ fn aggregate_key(envelope: &Envelope<'_>) -> PartitionKey {
     )
 }
 
-/// What an event becomes whose contract nobody knows.
+/// The state and failure of an event whose contract version is not published.
 pub(super) fn unknown_contract() -> (State, Failure) {
     let reason = "the event's contract version is not published; run `countersign contracts publish`, then requeue the event";
     let failure = Failure::new(
@@ -205,7 +205,7 @@ mod tests {
         assert_eq!(
             validate(&waiting(2, "{}"), None, &One),
             None,
-            "nobody knows the version yet"
+            "the version is not known yet"
         );
     }
 
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_is_validated_unless_somebody_vouched_for_it() {
+    fn validates_a_payload_unless_it_was_prevalidated() {
         let mut empty = waiting(1, "{}");
         assert_eq!(
             verdict(&empty),

@@ -1,4 +1,4 @@
-//! What people should know of a relay, as it happens.
+//! The observations that a relay reports for logs, metrics and readiness.
 
 use super::ports::RouteProblem;
 use domain_core::failure::Failure;
@@ -7,7 +7,7 @@ use domain_core::trouble::State;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where the time went from the append of a window's first event until its acknowledgements stood.
+/// The stages of a batch's latency, from the append of its first event until its acknowledgements were recorded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Times {
     /// Until the relay sent it.
@@ -16,7 +16,7 @@ pub struct Times {
     pub send: Duration,
     /// Until the broker had answered.
     pub acknowledge: Duration,
-    /// Until the answer was written down.
+    /// Until the acknowledgements were recorded.
     pub record: Duration,
 }
 
@@ -25,7 +25,7 @@ pub struct Times {
 pub enum Observation {
     /// The relay holds these lanes now.
     Lanes(Vec<Lane>),
-    /// Every lane that can be sent to was looked at.
+    /// Every lane that can be sent to was polled.
     Looked,
     /// This many events of a lane were acknowledged and recorded.
     Recorded {
@@ -36,7 +36,7 @@ pub enum Observation {
         /// How long it took.
         times: Times,
     },
-    /// Events of a lane were sent, and nobody knows that the broker has them. They go again.
+    /// Events of a lane were sent but not acknowledged. They are sent again.
     Unacknowledged {
         /// The lane's number.
         lane: i32,
@@ -45,18 +45,18 @@ pub enum Observation {
         /// Why.
         failure: Failure,
     },
-    /// The lease of a lane, by its number, had lapsed before something was written down.
+    /// The lease of a lane, by its number, expired before a write.
     LeaseLapsed(i32),
-    /// The lane stands still for a cause that is not its events'; it goes on by itself.
+    /// The lane is stalled for a reason other than its events, and resumes automatically.
     LaneWaits {
         /// The lane.
         lane: Lane,
         /// Why.
         failure: Failure,
     },
-    /// The lane goes on.
+    /// The lane has resumed.
     LaneGoes(Lane),
-    /// An event needs a person; later events of its scope wait for it.
+    /// An event failed and needs an operator. Later events of its ordering key are parked.
     Trouble {
         /// The lane.
         lane: Lane,
@@ -67,9 +67,9 @@ pub enum Observation {
         /// Why.
         failure: Failure,
     },
-    /// The store does not answer, or refuses; the relay tries again.
+    /// The store is unavailable or rejects requests. The relay retries.
     StoreAway(String),
-    /// The store answers again.
+    /// The store is available again.
     StoreBack,
 }
 
@@ -82,7 +82,7 @@ pub trait Observer: Send + Sync {
     fn observe_routes(&self, _problems: &[RouteProblem]) {}
 }
 
-/// Both are told.
+/// Forwards to both observers.
 impl<A: Observer, B: Observer> Observer for (Arc<A>, Arc<B>) {
     fn observe(&self, observation: Observation) {
         self.0.observe(observation.clone());

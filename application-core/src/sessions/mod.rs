@@ -33,11 +33,11 @@ use std::sync::Arc;
 /// What may be asked in a session, by whom, and how it is done. One that is only followed takes no commands.
 #[async_trait::async_trait]
 pub trait Profile: Send + Sync {
-    /// Whether somebody may follow the session, now: it is asked before each answer. For everybody else there is none.
+    /// Whether a principal may follow the session. It is checked before each response, and others get "not found".
     fn lets_in(&self, who: &Principal) -> bool;
 
-    /// Whether somebody who was let in may give this command, and whether it can be done as it is. It is not asked about
-    /// what was admitted before.
+    /// Checks that a principal with access may submit this command, and that the command is valid. It is not called for a
+    /// command that was already admitted.
     ///
     /// # Errors
     /// Why it is not admitted.
@@ -199,8 +199,8 @@ impl Host {
         command: &CommandId,
     ) -> Result<CommandStatus, Refusal> {
         self.authorize(who, session).await?;
-        let standing = self.store.standing(session, command).await?;
-        standing.ok_or(Refusal::NotFound)
+        let status = self.store.standing(session, command).await?;
+        status.ok_or(Refusal::NotFound)
     }
 
     /// The session's state and the cursor that it belongs to.

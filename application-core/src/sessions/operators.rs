@@ -17,7 +17,7 @@ impl Profile for Operators {
     }
 }
 
-/// The session that every store has from the beginning, for whoever may read the whole audit.
+/// The session that every store starts with, for principals that may read the whole audit log.
 pub fn operators() -> (Session, Arc<dyn Profile>) {
     let session = Session {
         id: SessionId::parse(OperatorAction::SESSION).expect("a name of ours"),

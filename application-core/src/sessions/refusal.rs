@@ -1,4 +1,4 @@
-//! Why somebody who speaks to a session gets no other answer.
+//! Why a request to a session is refused.
 
 use crate::store::StoreError;
 

@@ -1,7 +1,7 @@
 //! Doing what was admitted.
 //!
 //! Invariant: a command whose worker was lost is done again only when that changes nothing; otherwise its outcome is
-//! uncertain, for ever. An outcome is told to the store until it answers.
+//! uncertain, for ever. Saving an outcome is retried until the store responds.
 
 use super::payload::PayloadError;
 use super::{Host, payload};
@@ -78,7 +78,7 @@ impl Host {
     /// given up, and taken over like a lost worker's.
     ///
     /// # Errors
-    /// [`StoreError`]: the store cannot say what waits, or refuses an outcome.
+    /// [`StoreError`]: the store cannot list pending commands, or rejects an outcome.
     pub async fn work(
         &self,
         worker: ClaimToken,

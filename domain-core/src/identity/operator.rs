@@ -1,7 +1,7 @@
 //! Operator names, and the reasons and references recorded with their actions.
 //!
 //! Invariant: every text is bounded and holds no control character, so that an audit row can be
-//! shown in a terminal or a log as it stands.
+//! shown in a terminal or a log without escaping.
 
 use super::aggregate::is_invisible;
 use super::text::{IdentityError, ascii_token, canonical, text_identity};
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_bounded_and_shows_as_it_stands() {
+    fn a_reason_is_bounded_and_safe_to_print() {
         assert!(ReasonText::parse("broker lost its disk; see the incident").is_ok());
         assert!(ReasonText::parse("ä".repeat(500)).is_ok());
         for refused in [

@@ -88,9 +88,9 @@ impl Tries {
     };
 
     /// The delay after `failed` failed attempts, or `None` to stop retrying.
-    pub fn wait_after(&self, failed: u32, trouble: &Trouble) -> Option<Duration> {
+    pub fn wait_after(&self, failed: u32, failure: &Trouble) -> Option<Duration> {
         // Decoding and validation are deterministic, so only a handler's failure is worth retrying.
-        let retryable = trouble.class == TroubleClass::HandlerFailed;
+        let retryable = failure.class == TroubleClass::HandlerFailed;
         (retryable && failed < self.most)
             .then(|| self.first_wait * 2_u32.saturating_pow(failed.saturating_sub(1)))
     }

@@ -137,20 +137,20 @@ mod tests {
         longest_wait: Duration::from_secs(5),
     };
 
-    /// Plays a lane with one event that the broker never takes; its window is refused whole.
-    fn windows_until_given_up(guilty: u32) -> (u32, u32) {
-        let (mut pace, mut first, mut windows) = (Pace::new(LIMITS), 0, 0);
+    /// Simulates a lane with one poison message, for which the broker rejects the whole batch.
+    fn batches_until_given_up(poison: u32) -> (u32, u32) {
+        let (mut pace, mut first, mut batches) = (Pace::new(LIMITS), 0, 0);
         loop {
-            windows += 1;
+            batches += 1;
             let sent = pace.records();
-            let ending = if (first..first + sent).contains(&guilty) {
+            let ending = if (first..first + sent).contains(&poison) {
                 Ending::Refused
             } else {
                 Ending::Complete
             };
             let acknowledged = if ending == Ending::Complete { sent } else { 0 };
             match pace.ended(sent, acknowledged, ending) {
-                Next::GiveUp => return (first, windows),
+                Next::GiveUp => return (first, batches),
                 Next::Go => first += acknowledged,
                 Next::Wait(_) => unreachable!("nothing failed"),
             }
@@ -158,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn the_guilty_event_is_found_alone_in_a_few_windows() {
-        for guilty in [0, 1, 499, 500, 999, 1_000, 7_777] {
-            let (found, windows) = windows_until_given_up(guilty);
-            assert_eq!(found, guilty);
-            assert!(windows <= 24, "{windows} windows for {guilty}");
+    fn isolates_a_poison_message_in_a_few_batches() {
+        for poison in [0, 1, 499, 500, 999, 1_000, 7_777] {
+            let (found, batches) = batches_until_given_up(poison);
+            assert_eq!(found, poison);
+            assert!(batches <= 24, "{batches} batches for {poison}");
         }
     }
 

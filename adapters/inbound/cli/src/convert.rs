@@ -1,6 +1,6 @@
 //! `countersign config convert`: writes the files that replace a layout 1 profile.
 
-use crate::say;
+use crate::print_line;
 use anyhow::{Context as _, ensure};
 use std::fs;
 use std::path::Path;
@@ -42,12 +42,12 @@ impl ConvertedProfile {
             .with_context(|| format!("cannot create directory {}", contracts.display()))?;
         for (file, text) in files {
             fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-            say(format_args!("wrote {}", file.display()))?;
+            print_line(format_args!("wrote {}", file.display()))?;
         }
-        say(contracts::command::lock(&contracts)?)?;
-        self.notes.iter().try_for_each(say)?;
+        print_line(contracts::command::lock(&contracts)?)?;
+        self.notes.iter().try_for_each(print_line)?;
         if self.profile.is_some() {
-            say(
+            print_line(
                 "Review the profile, then run `countersign migrate` with it to import the old tables.",
             )?;
         }

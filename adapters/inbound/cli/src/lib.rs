@@ -41,7 +41,7 @@ pub use nats::OperationCommand;
 pub use operator::{Endpoint, Group, OperatorCommand, Session};
 #[doc(hidden)]
 pub use operator::{contract_actions::WithContractActions, scheduled::Scheduled};
-pub use output::{complain, divert_prose, say};
+pub use output::{divert_prose, print_line, print_stderr};
 #[doc(hidden)]
 pub use relay::compatibility::RequiredCompatibility;
 #[doc(hidden)]
@@ -49,3 +49,10 @@ pub use relay::contract::Add as AddContract;
 pub use relay::contract::{Binding, ContractsCommand, Project};
 #[doc(hidden)]
 pub use status::StatusCommand;
+
+#[doc(hidden)]
+#[deprecated = "renamed to `print_line`"]
+pub use output::print_line as say;
+#[doc(hidden)]
+#[deprecated = "renamed to `print_stderr`"]
+pub use output::print_stderr as complain;

@@ -22,19 +22,19 @@ pub async fn divert_prose<T>(json: bool, step: impl Future<Output = T>) -> T {
 ///
 /// # Errors
 /// Any write error except a closed pipe.
-pub fn say(text: impl Display) -> io::Result<()> {
+pub fn print_line(text: impl Display) -> io::Result<()> {
     if DIVERTED.load(Ordering::Relaxed) {
-        complain(text);
+        print_stderr(text);
         return Ok(());
     }
     match io::stdout().is_terminal() {
-        true => say_json(escape(&text.to_string())),
-        false => say_json(text),
+        true => print_unescaped(escape(&text.to_string())),
+        false => print_unescaped(text),
     }
 }
 
-/// Like [`say`], without escaping: `--json` output is the same on a terminal and in a pipe.
-pub(crate) fn say_json(text: impl Display) -> io::Result<()> {
+/// Like [`print_line`], without escaping: `--json` output is the same on a terminal and in a pipe.
+pub(crate) fn print_unescaped(text: impl Display) -> io::Result<()> {
     match writeln!(io::stdout(), "{text}") {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             CLOSED.store(true, Ordering::Relaxed);
@@ -50,7 +50,7 @@ pub(crate) fn is_closed() -> bool {
 }
 
 /// Prints a message to standard error, prefixed with the program's name. Write errors are ignored.
-pub fn complain(text: impl Display) {
+pub fn print_stderr(text: impl Display) {
     let _ = match io::stderr().is_terminal() {
         true => writeln!(io::stderr(), "countersign: {}", escape(&text.to_string())),
         false => writeln!(io::stderr(), "countersign: {text}"),

@@ -1,4 +1,4 @@
-//! The account: each committed event, where the outbox says it stands, and whether the broker has it.
+//! The account: each committed event, its status in the outbox, and whether the broker has it.
 
 use anyhow::Context as _;
 use application_core::operator::ports::OperatorView;
@@ -35,7 +35,7 @@ pub(super) struct Account {
     /// With `--failure`, the lines that describe the failure and its resolution.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) incident: Vec<String>,
-    /// Whether every event that was committed is recorded and applied, or in trouble with a reason.
+    /// Whether every event that was committed is recorded and applied, or has failed with a reason.
     pub(super) accounted: bool,
 }
 
@@ -61,11 +61,11 @@ impl Account {
         for id in business.committed().await? {
             account.committed += 1;
             account.retried += u64::from(broker.get(&id).is_some_and(|times| *times > 1));
-            let story = store.story(&EventId::parse(id.as_str())?).await?;
-            let story = story.with_context(|| {
+            let details = store.story(&EventId::parse(id.as_str())?).await?;
+            let details = details.with_context(|| {
                 format!("event {id} was committed but is missing from the outbox")
             })?;
-            match story.standing.state {
+            match details.standing.state {
                 State::DeliveryRecorded if broker.contains_key(&id) => account.recorded += 1,
                 State::DeliveryRecorded => account.missing.push(id),
                 State::Exhausted => account.exhausted += 1,

@@ -1,7 +1,7 @@
 //! A broker whose first answer is lost in part: the most ordinary failure there is.
 //!
-//! Invariant: nothing is invented. The event is at the broker, only nobody knows; so it goes again, and the
-//! consumer's inbox has something to do.
+//! Invariant: nothing is invented. The broker has the event but its acknowledgement is lost, so the relay sends it
+//! again and the consumer's inbox drops the duplicate.
 
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub(super) struct LosesOneAnswer {
     broker: Arc<dyn Broker>,
-    /// The window whose last acknowledgement is lost.
+    /// The batch whose last acknowledgement is lost.
     lost: Mutex<Option<[u8; 16]>>,
 }
 

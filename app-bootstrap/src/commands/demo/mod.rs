@@ -1,7 +1,7 @@
 //! `countersign demo`: the sample feature through the real relay, and an account of every event.
 //!
-//! Invariant: what is told is counted from the database, the broker and the read model, never from what the
-//! demo believes it did. Interrupted anywhere and run again on the same folder, it finishes.
+//! Invariant: the report is counted from the database, the broker and the read model, never from the demo's
+//! own state. Interrupted anywhere and run again on the same folder, it finishes.
 
 mod account;
 mod broker;
@@ -159,17 +159,17 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
     Ok(runtime.supervisor.shutdown().await?)
 }
 
-/// Notices when only events in trouble, and those behind them, are left.
+/// Notices when only failed events, and those parked behind them, are left.
 #[derive(Default)]
 struct Quiet {
-    troubled: AtomicU32,
-    /// Looks in a row that found nothing to do.
+    failed_events: AtomicU32,
+    /// Consecutive polls that found nothing to send.
     quiet: AtomicU32,
 }
 
 impl Quiet {
     fn is_done(&self) -> bool {
-        self.troubled.load(Ordering::Relaxed) > 0 && self.quiet.load(Ordering::Relaxed) > 20
+        self.failed_events.load(Ordering::Relaxed) > 0 && self.quiet.load(Ordering::Relaxed) > 20
     }
 }
 
@@ -183,7 +183,7 @@ impl Observer for Quiet {
             Observation::Trouble {
                 event_id, failure, ..
             } => {
-                self.troubled.fetch_add(1, Ordering::Relaxed);
+                self.failed_events.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%event_id, %failure, "event failed and needs an operator");
             }
             Observation::LaneWaits { failure, .. } => {

@@ -9,7 +9,7 @@ use application_core::operator::ports::{EventSummary, OperatorView as _};
 use application_core::store::StoreError;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;
-use inbound_cli::{complain, shell_word};
+use inbound_cli::{print_stderr, shell_word};
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ impl Reporter {
             };
             if !self.failed.iter().any(is_known) {
                 let (aggregate, id) = (printable(&event.aggregate), &event.event_id);
-                complain(format_args!(
+                print_stderr(format_args!(
                     "{aggregate} is blocked by the failed event {id}. {}",
                     self.remedies(id)
                 ));
@@ -92,7 +92,7 @@ impl Reporter {
                     && let Some(failed) = self.store.history(&event.event_id).await?.waits_for
                 {
                     self.parked.insert(event.position);
-                    complain(format_args!(
+                    print_stderr(format_args!(
                         "{} {} (event {}) is parked behind the failed event {failed}. {}",
                         event.contract,
                         printable(&event.aggregate_id),

@@ -15,7 +15,7 @@ use crate::runtime::process::worker_name;
 use crate::runtime::signals::Signals;
 use crate::runtime::{RelayOptions, Runtime, operator_endpoint};
 use anyhow::{Context as _, ensure};
-use inbound_cli::{complain, say};
+use inbound_cli::{print_line, print_stderr};
 use outbound_persistence_postgres::{PostgresStore, SCHEMA_VERSION};
 use reload::Reloader;
 use std::fmt::Write as _;
@@ -74,7 +74,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.spawn_health_probe(journal.clone(), descriptor, None);
     for subscription in &profile.subscriptions {
         if profile.is_external(subscription) {
-            inbound_cli::complain(format_args!(
+            inbound_cli::print_stderr(format_args!(
                 "subscription {} reads a Kafka topic, so only `countersign serve` runs it",
                 subscription.consumer
             ));
@@ -101,7 +101,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime
         .supervisor
         .spawn_background("blocked aggregates", blocked);
-    complain("waiting for events; press Ctrl-C to stop");
+    print_stderr("waiting for events; press Ctrl-C to stop");
     runtime.run(signals, SHUTDOWN_TIMEOUT, || ()).await
 }
 
@@ -128,7 +128,7 @@ fn print_event(envelope: &[u8], console: SocketAddr, json: bool) {
         _ => printable(&String::from_utf8_lossy(envelope)),
     };
     // A closed terminal must not stop delivery.
-    drop(say(line));
+    drop(print_line(line));
 }
 
 /// Equivalent JSON text on one line, without characters that control a terminal or reorder its text.
@@ -158,11 +158,11 @@ async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
     let mut migrated = false;
     let report = |line: String| match ROUTINE.iter().any(|start| line.starts_with(start)) {
         true => migrated = true,
-        false => complain(line),
+        false => print_stderr(line),
     };
     store.migrate_for_development(report).await?;
     if migrated {
-        complain(format_args!(
+        print_stderr(format_args!(
             "migrated the database to schema version {SCHEMA_VERSION}"
         ));
     }

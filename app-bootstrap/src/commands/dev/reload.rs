@@ -10,7 +10,7 @@ use application_core::clock::Timer as _;
 use application_core::relay::ports::{Contracts, PublishedContract};
 use application_core::store::StoreError;
 use contracts::{Findings, Published};
-use inbound_cli::complain;
+use inbound_cli::print_stderr;
 use outbound_persistence_postgres::PostgresStore;
 use std::collections::BTreeMap;
 use std::fs;
@@ -74,7 +74,7 @@ impl Reloader {
         }
         let failure = self.reload().await.err().map(|error| format!("{error:#}"));
         if let Some(reason) = failure.as_ref().filter(|_| failure != self.failure) {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "cannot load the contracts; the published ones stay in use until this is fixed:\n{reason}"
             ));
         }
@@ -116,7 +116,7 @@ impl Reloader {
         self.store.publish_append_rules(&rules).await?;
 
         if let Err(Findings(locked)) = contracts::command::check(&folder) {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "`countersign contracts check` will fail: {}",
                 locked.join("\n")
             ));
@@ -126,12 +126,12 @@ impl Reloader {
             .as_ref()
             .map(|(_, files)| files.get(&self.profile));
         if before.is_some_and(|before| before != files.get(&self.profile)) {
-            complain(
+            print_stderr(
                 "the profile changed; restart `countersign dev` to apply anything but its destinations",
             );
         }
         let names: Vec<_> = loaded.iter().map(contracts::Contract::stem).collect();
-        complain(format_args!("loaded contracts: {}", names.join(", ")));
+        print_stderr(format_args!("loaded contracts: {}", names.join(", ")));
         self.applied = Some((folder, files));
         Ok(())
     }

@@ -12,7 +12,7 @@ use application_core::inbox::ports::{
     Consumer, Endpoint, FailedAttempt, Headers, Received, Record,
 };
 use domain_core::inbox::Tries;
-use inbound_cli::complain;
+use inbound_cli::print_stderr;
 use outbound_callback_http::Callback;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -117,7 +117,7 @@ impl Feed for JournalFeed {
             match self.next_record() {
                 Ok(Some(record)) => return vec![record],
                 Err(error) if !std::mem::replace(&mut reported, true) => {
-                    complain(format_args!("cannot read the journal; retrying: {error:#}"));
+                    print_stderr(format_args!("cannot read the journal; retrying: {error:#}"));
                 }
                 _ => {}
             }
@@ -144,9 +144,9 @@ impl Observer for Printer {
                 reason.clone_into(&mut stall);
                 format!("stalled: {reason}")
             }
-            Observation::Retried(_, trouble) => format!("retrying: {trouble}"),
-            Observation::Held(_, trouble) => {
-                format!("held a record; retry or skip it in the console: {trouble}")
+            Observation::Retried(_, failure) => format!("retrying: {failure}"),
+            Observation::Held(_, failure) => {
+                format!("held a record; retry or skip it in the console: {failure}")
             }
             _ => return,
         };
@@ -174,7 +174,7 @@ impl Endpoint for Printer {
 
 impl Printer {
     fn print(&self, message: &str) {
-        complain(format_args!(
+        print_stderr(format_args!(
             "subscription {}: {}",
             self.name,
             super::printable(message)

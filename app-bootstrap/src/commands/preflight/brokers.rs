@@ -86,7 +86,7 @@ fn record(
     }
 }
 
-/// Looks at the brokers, and at every topic as the relay would. Under CDC the relay needs no Write ACL.
+/// Probes the brokers, and every topic as the relay would. Under CDC the relay needs no Write ACL.
 async fn destinations(
     profile: &Profile,
     bound: &[Destination],

@@ -26,7 +26,7 @@ use application_core::store::StoreError;
 use contracts::load;
 use domain_core::instant::DatabaseInstant;
 use findings::{Findings, Verdict};
-use inbound_cli::{Exit, say};
+use inbound_cli::{Exit, print_line};
 use outbound_persistence_postgres::{Destination, Fitness, PostgresStore};
 use serde_json::json;
 use std::process::ExitCode;
@@ -83,14 +83,14 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     }
     for (what, verdict) in findings.results {
         match (json, verdict) {
-            (true, Verdict::Passed(_)) => say(json!({ "looked-at": what, "wrong": null }))?,
+            (true, Verdict::Passed(_)) => print_line(json!({ "looked-at": what, "wrong": null }))?,
             (true, Verdict::Warning(why)) => {
-                say(json!({ "looked-at": what, "wrong": null, "warning": why }))?
+                print_line(json!({ "looked-at": what, "wrong": null, "warning": why }))?
             }
-            (true, Verdict::Failed(why)) => say(json!({ "looked-at": what, "wrong": why }))?,
-            (false, Verdict::Passed(result)) => say(format_args!("  {what}: ok, {result}"))?,
-            (false, Verdict::Warning(why)) => say(format_args!("? {what}: {why}"))?,
-            (false, Verdict::Failed(why)) => say(format_args!("! {what}: {why}"))?,
+            (true, Verdict::Failed(why)) => print_line(json!({ "looked-at": what, "wrong": why }))?,
+            (false, Verdict::Passed(result)) => print_line(format_args!("  {what}: ok, {result}"))?,
+            (false, Verdict::Warning(why)) => print_line(format_args!("? {what}: {why}"))?,
+            (false, Verdict::Failed(why)) => print_line(format_args!("! {what}: {why}"))?,
         }
     }
     Ok(ready)
@@ -153,7 +153,7 @@ async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination
     }
 }
 
-/// Looks at the database as the user whose URL a key of the profile has; none when it cannot be reached.
+/// Checks the database with the URL of a profile key. Returns `None` if it is unreachable.
 async fn reach(
     profile: &Profile,
     (key, url): (&'static str, &Secret),
@@ -281,7 +281,7 @@ async fn schema(
     Ok(())
 }
 
-/// Looks whether the schema is there, and compares the contracts of the profile with the published ones.
+/// Checks that the schema exists, and compares the contracts of the profile with the published ones.
 async fn published(
     profile: &Profile,
     store: &PostgresStore,
@@ -407,7 +407,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_makes_a_database_unfit_is_told_at_once() {
+    fn reports_all_database_problems_at_once() {
         let at = DatabaseInstant::from_epoch_micros;
         let fit = Fitness {
             version: 160_014,

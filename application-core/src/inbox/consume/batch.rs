@@ -139,9 +139,9 @@ impl Consume {
         while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {
                 Reading::Event(first) => Arc::clone(first),
-                Reading::Unreadable(record, trouble) => {
+                Reading::Unreadable(record, failure) => {
                     self.observer.attempt_failed();
-                    self.give_up(record, trouble, dead_letters, source).await?;
+                    self.give_up(record, failure, dead_letters, source).await?;
                     backlog.advance(1, offsets);
                     continue;
                 }
@@ -171,15 +171,15 @@ impl Consume {
                     answers.len()
                 }
                 Action::Split => continue,
-                Action::Retry(trouble) => {
+                Action::Retry(failure) => {
                     failures += 1;
-                    if let Some(delay) = self.tries.wait_after(failures, &trouble) {
+                    if let Some(delay) = self.tries.wait_after(failures, &failure) {
                         self.observer
-                            .observe(Observation::Retried(partition, &trouble));
+                            .observe(Observation::Retried(partition, &failure));
                         self.timer.sleep(delay).await;
                         continue;
                     }
-                    self.give_up(&first.record, &trouble, dead_letters, source)
+                    self.give_up(&first.record, &failure, dead_letters, source)
                         .await?;
                     1
                 }
@@ -190,8 +190,8 @@ impl Consume {
                         self.wait(partition, &reason, &mut backoffs).await;
                         continue;
                     }
-                    let trouble = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
-                    self.give_up(&first.record, &trouble, dead_letters, source)
+                    let failure = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
+                    self.give_up(&first.record, &failure, dead_letters, source)
                         .await?;
                     1
                 }
@@ -251,22 +251,22 @@ impl Consume {
     async fn give_up(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         dead_letters: Option<&dyn DeadLetters>,
         source: &dyn Source,
     ) -> Result<(), StoreError> {
         if let Some(topic) = dead_letters
             && self
-                .dead_letter(topic, record, trouble, Duration::ZERO)
+                .dead_letter(topic, record, failure, Duration::ZERO)
                 .await
         {
             return Ok(());
         }
         let mut waited = 0;
         loop {
-            match self.inbox.hold(record, trouble).await {
+            match self.inbox.hold(record, failure).await {
                 Ok(HoldOutcome::Stored) => {
-                    self.report_held(record, trouble).await;
+                    self.report_held(record, failure).await;
                     return Ok(());
                 }
                 Ok(HoldOutcome::Full) => {
@@ -289,7 +289,7 @@ impl Consume {
         &self,
         topic: &dyn DeadLetters,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         failing_for: Duration,
     ) -> bool {
         let erased = self.erased(std::slice::from_ref(record)).await;
@@ -298,12 +298,12 @@ impl Consume {
         }
         let mut waited = 0;
         while waited < DEAD_LETTER_TRIES {
-            match topic.send_after(record, trouble, failing_for).await {
+            match topic.send_after(record, failure, failing_for).await {
                 Ok(()) => {
                     self.observer
-                        .observe(Observation::DeadLettered(record, trouble));
+                        .observe(Observation::DeadLettered(record, failure));
                     // Only timelines depend on the note, so a store that rejects it does not stop the consumer.
-                    while let Err(error) = self.inbox.dead_lettered(record, trouble).await
+                    while let Err(error) = self.inbox.dead_lettered(record, failure).await
                         && !matches!(error, StoreError::Refused { .. })
                     {
                         self.wait(record.partition, &chain(&error), &mut waited)

@@ -11,11 +11,11 @@ use domain_core::inbox::Trouble;
 
 impl Consume {
     /// Reports a record that was given to the store as held, unless the store discarded it as erased.
-    pub(super) async fn report_held(&self, record: &Record, trouble: &Trouble) {
+    pub(super) async fn report_held(&self, record: &Record, failure: &Trouble) {
         let erased = self.inbox.erased(std::slice::from_ref(record)).await;
         self.observer.observe(match erased.as_deref() {
             Ok([true]) => Observation::Applied(record.partition, &[]),
-            _ => Observation::Held(record, trouble),
+            _ => Observation::Held(record, failure),
         });
     }
 

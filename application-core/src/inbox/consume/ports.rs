@@ -26,7 +26,7 @@ pub trait DeadLetters: Send + Sync {
     ///
     /// # Errors
     /// The record was not acknowledged. A retry may duplicate it, under the same dead-letter id.
-    async fn send(&self, record: &Record, trouble: &Trouble) -> Result<(), String>;
+    async fn send(&self, record: &Record, failure: &Trouble) -> Result<(), String>;
 
     /// Like [`send`](Self::send), for a record whose first failure was this long ago.
     ///
@@ -35,10 +35,10 @@ pub trait DeadLetters: Send + Sync {
     async fn send_after(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         _failing_for: Duration,
     ) -> Result<(), String> {
-        self.send(record, trouble).await
+        self.send(record, failure).await
     }
 
     /// Notes that a batch stopped at this record, so that [`send`](Self::send) can report its first failure.

@@ -60,7 +60,7 @@ impl State {
             (_, Err(ApplyError::Failed(_) | ApplyError::Later(_))) if size > 1 => {
                 (Self::Isolating, Action::Split)
             }
-            (_, Err(ApplyError::Failed(trouble))) => (self, Action::Retry(trouble)),
+            (_, Err(ApplyError::Failed(failure))) => (self, Action::Retry(failure)),
             // Records that are fetched in search of a probe must not join the event in a batch.
             (_, Err(ApplyError::Later(later))) => (Self::Isolating, Action::Probe(later)),
             (_, Err(ApplyError::Store(error @ StoreError::Refused { .. }))) => {

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_it_says_is_all_of_it() {
+    fn round_trips_through_its_json_form() {
         let filter = Filter {
             state: Some(State::Hold),
             class: Some(FailureClass::TooOld),

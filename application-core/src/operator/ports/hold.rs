@@ -119,14 +119,14 @@ impl ResumeRequest {
     pub fn outcome(
         &self,
         event_id: Option<&str>,
-        trouble: TroubleClass,
+        class: TroubleClass,
         sha256: Sha256Digest,
     ) -> Value {
         json!({
             "record": self.record.to_string(),
             "how": self.how.as_str(),
             "eventId": event_id,
-            "trouble": trouble.as_str(),
+            "trouble": class.as_str(),
             "recordSha256": sha256.to_hex(),
         })
     }

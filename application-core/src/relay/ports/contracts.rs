@@ -34,7 +34,7 @@ pub trait Contracts: Send + Sync {
     /// For how long after its append an event of the contract may be sent again; `None` when it is not known here yet.
     fn requeue_horizon(&self, contract_id: &str, version: u32) -> Option<Duration>;
 
-    /// Checks a payload that nobody vouched for.
+    /// Checks a payload that was not prevalidated.
     ///
     /// # Errors
     /// What is wrong, with JSON pointers and without values.
@@ -43,6 +43,6 @@ pub trait Contracts: Send + Sync {
     /// Reads the published contracts again, after one was not known.
     ///
     /// # Errors
-    /// [`StoreError`]; the relay then waits instead of blaming events for a store that is away.
+    /// [`StoreError`]; the relay then waits instead of failing events while the store is unavailable.
     async fn refresh(&self) -> Result<(), StoreError>;
 }

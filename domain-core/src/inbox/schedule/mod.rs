@@ -296,7 +296,7 @@ impl<T> Scheduler<T> {
         &mut self,
         task: &Task<T>,
         kind: FailureKind,
-        trouble: &Trouble,
+        failure: &Trouble,
         now: Duration,
     ) -> Verdict {
         let (class, is_leftover) = (task.entry.class(), self.is_leftover(task));
@@ -326,7 +326,7 @@ impl<T> Scheduler<T> {
             // The adaptive rate finds the receiver's limit by exceeding it, which is not the event's fault.
             FailureKind::Throttled(_) if class == Class::Untried => (before, Some(SHORT_DELAY)),
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
-                (before + 1, self.tries.wait_after(before + 1, trouble))
+                (before + 1, self.tries.wait_after(before + 1, failure))
             }
             _ => (
                 before + 1,

@@ -1,7 +1,7 @@
 //! `countersign cdc`: generates and verifies connectors, runs a shadow, and repairs gaps.
 
 use crate::command::{Database, SecretRef};
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use application_core::clock::{Clock, Timer};
 use application_core::debezium::cdc::{Cdc, CdcError, CdcStatus};
@@ -154,7 +154,7 @@ impl<S: SecretRef> CdcCommand<S> {
                 };
                 session.print(&text, json!({"removed": name}))?;
                 if cdc.store.connector(role).await?.is_some() {
-                    complain("a suspected data gap remains; run `countersign cdc backfill`");
+                    print_stderr("a suspected data gap remains; run `countersign cdc backfill`");
                 }
             }
         }
@@ -164,7 +164,11 @@ impl<S: SecretRef> CdcCommand<S> {
 
 impl CdcSession {
     fn print(&self, text: &str, json: Value) -> std::io::Result<()> {
-        if self.json { say(json) } else { say(text) }
+        if self.json {
+            print_line(json)
+        } else {
+            print_line(text)
+        }
     }
 
     /// Repeats a call until its result is `done`, it fails for good, or the time is up. Returns the last result.
@@ -214,7 +218,7 @@ impl CdcSession {
                 let unreadable = self.cdc.confirm(role).await.err();
                 passed &= self.print_status(&self.status(role).await?)?;
                 if let Some(error) = unreadable {
-                    complain(format_args!(
+                    print_stderr(format_args!(
                         "cannot confirm events: {:#}",
                         anyhow::Error::new(error)
                     ));
@@ -303,13 +307,15 @@ impl CdcSession {
         }
         self.print(&text, json)?;
         if counts.mismatched > 0 {
-            complain("the shadow topic has records whose key or value differs from their event");
+            print_stderr(
+                "the shadow topic has records whose key or value differs from their event",
+            );
         } else if !equal {
-            complain(
+            print_stderr(
                 "the shadow topic lacks events that were appended before the comparison began",
             );
         } else if !compared {
-            complain(
+            print_stderr(
                 "no event has been appended since the shadow started, so nothing was compared",
             );
         }
@@ -339,7 +345,7 @@ impl CdcSession {
             json!({"matched": matched, "resent": resent, "lost": lost}),
         )?;
         if lost > 0 {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "{lost} missing events had been deleted from the outbox and cannot be resent"
             ));
         }

@@ -1,6 +1,6 @@
 //! `countersign describe`: the health of this machine's `serve` processes.
 
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use application_core::Cause;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -23,13 +23,13 @@ pub async fn describe<B: AsRef<[u8]>>(
                 let descriptor: Value = serde_json::from_slice(body.as_ref())?;
                 ready &= descriptor["ready"] == true && is_accounted_for(&descriptor);
                 match json {
-                    true => say(&descriptor)?,
-                    false => say(render(&descriptor))?,
+                    true => print_line(&descriptor)?,
+                    false => print_line(render(&descriptor))?,
                 }
             }
             // One hung process must not hide the others.
             Err(error) => {
-                complain(format_args!(
+                print_stderr(format_args!(
                     "the process on socket {} is not responding: {error}; check its log",
                     socket.display()
                 ));
@@ -39,7 +39,7 @@ pub async fn describe<B: AsRef<[u8]>>(
         running = true;
     }
     if !running {
-        complain(format_args!(
+        print_stderr(format_args!(
             "no process serves {} on this machine; start one with `countersign serve`",
             profile.display()
         ));

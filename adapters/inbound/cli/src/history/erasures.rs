@@ -3,7 +3,7 @@
 use crate::operator::action::{Justification, after_acceptance, with_retry_hint};
 use crate::operator::session::{Session, segment};
 use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
-use crate::{Exit, complain};
+use crate::{Exit, print_stderr};
 use clap::{ArgGroup, Args, Subcommand};
 use domain_core::erasure::ErasureStep;
 use domain_core::identity::CommandId;
@@ -157,7 +157,7 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
             .waiting_for
             .filter(|cause| Some(cause) != reported.as_ref())
         {
-            complain(format_args!("the erasure is waiting for {cause}"));
+            print_stderr(format_args!("the erasure is waiting for {cause}"));
             reported = Some(cause);
         }
         let more = match store.and_then(|store| store.erasure_store()) {

@@ -4,7 +4,7 @@ use crate::operator::render;
 use crate::operator::session::{Session, query_string};
 use crate::operator::suggestion::SERVER;
 use crate::output::is_closed;
-use crate::{Exit, complain};
+use crate::{Exit, print_stderr};
 use clap::Args;
 use library_operator_api::CallError;
 use library_operator_api::history::{HistoryPage, HistoryQuery, TailPage, TailQuery};
@@ -82,7 +82,7 @@ impl History {
             let page: HistoryPage = serde_json::from_value(page)?;
             for erasure in &page.erasures {
                 erased = true;
-                complain(format_args!(
+                print_stderr(format_args!(
                     "erased events are not listed: {} erased at {}; see `countersign erasures show {}{SERVER}`",
                     erasure.events, erasure.erased_at, erasure.erasure_id
                 ));
@@ -94,7 +94,7 @@ impl History {
         };
         let listed = session.pages("history", &query, self.limit, print).await?;
         if listed == 0 && !erased && !session.json {
-            complain(
+            print_stderr(
                 "no stored event matches; IDs must match exactly, and retention deletes old events",
             );
         }
@@ -129,7 +129,7 @@ impl Tail {
                 // The cursor stays valid, so an outage loses nothing.
                 Err(error) if query.cursor.is_some() && is_transient(&error) => {
                     if !std::mem::replace(&mut failing, true) {
-                        complain(format_args!("retrying after an error: {error}"));
+                        print_stderr(format_args!("retrying after an error: {error}"));
                     }
                 }
                 Err(error) => return Err(error.into()),

@@ -4,7 +4,7 @@ use super::reconciliation::{DISCREPANCIES, discrepancy};
 use crate::operator::render::plural;
 use crate::operator::session::{Session, segment};
 use crate::operator::suggestion::{AUDIT_FLAGS, SERVER};
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::bail;
 use clap::Args;
 use domain_core::identity::CommandId;
@@ -55,7 +55,7 @@ impl Verify {
                 approval: None,
             };
             session.post("verifications", &id, &request).await?;
-            complain(format_args!(
+            print_stderr(format_args!(
                 "verification started; if interrupted, continue with `countersign outbox verify --report {id}{SERVER}`"
             ));
         }
@@ -83,7 +83,7 @@ impl Verify {
                 true => "",
                 false => "\n  (create the topic again)",
             };
-            say(format_args!(
+            print_line(format_args!(
                 "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
                  countersign events republish --report {id} {AUDIT_FLAGS} &&\n  countersign outbox unpause {destination}"
             ))?;
@@ -110,7 +110,7 @@ async fn list_unexplained(
         return Ok(Exit::Done);
     }
     if !session.json {
-        say(format_args!(
+        print_line(format_args!(
             "{records:>10}  unexplained: in the topic without an event; see runbooks/UNEXPLAINED_RECORDS.md"
         ))?;
     }
@@ -137,12 +137,12 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
             .error
             .filter(|error| Some(error) != last_error.as_ref())
         {
-            complain(format_args!("{error}; retrying"));
+            print_stderr(format_args!("{error}; retrying"));
             last_error = Some(error);
         }
         polls += 1;
         if polls % PROGRESS_POLLS == 0 {
-            complain(match report.state.as_str() {
+            print_stderr(match report.state.as_str() {
                 "PENDING" => {
                     "waiting for a `countersign serve` process to start the verification".to_owned()
                 }

@@ -4,7 +4,7 @@ use super::render;
 use crate::operator::action::{Justification, after_acceptance, suggest_approval, with_retry_hint};
 use crate::operator::session::{Session, segment};
 use crate::operator::suggestion::SERVER;
-use crate::{Exit, say};
+use crate::{Exit, print_line};
 use clap::{Args, Subcommand};
 use domain_core::bulk::BulkStep;
 use library_operator_api::replay::{ReplayContract, ReplayCount};
@@ -153,7 +153,7 @@ impl Step {
         suggest_approval(session, &result, &path(&id), ("replay", &id)).await;
         let outcome = with_retry_hint(result, None, &key)?;
         if session.json {
-            say(outcome)?;
+            print_line(outcome)?;
             return Ok(Exit::Done);
         }
         let status = session.show(&path(&id), render::replay).await;

@@ -1,6 +1,6 @@
 //! `countersign init`: creates a profile, a sample contract and an example append.
 
-use crate::say;
+use crate::print_line;
 use anyhow::{Context as _, ensure};
 use std::fs;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
     for (name, text) in FILES {
         let file = folder.join(name);
         fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-        say(format_args!("wrote {}", file.display()))?;
+        print_line(format_args!("wrote {}", file.display()))?;
     }
     let written = contracts::command::add_sample(
         &folder.join(CONTRACTS),
@@ -42,8 +42,8 @@ pub fn init(folder: &Path) -> anyhow::Result<()> {
     )?;
     // The warnings about inferred types do not concern the example.
     let mut files = written.lines().filter(|line| line.starts_with("Wrote "));
-    files.try_for_each(say)?;
-    say(
+    files.try_for_each(print_line)?;
+    print_line(
         "\nTo work without Kafka, set DATABASE_URL and run `countersign dev`.\n\
          \nCreate the Kafka topic shop.events, set DATABASE_URL, then run:\n\
          \x20 countersign migrate              # create the tables, functions and roles\n\

@@ -3,7 +3,7 @@
 pub(crate) mod script;
 
 use crate::command::{Database, SecretRef};
-use crate::say;
+use crate::print_line;
 
 /// The arguments of `migrate`.
 #[derive(Debug, clap::Args)]
@@ -30,8 +30,8 @@ pub async fn migrate(
     apply: impl AsyncFnOnce(fn(String)) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     // A write error must not interrupt the migration; the summary reports it afterwards.
-    apply(|change| drop(say(change))).await?;
-    say(
+    apply(|change| drop(print_line(change))).await?;
+    print_line(
         "Schema `countersign` is up to date. Grant these roles to your database users:
   countersign_business  applications that append events
   countersign_relay     `countersign serve`

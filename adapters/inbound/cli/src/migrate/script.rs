@@ -1,7 +1,7 @@
 //! `countersign migrate --sql`: prints a migration file for another tool. It holds the script, or calls the one in a
 //! client package.
 
-use crate::say;
+use crate::print_line;
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
@@ -93,7 +93,7 @@ impl MigrationScript {
             Tool::Alembic => alembic(&title, &revision, version, after, inline),
             Tool::Django => django(&title, version, after, inline)?,
         };
-        Ok(say(file)?)
+        Ok(print_line(file)?)
     }
 }
 

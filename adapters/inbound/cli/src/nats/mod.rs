@@ -1,6 +1,6 @@
 //! `countersign operation`: starts, shows, lists and cancels the operations of a NATS contract.
 
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use application_core::nats::ports::ListFilter;
 use application_core::nats::{Error, Executor, Invocation, Operation};
@@ -117,13 +117,13 @@ impl OperationCommand {
         result.or_else(|error| {
             let exit = match error.downcast_ref::<Error>() {
                 Some(Error::Store(StoreError::OutcomeUnknown(_))) => {
-                    complain(format_args!("{error:#}; repeat the command unchanged"));
+                    print_stderr(format_args!("{error:#}; repeat the command unchanged"));
                     return Ok(Exit::OutcomeUnknown);
                 }
                 Some(cause) if cause.is_rejection() => Exit::Rejected,
                 _ => return Err(error),
             };
-            complain(format_args!("{error:#}"));
+            print_stderr(format_args!("{error:#}"));
             Ok(exit)
         })
     }
@@ -156,7 +156,7 @@ impl StartArgs {
             let operation = executor.show(&id).await?;
             (id, operation)
         } else {
-            let announce = |id: &str| complain(format_args!("waiting for {id}"));
+            let announce = |id: &str| print_stderr(format_args!("waiting for {id}"));
             let id = executor.start_with(&invocation, announce).await?;
             let operation = executor.wait(&id).await?;
             (id, operation)
@@ -198,11 +198,11 @@ impl ListArgs {
         for row in &rows {
             if json {
                 let settled = row.due_ms.is_none();
-                say(
+                print_line(
                     json!({"id": row.id, "name": row.name, "state": row.state, "settled": settled, "createdMs": row.created_ms}),
                 )?;
             } else {
-                say(format_args!(
+                print_line(format_args!(
                     "{}  {}  {:<13}  {}",
                     row.id,
                     time(row.created_ms),
@@ -212,11 +212,11 @@ impl ListArgs {
             }
         }
         match rows.last() {
-            Some(last) if more => complain(format_args!(
+            Some(last) if more => print_stderr(format_args!(
                 "there are more; continue with --after {}",
                 last.id
             )),
-            None if !json => complain("no operations found"),
+            None if !json => print_stderr("no operations found"),
             _ => {}
         }
         Ok(Exit::Done)
@@ -231,24 +231,24 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
     if json {
         return Ok(Exit::Done);
     }
-    say(format_args!(
+    print_line(format_args!(
         "  {} started by {} at {}",
         operation.name,
         operation.principal,
         time(operation.created_ms)
     ))?;
     if let Some(deadline) = operation.deadline_ms {
-        say(format_args!("  deadline: {}", time(deadline)))?;
+        print_line(format_args!("  deadline: {}", time(deadline)))?;
     }
     if let Some(parent) = &operation.parent {
-        say(format_args!("  pipeline: {parent}"))?;
+        print_line(format_args!("  pipeline: {parent}"))?;
     }
     for branch in &operation.branches {
         let cancellation = branch
             .cancellation
             .as_ref()
             .map(|state| format!(", cancellation {state}"));
-        say(format_args!(
+        print_line(format_args!(
             "  branch {}: {}, peer {}, attempt {}, fence {}{}",
             branch.id,
             branch.state.as_str(),
@@ -259,10 +259,10 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
         ))?;
     }
     for (reason, count) in &operation.ignored {
-        say(format_args!("  ignored results, {reason}: {count}"))?;
+        print_line(format_args!("  ignored results, {reason}: {count}"))?;
     }
     if let Some(error) = &operation.last_error {
-        say(format_args!("  last error: {error}"))?;
+        print_line(format_args!("  last error: {error}"))?;
     }
     Ok(Exit::Done)
 }
@@ -275,7 +275,7 @@ async fn cancel(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exi
     if operation.outcome == Some(Outcome::Cancelled) {
         return Ok(Exit::Done);
     }
-    complain("the operation was already decided, so it cannot be cancelled");
+    print_stderr("the operation was already decided, so it cannot be cancelled");
     Ok(Exit::Rejected)
 }
 
@@ -285,14 +285,14 @@ async fn print_summary(
     json: bool,
 ) -> anyhow::Result<()> {
     if json {
-        return Ok(say(serde_json::to_string(operation)?)?);
+        return Ok(print_line(serde_json::to_string(operation)?)?);
     }
     let reason = operation
         .reason
         .as_ref()
         .map(|reason| format!("; {reason}"))
         .unwrap_or_default();
-    say(format_args!(
+    print_line(format_args!(
         "{}: {}{}{reason}",
         operation.id,
         operation.state(),
@@ -306,16 +306,16 @@ async fn print_summary(
         let detail = child
             .map(|child| format!("{} ({})", votes(&child), child.id))
             .unwrap_or_default();
-        say(format_args!(
+        print_line(format_args!(
             "  step {number}, {}: {}{detail}",
             step.name, step.state
         ))?;
     }
     if let Some(invalid) = &operation.last_invalid_result {
-        say(format_args!("  last invalid result: {invalid}"))?;
+        print_line(format_args!("  last invalid result: {invalid}"))?;
     }
     if let Some(output) = &operation.output {
-        say(format_args!("  output: {output}"))?;
+        print_line(format_args!("  output: {output}"))?;
     }
     Ok(())
 }
@@ -336,16 +336,16 @@ fn votes(operation: &Operation) -> String {
 /// A missing record does not show that the operation never ran.
 fn unknown(id: &str, json: bool) -> anyhow::Result<Exit> {
     if !is_operation_id(id) {
-        complain(format_args!(
+        print_stderr(format_args!(
             "operation {id:?} not found: an ID is `op` and 64 hex digits, and a prefix is not enough; `countersign operation list` prints full IDs"
         ));
         return Ok(Exit::Rejected);
     }
     let reason = "there is no record of it: the ID is wrong, its retention period is over, or another process kept it in memory";
     if json {
-        say(json!({"id": id, "state": "INDETERMINATE", "reason": reason}))?;
+        print_line(json!({"id": id, "state": "INDETERMINATE", "reason": reason}))?;
     } else {
-        say(format_args!(
+        print_line(format_args!(
             "{}: INDETERMINATE; {reason}",
             id.escape_debug()
         ))?;

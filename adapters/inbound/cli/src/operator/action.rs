@@ -2,7 +2,7 @@
 
 use super::session::Session;
 use super::suggestion::{AUDIT_FLAGS, SERVER};
-use crate::{Exit, complain};
+use crate::{Exit, print_stderr};
 use clap::Args;
 use domain_core::hashing::Sha256Digest;
 use library_operator_api::CallError;
@@ -81,7 +81,7 @@ pub(crate) async fn suggest_approval(
         return;
     }
     let current = session.get::<Value>(path).await.unwrap_or_default();
-    complain(match current["approver"].as_str() {
+    print_stderr(match current["approver"].as_str() {
         Some(approver) => format!("{approver} approved it, so a different operator must start it"),
         None => format!(
             "to approve it, another operator runs: countersign {command} approve {id} {AUDIT_FLAGS}"
@@ -92,7 +92,7 @@ pub(crate) async fn suggest_approval(
 /// Handles a failure to show the status after an accepted action, which must not be reported as a rejection.
 pub(crate) fn after_acceptance(status: anyhow::Result<Exit>, command: &str, id: &str) -> Exit {
     status.unwrap_or_else(|error| {
-        complain(format_args!(
+        print_stderr(format_args!(
             "the action was accepted, but its progress is unknown: {error:#}; \
              check it with `countersign {command} {id}{SERVER}`"
         ));
@@ -111,7 +111,7 @@ pub(crate) async fn apply_to_each<T>(
     apply: impl AsyncFn(&T, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Exit> {
     if destructive && targets.len() > 1 {
-        complain(
+        print_stderr(
             "nothing was changed: skip, compensate and accept take one target at a time. To skip or accept many, \
              use --all, which needs a second operator's approval",
         );
@@ -131,7 +131,7 @@ pub(crate) async fn apply_to_each<T>(
                 let Some(exit) = exit_for(&error) else {
                     return Err(error.context(name.to_owned()));
                 };
-                complain(format_args!("{name}: {error:#}"));
+                print_stderr(format_args!("{name}: {error:#}"));
                 exit
             }
         });

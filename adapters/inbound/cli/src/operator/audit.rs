@@ -2,7 +2,7 @@
 
 use super::render;
 use super::session::Session;
-use crate::{Exit, say};
+use crate::{Exit, print_line};
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use domain_core::audit::{AuditCheck, AuditRow};
@@ -139,7 +139,7 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
     let count = check
         .end(older.next().transpose()?.as_ref())
         .with_context(failed)?;
-    say(format_args!(
+    print_line(format_args!(
         "{new}: the hash chain of {count} rows is intact and starts with every row of {old}"
     ))?;
     Ok(Exit::Done)

@@ -9,8 +9,8 @@ use super::render;
 use super::session::{Session, segment};
 use super::suggestion::AUDIT_FLAGS;
 use crate::history::republish;
-use crate::output::{is_closed, say_json};
-use crate::{Exit, complain};
+use crate::output::{is_closed, print_unescaped};
+use crate::{Exit, print_stderr};
 use anyhow::Context as _;
 use application_core::jobs::{BULK_STEP_EVENTS, BULK_STEP_PAUSE};
 use clap::{Args, Subcommand};
@@ -119,7 +119,7 @@ pub(crate) async fn create_and_apply(
         let needs_approval = bulk.needs_approval() && bulk.approver.is_none();
         if dry_run || needs_approval {
             session.print(&bulk, render::bulk)?;
-            complain(match needs_approval {
+            print_stderr(match needs_approval {
                 true => format!(
                     "nothing was changed yet. Another operator must approve the bulk action:\n  \
                      countersign bulk approve {id} {AUDIT_FLAGS}\nThen start it:\n  {apply}"
@@ -129,11 +129,11 @@ pub(crate) async fn create_and_apply(
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
         for warning in bulk.extra.republish.iter().flat_map(|one| one.warnings()) {
-            complain(format_args!("warning: {warning}"));
+            print_stderr(format_args!("warning: {warning}"));
         }
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {
             session.print(&bulk, render::bulk)?;
-            complain(format_args!(
+            print_stderr(format_args!(
                 "not confirmed; nothing was changed. To start this preview, run: {apply}\nIn scripts, --no-input skips the prompt."
             ));
             return Ok(Exit::Rejected);
@@ -160,7 +160,7 @@ async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Res
             _ => page.context("the export is incomplete; repeat it before you skip the events")?,
         })?;
         for event in &page.events {
-            say_json(serde_json::to_string(event)?)?;
+            print_unescaped(serde_json::to_string(event)?)?;
             exported += 1;
         }
         anyhow::ensure!(
@@ -169,7 +169,7 @@ async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Res
         );
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "exported {}",
                 render::plural(exported, "event")
             ));

@@ -4,7 +4,7 @@ use super::action::{Justification, apply_to_each, with_retry_hint};
 use super::session::{Session, id_defect, segment};
 use super::suggestion::SERVER;
 use super::{bulk, render};
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use clap::Args;
 use domain_core::trouble::Disposition;
 use library_operator_api::CallError;
@@ -112,12 +112,12 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
             " For an aggregate's events, use `countersign events history --aggregate ID`.";
     }
     let event = event?;
-    say(render::event_details(
+    print_line(render::event_details(
         available_actions(session, id).await.as_ref(),
         &event,
     ))?;
     if let Some(reason) = super::pending::reason(session, &event).await {
-        say(format_args!("\n{reason}"))?;
+        print_line(format_args!("\n{reason}"))?;
     }
     Ok(Exit::Done)
 }
@@ -178,12 +178,12 @@ impl ById {
         if self.dry_run {
             let EventDetails { state, blocks, .. } = details().await?;
             let parked = render::parked(blocks);
-            say(format_args!("would {verb} {id}  {state}  {parked}"))?;
+            print_line(format_args!("would {verb} {id}  {state}  {parked}"))?;
             if let Change::State(Disposition::Requeue, _) = change
                 && let Some(actions) = available_actions(session, id).await
                 && let Some(reason) = actions.requeue_unavailable
             {
-                complain(format_args!("{id}: {reason}"));
+                print_stderr(format_args!("{id}: {reason}"));
             }
             return Ok(());
         }

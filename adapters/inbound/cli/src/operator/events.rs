@@ -5,8 +5,8 @@ use super::event_action::{ById, ByIdOrFilter, Change, Filter, path};
 use super::render;
 use super::session::Session;
 use crate::history::search::{History, Tail};
-use crate::output::say_json;
-use crate::{Exit, complain, say};
+use crate::output::print_unescaped;
+use crate::{Exit, print_line, print_stderr};
 use clap::Subcommand;
 use domain_core::trouble::Disposition;
 use library_operator_api::causes::CauseList;
@@ -103,7 +103,7 @@ impl Events {
 
 async fn list(session: &Session, filter: &EventFilter, limit: usize) -> anyhow::Result<Exit> {
     if filter.aggregate.is_some() && !session.json {
-        complain(
+        print_stderr(
             "events that never failed are not listed; `countersign events history --aggregate ID` lists all",
         );
     }
@@ -121,11 +121,11 @@ pub(super) async fn payload(
     let (path, request) = (format!("{path}/payload"), why.request::<PayloadRequest>());
     let response = session.post(&path, &why.key(), &request).await?;
     if session.json {
-        say_json(response)?;
+        print_unescaped(response)?;
     } else {
         let read: Payload = serde_json::from_value(response)?;
-        complain(format_args!("payload sensitivity: {}", read.sensitivity));
-        say(read.payload)?;
+        print_stderr(format_args!("payload sensitivity: {}", read.sensitivity));
+        print_line(read.payload)?;
     }
     Ok(Exit::Done)
 }
@@ -136,7 +136,7 @@ async fn causes(session: &Session) -> anyhow::Result<Exit> {
         session.print(&cause, render::cause)?;
     }
     if more {
-        complain(
+        print_stderr(
             "too many failed events to group them all; there may be other causes, and the counts may be too low",
         );
     }

@@ -4,7 +4,7 @@ use super::described::{self, Described, descriptors};
 use super::session::Session;
 use super::{action, suggestion};
 use crate::command::{Database, SecretRef};
-use crate::{Exit, complain};
+use crate::{Exit, print_stderr};
 use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 
 pub(super) const EXIT_CODES: &str = "\
@@ -86,7 +86,7 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
             let Some(exit) = action::exit_for(&error) else {
                 return Err(error);
             };
-            complain(format_args!("{error:#}"));
+            print_stderr(format_args!("{error:#}"));
             Ok(exit)
         })
     }

@@ -1,8 +1,8 @@
 //! Calls to the operator API, and printing their results.
 
 use super::action::{Justification, with_retry_hint};
-use crate::output::say_json;
-use crate::{Exit, complain, say};
+use crate::output::print_unescaped;
+use crate::{Exit, print_line, print_stderr};
 use application_core::clock::Timer;
 use application_core::history::reconcile::Verifier;
 use application_core::operator::ports::OperatorStore;
@@ -71,8 +71,8 @@ impl Session {
         render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
         match self.json {
-            true => say_json(serde_json::to_string(item)?)?,
-            false => say(render(item))?,
+            true => print_unescaped(serde_json::to_string(item)?)?,
+            false => print_line(render(item))?,
         }
         Ok(())
     }
@@ -84,8 +84,8 @@ impl Session {
         render: fn(&T) -> String,
     ) -> anyhow::Result<Exit> {
         match self.json {
-            true => say_json(self.get::<Value>(path).await?)?,
-            false => say(render(&self.get(path).await?))?,
+            true => print_unescaped(self.get::<Value>(path).await?)?,
+            false => print_line(render(&self.get(path).await?))?,
         }
         Ok(Exit::Done)
     }
@@ -133,7 +133,7 @@ impl Session {
             };
             cursor = format!("&cursor={next}");
         }
-        complain(format_args!(
+        print_stderr(format_args!(
             "the list stops at --limit {limit} and there may be more; raise the limit to see them"
         ));
         Ok(count)

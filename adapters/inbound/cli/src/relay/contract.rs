@@ -1,8 +1,8 @@
 //! `countersign contracts` and `countersign config check`.
 
 use crate::command::{Database, SecretRef};
-use crate::output::say_json;
-use crate::{complain, say};
+use crate::output::print_unescaped;
+use crate::{print_line, print_stderr};
 use anyhow::{Context as _, ensure};
 use application_core::wire::RegistrySchema;
 use clap::{ArgGroup, Args, Subcommand};
@@ -160,7 +160,7 @@ impl Project<'_> {
             ),
             (None, None) => unreachable!("clap requires a type or a named sample"),
         };
-        say(report.map_err(one_per_line)?)?;
+        print_line(report.map_err(one_per_line)?)?;
         self.warn_of_undefined_destinations();
         Ok(())
     }
@@ -184,7 +184,7 @@ impl Project<'_> {
             .collect();
         undefined.retain(|name| self.destinations.iter().all(|id| id.as_str() != name));
         for name in undefined.iter().filter(|_| !self.destinations.is_empty()) {
-            complain(format_args!(
+            print_stderr(format_args!(
                 "warning: the destination {name} is undefined ({}); add [destinations.{name}] with its topic, or add \
                  the contract again with another --to",
                 self.defined_destinations()
@@ -211,7 +211,7 @@ impl Project<'_> {
         let versions = command::list(self.contracts).map_err(one_per_line)?;
         if versions.is_empty() {
             let folder = self.contracts.display();
-            complain(format_args!(
+            print_stderr(format_args!(
                 "{folder} has no contracts yet; create one with `countersign contracts add`"
             ));
         }
@@ -224,13 +224,13 @@ impl Project<'_> {
         } in versions
         {
             if json {
-                say_json(
+                print_unescaped(
                     json!({ "name": name, "version": version, "destination": destination, "locked": locked }),
                 )?;
             } else {
                 let destination = destination.as_deref().unwrap_or("(no destination)");
                 let state = if locked { "locked" } else { "not locked" };
-                say(format_args!("{name}.v{version}  {destination}  {state}"))?;
+                print_line(format_args!("{name}.v{version}  {destination}  {state}"))?;
             }
         }
         Ok(())
@@ -250,19 +250,21 @@ impl Project<'_> {
         self.validate_destination(&add)?;
         let stem = format!("{}.v{}", add.name.unwrap_or_default(), add.version);
         let (contract, example) = derived.unzip();
-        say(command::add_registered(
-            self.contracts,
-            stem,
-            schema,
-            contract.as_ref(),
-            add.open,
-            add.to,
-            add.aggregate,
-        )
-        .map_err(one_per_line)?)?;
+        print_line(
+            command::add_registered(
+                self.contracts,
+                stem,
+                schema,
+                contract.as_ref(),
+                add.open,
+                add.to,
+                add.aggregate,
+            )
+            .map_err(one_per_line)?,
+        )?;
         self.warn_of_undefined_destinations();
         Ok(example.map_or(Ok(()), |example| {
-            say(format_args!("Example payload:\n{example:#}"))
+            print_line(format_args!("Example payload:\n{example:#}"))
         })?)
     }
 
@@ -271,7 +273,9 @@ impl Project<'_> {
     /// # Errors
     /// A contract is invalid, or a locked version has changed.
     pub fn lock(&self) -> anyhow::Result<()> {
-        Ok(say(command::lock(self.contracts).map_err(one_per_line)?)?)
+        Ok(print_line(
+            command::lock(self.contracts).map_err(one_per_line)?,
+        )?)
     }
 
     /// Runs `contracts check` or `config check`. `check_build` verifies that this build supports the profile.
@@ -294,9 +298,12 @@ impl Project<'_> {
     ) -> anyhow::Result<()> {
         let report = command::check_with(self.contracts, rules).map_err(one_per_line)?;
         self.check_destinations(&load(self.contracts).map_err(one_per_line)?)?;
-        say(report)?;
+        print_line(report)?;
         check_build()?;
-        Ok(say(format_args!("{} is valid", self.profile.display()))?)
+        Ok(print_line(format_args!(
+            "{} is valid",
+            self.profile.display()
+        ))?)
     }
 
     /// Runs `contracts publish`. `store` writes the contracts to the database.
@@ -343,7 +350,7 @@ impl Project<'_> {
         let (bindings, existing) = store(&contracts).await?;
         let is_retired: HashMap<_, _> = existing.into_iter().collect();
         for binding in bindings {
-            say(format_args!(
+            print_line(format_args!(
                 "bound destination {} to topic {} with {} partitions",
                 binding.destination, binding.topic, binding.partitions
             ))?;
@@ -362,7 +369,7 @@ impl Project<'_> {
                 Some(false) => ("kept", "; its schema is unchanged"),
                 Some(true) => ("kept", "; it is still retired"),
             };
-            say(format_args!(
+            print_line(format_args!(
                 "{action} contract {} for destination {}{retention}{state}",
                 contract.stem(),
                 contract.destination

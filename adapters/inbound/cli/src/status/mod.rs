@@ -4,8 +4,8 @@ mod render;
 
 use crate::command::SecretRef;
 use crate::operator::{Endpoint, Session, suggestion};
-use crate::output::{is_closed, say_json};
-use crate::{Exit, complain, say};
+use crate::output::{is_closed, print_unescaped};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use clap::Args;
 use library_operator_api::CallError;
@@ -65,15 +65,15 @@ impl<S: SecretRef> StatusCommand<S> {
         while !is_closed() {
             let status = read(&session).await;
             if redraws {
-                say_json(CLEAR_SCREEN)?;
+                print_unescaped(CLEAR_SCREEN)?;
             }
             match status {
                 Ok(status) => drop(print(&session, status)?),
-                Err(error) if is_outage(&error) => complain(format_args!("{error:#}")),
+                Err(error) if is_outage(&error) => print_stderr(format_args!("{error:#}")),
                 Err(error) => return Err(error),
             }
             if !session.json && !redraws {
-                say("")?;
+                print_line("")?;
             }
             session.timer.sleep(Duration::from_secs(seconds)).await;
         }

@@ -53,9 +53,9 @@ impl Keyed {
                     None,
                 ));
             }
-            Err(failure) => failure,
+            Err(error) => error,
         };
-        let (trouble, kind) = match error {
+        let (failure, kind) = match error {
             ApplyError::Store(error) => return Err(error),
             ApplyError::Full => {
                 self.shared().scheduler.not_attempted();
@@ -65,20 +65,20 @@ impl Keyed {
                 Trouble::new(TroubleClass::HandlerFailed, later.0),
                 FailureKind::Transient,
             ),
-            ApplyError::Failed(trouble) => (trouble, FailureKind::Rejected),
+            ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
         self.consume.observer.attempt_failed();
         // Other classes describe the record itself: the receiver was not asked, and a retry cannot help.
         let mut retry = None;
-        if trouble.class == TroubleClass::HandlerFailed {
+        if failure.class == TroubleClass::HandlerFailed {
             let kind = response.as_ref().map_or(kind, |response| response.kind);
             let verdict = {
                 let mut shared = self.shared();
-                let verdict = shared.scheduler.failed(task, kind, &trouble, self.now());
+                let verdict = shared.scheduler.failed(task, kind, &failure, self.now());
                 let is_current = !shared.scheduler.is_leftover(task);
                 // A leftover's request for a pause is obeyed, so it must be explained too.
                 if is_current || matches!(kind, FailureKind::Throttled(_)) {
-                    shared.last_failure.clone_from(&trouble.reason);
+                    shared.last_failure.clone_from(&failure.reason);
                     shared.is_rejecting = kind == FailureKind::Rejected;
                 }
                 if is_current && response.is_none() && verdict.retry.is_some() {
@@ -97,13 +97,13 @@ impl Keyed {
             retry = verdict.retry;
         }
         if self
-            .dead_letter(task, &trouble, response.as_ref(), retry)
+            .dead_letter(task, &failure, response.as_ref(), retry)
             .await?
         {
             return Ok((Outcome::Done, None));
         }
         let outcome = self
-            .store(record, &trouble, response.as_ref(), retry)
+            .store(record, &failure, response.as_ref(), retry)
             .await?;
         Ok((outcome, retry))
     }
@@ -112,7 +112,7 @@ impl Keyed {
         &self,
         reading: &Reading,
     ) -> Result<Result<Answer, FailedAttempt>, StoreError> {
-        let trouble = match reading {
+        let failure = match reading {
             Reading::Event(event) => {
                 let attempt = || async move {
                     match self.consume.inbox.attempt(event).await {
@@ -125,17 +125,17 @@ impl Keyed {
                 };
                 return self.persist(event.record.partition, attempt).await;
             }
-            Reading::Unreadable(_, trouble) => trouble.clone(),
+            Reading::Unreadable(_, failure) => failure.clone(),
             Reading::NotSubscribed(_) => unsubscribed(),
         };
-        Ok(Err(ApplyError::Failed(trouble).into()))
+        Ok(Err(ApplyError::Failed(failure).into()))
     }
 
     /// Dead-letters a failed record that has no retry left or keeps the circuit open. Returns whether it did.
     async fn dead_letter(
         &self,
         task: &Task<Item>,
-        trouble: &Trouble,
+        failure: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<bool, StoreError> {
@@ -159,7 +159,7 @@ impl Keyed {
         });
         let is_sent = self
             .consume
-            .dead_letter(topic, record, trouble, failing_for)
+            .dead_letter(topic, record, failure, failing_for)
             .await;
         if is_sent {
             self.persist(record.partition, || self.retries.discard(record))
@@ -192,19 +192,19 @@ impl Keyed {
     async fn store(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<Outcome, StoreError> {
-        let store = || self.retries.store_failure(record, trouble, response, retry);
+        let store = || self.retries.store_failure(record, failure, response, retry);
         if self.persist(record.partition, store).await? == HoldOutcome::Full {
             return Ok(Outcome::Full { attempted: true });
         }
         match retry {
             Some(_) => {
-                (self.consume.observer).observe(Observation::Retried(record.partition, trouble))
+                (self.consume.observer).observe(Observation::Retried(record.partition, failure))
             }
-            None => self.consume.report_held(record, trouble).await,
+            None => self.consume.report_held(record, failure).await,
         }
         Ok(Outcome::Stored)
     }

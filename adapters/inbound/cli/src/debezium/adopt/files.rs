@@ -101,7 +101,7 @@ impl AdoptFiles {
                 }
                 sections.extend(partitioner.map(|name| format!("partitioner = \"{name}\"\n")));
             } else if partitioner.is_some() {
-                crate::complain(format_args!(
+                crate::print_stderr(format_args!(
                     "--partitioner does not change an existing destination; set destinations.{destination}.partitioner in the profile"
                 ));
             }

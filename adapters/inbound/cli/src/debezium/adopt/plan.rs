@@ -2,7 +2,7 @@
 
 use super::providers::{self, Syntax};
 use super::{AdoptFiles, NewProfile, connector_file};
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::{Context as _, bail, ensure};
 use application_core::clock::Timer;
 use application_core::debezium::adopt::{
@@ -94,7 +94,7 @@ impl AdoptPlan {
                     .with_context(|| format!("Kafka Connect has no connector named {name}"))?;
                 match client.topics(name).await {
                     Ok(topics) => request.active_topics = topics,
-                    Err(error) => complain(format_args!(
+                    Err(error) => print_stderr(format_args!(
                         "the connector's topics are unknown, so check the list below: {error}"
                     )),
                 }
@@ -158,14 +158,14 @@ impl AdoptPlan {
         }
         providers::annotate(resolved, &mut draft.remarks);
         if json {
-            say(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
+            print_line(json!({ "plan": draft.plan, "remarks": draft.remarks, "files": written }))?;
         } else {
             print(draft.plan.as_ref(), &draft.remarks, &written)?;
         }
         if draft.plan.is_some() {
             return Ok(Exit::Done);
         }
-        complain(
+        print_stderr(
             "nothing was written, because the settings marked `!` cannot be reproduced. Change them on the connector, \
              override them with --set KEY=VALUE, or accept the difference with --ignore KEY",
         );
@@ -228,36 +228,38 @@ fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::i
             .iter()
             .map(|header| header.name.as_str())
             .collect();
-        say(format_args!("table    {table}"))?;
-        say(format_args!("key      column {}", mapping.key.column))?;
-        say(format_args!("value    column {}", mapping.payload.column))?;
-        say(format_args!("headers  {}", headers.join(", ")))?;
+        print_line(format_args!("table    {table}"))?;
+        print_line(format_args!("key      column {}", mapping.key.column))?;
+        print_line(format_args!("value    column {}", mapping.payload.column))?;
+        print_line(format_args!("headers  {}", headers.join(", ")))?;
         for topic in mapping.topics.keys() {
-            say(format_args!("topic    {topic}"))?;
+            print_line(format_args!("topic    {topic}"))?;
         }
     }
     for remark in remarks {
         let mark = if remark.blocking { '!' } else { '?' };
-        say(format_args!("{mark} {}: {}", remark.setting, remark.text))?;
+        print_line(format_args!("{mark} {}: {}", remark.setting, remark.text))?;
     }
     for file in written {
-        say(format_args!("wrote {}", file.display()))?;
+        print_line(format_args!("wrote {}", file.display()))?;
     }
     let Some(plan) = plan else {
         return Ok(());
     };
-    say("\nRows for any other topic will be quarantined; add it with --topic.")?;
+    print_line("\nRows for any other topic will be quarantined; add it with --topic.")?;
     if plan
         .source
         .as_ref()
         .is_some_and(|source| source.connector.is_none())
     {
-        say("The plan has no REST address, so `adopt apply` will ask you to stop the connector.")?;
-        say(
+        print_line(
+            "The plan has no REST address, so `adopt apply` will ask you to stop the connector.",
+        )?;
+        print_line(
             "Check that its topic PREFIX.message is unused: pg_logical_emit_message events will no longer be forwarded.",
         )?;
     }
-    say(
+    print_line(
         "Next: create any missing topic. Run `countersign migrate` and `countersign serve` if you have not yet, then `countersign adopt apply`.",
     )
 }

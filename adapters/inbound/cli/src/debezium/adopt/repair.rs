@@ -1,6 +1,6 @@
 //! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`.
 
-use crate::{CutoverJustification, Exit, complain, say};
+use crate::{CutoverJustification, Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{Lock, Repairs};
 use application_core::operator::ports::ActionContext;
 use clap::{Args, Subcommand};
@@ -97,10 +97,10 @@ impl AdoptRepair {
             }
         };
         match outcome {
-            Ok((result, _)) if json => say(result)?,
-            Ok((_, text)) => say(text)?,
+            Ok((result, _)) if json => print_line(result)?,
+            Ok((_, text)) => print_line(text)?,
             Err(reason) => {
-                complain(format_args!("nothing was changed, because {reason}"));
+                print_stderr(format_args!("nothing was changed, because {reason}"));
                 return Ok(Exit::Rejected);
             }
         }

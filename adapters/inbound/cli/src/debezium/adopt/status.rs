@@ -1,6 +1,6 @@
 //! `countersign adopt status`, `retry` and `discard`.
 
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{AdoptionQueue, Quarantine, State};
 use application_core::jobs::inspect_adoptions;
 use application_core::operator::ports::ActionContext;
@@ -24,11 +24,11 @@ pub async fn adopt_status(
         Exit::NotReady
     };
     if json {
-        say(json!({ "tables": tables, "quarantine": rows, "findings": findings }))?;
+        print_line(json!({ "tables": tables, "quarantine": rows, "findings": findings }))?;
         return Ok(exit);
     }
     if tables.is_empty() {
-        say("no table is adopted")?;
+        print_line("no table is adopted")?;
     }
     for table in &tables {
         let state = match table.state {
@@ -36,20 +36,20 @@ pub async fn adopt_status(
             State::Active => "published by the relay",
             State::Returning => "returning to its connector",
         };
-        say(format_args!(
+        print_line(format_args!(
             "{}: {state}; {} rows waiting, {} quarantined, {} blocked",
             table.table, table.waiting, table.quarantined, table.blocked
         ))?;
         for row in rows.iter().filter(|row| row.table == table.table) {
             let (id, reason) = (row.id.escape_debug(), row.reason.replace('\n', "; "));
-            say(format_args!(
+            print_line(format_args!(
                 "  {id}  {}  blocks {}  {reason}",
                 row.queued_at, row.blocks
             ))?;
         }
     }
     for finding in findings {
-        say(format_args!("! {}: {}", finding.code, finding.text))?;
+        print_line(format_args!("! {}: {}", finding.code, finding.text))?;
     }
     Ok(exit)
 }
@@ -75,8 +75,8 @@ pub async fn retry_quarantined(
         )
         .await?;
     match json {
-        true => say(json!({ "retried": rows }))?,
-        false => say(format_args!(
+        true => print_line(json!({ "retried": rows }))?,
+        false => print_line(format_args!(
             "queued {rows} rows again; check them with `countersign adopt status`"
         ))?,
     }
@@ -95,7 +95,7 @@ pub async fn discard_quarantined(
     json: bool,
 ) -> anyhow::Result<Exit> {
     if action.approval.is_none() {
-        complain("a discarded row is never published, so this needs --approval");
+        print_stderr("a discarded row is never published, so this needs --approval");
         return Ok(Exit::Rejected);
     }
     let permission = Permission::Destroy.as_str();
@@ -110,12 +110,12 @@ pub async fn discard_quarantined(
         )
         .await?;
     match json {
-        true => say(json!({ "discarded": discarded }))?,
-        false => say(format_args!("discarded {} rows", discarded.len()))?,
+        true => print_line(json!({ "discarded": discarded }))?,
+        false => print_line(format_args!("discarded {} rows", discarded.len()))?,
     }
     let mut exit = Exit::Done;
     for id in ids.iter().filter(|id| !discarded.contains(id)) {
-        complain(format_args!("row {id} of {table} is not quarantined"));
+        print_stderr(format_args!("row {id} of {table} is not quarantined"));
         exit = if discarded.is_empty() {
             Exit::Rejected
         } else {

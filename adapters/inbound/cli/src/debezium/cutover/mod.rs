@@ -9,7 +9,7 @@ pub use render::CutoverPrinter;
 pub use session::{CutoverJustification, CutoverSession};
 
 use crate::command::{Database, SecretRef};
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use application_core::debezium::cutover::publisher::{Options, TO_CDC, TO_POLLING};
 use application_core::debezium::cutover::{Cutover, Procedure};
 use clap::{Args, Subcommand, ValueEnum};
@@ -104,7 +104,9 @@ impl<S: SecretRef> CutoverCommand<S> {
                     kind, parameters, ..
                 }) => open(&kind, &parameters).await.map(Some),
                 None => {
-                    complain("there is no unfinished cutover; see `countersign cutover status`");
+                    print_stderr(
+                        "there is no unfinished cutover; see `countersign cutover status`",
+                    );
                     Ok(None)
                 }
             }
@@ -146,12 +148,12 @@ async fn status(session: &CutoverSession, id: Option<i64>) -> anyhow::Result<Exi
     let cutover = session.runner.store.find(id).await?;
     match (&cutover, id) {
         (None, Some(id)) => {
-            complain(format_args!("cutover {id} does not exist"));
+            print_stderr(format_args!("cutover {id} does not exist"));
             return Ok(Exit::Rejected);
         }
-        _ if session.json => say(serde_json::to_string(&cutover)?)?,
-        (None, None) => say("no cutover has been planned in this database")?,
-        (Some(cutover), _) => say(render::status(cutover))?,
+        _ if session.json => print_line(serde_json::to_string(&cutover)?)?,
+        (None, None) => print_line("no cutover has been planned in this database")?,
+        (Some(cutover), _) => print_line(render::status(cutover))?,
     }
     Ok(match cutover.is_some_and(|cutover| cutover.is_stalled()) {
         true => Exit::NotReady,

@@ -1,7 +1,7 @@
 //! The parts that all commands which run a cutover share: audit arguments, the result and the exit code.
 
 use super::render;
-use crate::{Exit, complain, say};
+use crate::{Exit, print_line, print_stderr};
 use anyhow::Context as _;
 use application_core::debezium::cutover::{Cutover, Error, Procedure, Runner};
 use application_core::operator::ports::ActionContext;
@@ -69,19 +69,21 @@ impl CutoverSession {
 
     pub(super) async fn conclude(&self, result: Result<Cutover, Error>) -> anyhow::Result<Exit> {
         match result {
-            Ok(cutover) if self.json => say(serde_json::to_string(&cutover)?)?,
-            Ok(cutover) if cutover.state == CutoverState::Planned => say(render::status(&cutover))?,
-            Ok(cutover) => say(render::summary(&cutover))?,
+            Ok(cutover) if self.json => print_line(serde_json::to_string(&cutover)?)?,
+            Ok(cutover) if cutover.state == CutoverState::Planned => {
+                print_line(render::status(&cutover))?
+            }
+            Ok(cutover) => print_line(render::summary(&cutover))?,
             Err(Error::Rejected(reason)) => {
-                complain(reason);
+                print_stderr(reason);
                 return Ok(Exit::Rejected);
             }
             Err(Error::Store(error)) => return Err(error.into()),
             Err(error) => {
-                complain(error);
+                print_stderr(error);
                 match self.runner.store.find(None).await {
-                    Ok(Some(cutover)) => complain(render::summary(&cutover)),
-                    _ => complain("appends may be frozen; run `countersign cutover status`"),
+                    Ok(Some(cutover)) => print_stderr(render::summary(&cutover)),
+                    _ => print_stderr("appends may be frozen; run `countersign cutover status`"),
                 }
                 return Ok(Exit::Failed);
             }

@@ -6,8 +6,8 @@ use application_core::relay::ports::PublishedContract;
 use conformance::fixture::{CONTRACTS, DESTINATIONS, HORIZON, SENSITIVITY};
 use domain_core::identity::TenantMode;
 use outbound_persistence_postgres::{Destination, PostgresStore};
-use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::ConnectOptions as _;
+use sqlx::postgres::{PgConnectOptions, PgConnection};
 use std::time::Duration;
 use testkit::wait::within;
 

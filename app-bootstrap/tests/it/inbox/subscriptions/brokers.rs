@@ -30,7 +30,7 @@ async fn a_change_of_letter_case_replaces_no_client() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_subscriptions_start_although_each_login_takes_four_seconds() {
+async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     let scene = Scene::ready().await;
     let gateway = Gateway::to(&scene.brokers).await;
     scene.edit(&scene.brokers, &gateway.address.to_string());
@@ -42,12 +42,14 @@ async fn new_subscriptions_start_although_each_login_takes_four_seconds() {
             receiver
         });
     scene.append(0..3).await;
-    gateway.delay_logins(Duration::from_secs(4));
+    gateway.delay_logins(Duration::from_millis(3_500));
     let serving = scene.serve();
     for receiver in receivers {
         receiver.accepts(3).await;
     }
-    assert!(!serving.log().contains("database is unavailable"));
+    // A retry can succeed by luck, if it finds the coordinator before the first connection closes.
+    let log = serving.log();
+    assert!(!log.contains("cannot read the offsets"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,5 +67,5 @@ async fn a_failed_offset_request_is_not_blamed_on_the_database() {
     let serving = scene.serve();
     serving.logged("cannot read the offsets of topic").await;
     let log = serving.log();
-    assert!(!log.contains("database is unavailable"), "{log}");
+    assert!(!log.contains("a database request failed"), "{log}");
 }

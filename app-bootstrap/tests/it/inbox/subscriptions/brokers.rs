@@ -31,9 +31,17 @@ async fn a_change_of_letter_case_replaces_no_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
+    const FIND_COORDINATOR: i16 = 10;
     let scene = Scene::ready().await;
-    let gateway = Gateway::to(&scene.brokers).await;
-    scene.edit(&scene.brokers, &gateway.address.to_string());
+    let advertised = Gateway::to(&scene.brokers).await;
+    let listed = advertised.sibling(&scene.brokers).await;
+    scene.edit(&scene.brokers, &listed.address.to_string());
+    // A client closes its first connection once it has the metadata. Whether this response arrives before that is a race.
+    listed.edit(|key, response| {
+        if key == FIND_COORDINATOR {
+            response.clear();
+        }
+    });
     // The second one also looks up its first offsets.
     let receivers =
         [("billing", ""), ("audit", "start = '2020-01-01T00:00:00Z'")].map(|(name, settings)| {
@@ -42,12 +50,13 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
             receiver
         });
     scene.append(0..3).await;
-    gateway.delay_logins(Duration::from_millis(3_500));
+    for gateway in [&listed, &advertised] {
+        gateway.delay_logins(Duration::from_millis(3_500));
+    }
     let serving = scene.serve();
     for receiver in receivers {
         receiver.accepts(3).await;
     }
-    // A retry can succeed by luck, if it finds the coordinator before the first connection closes.
     let log = serving.log();
     assert!(!log.contains("cannot read the offsets"), "{log}");
 }

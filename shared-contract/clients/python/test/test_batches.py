@@ -163,7 +163,7 @@ def test_the_guides_sql_appends_valid_events_after_init(empty_url: str, tmp_path
         for block in re.findall(r"^```sql\n(.*?)^```$", page, re.DOTALL | re.MULTILINE):
             connection.execute(block)
         events = [json.loads(envelope) for (envelope,) in connection.execute(ENVELOPES)]
-        assert len(events) == 3
+        assert len(events) == 4
         # The SQL functions do not validate payloads.
         validator = RecordingOutbox(tmp_path / CONTRACTS)
         for event in events:

@@ -276,7 +276,10 @@ impl Offsets {
             entry.set_offset(Offset::Offset(*offset))?;
             entry.set_metadata(stamp);
         }
-        self.client(&self.group)?.commit(&list, CommitMode::Sync)
+        let client = self.client(&self.group)?;
+        // A commit does not wait for a new client's slow logins, so this finds the coordinator first.
+        self.commits(&client)?;
+        client.commit(&list, CommitMode::Sync)
     }
 
     fn commits(&self, client: &WatchedConsumer) -> KafkaResult<Vec<Option<Commit>>> {

@@ -15,7 +15,7 @@ use sqlx::{
     AssertSqlSafe, Executor as _, FromRow, PgConnection, PgPool, Postgres, SqlStr, Transaction,
 };
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -47,6 +47,8 @@ pub struct PostgresStore {
     pub(crate) privilege_advice: PrivilegeAdvice,
     pub(crate) encoders: Option<application_core::wire::Encoders>,
     pub(crate) heartbeat: Arc<Heartbeat>,
+    /// When a fetch last found events.
+    pub(crate) last_fetched: Arc<Mutex<Option<Instant>>>,
 }
 
 impl PostgresStore {
@@ -84,6 +86,7 @@ impl PostgresStore {
             privilege_advice: PrivilegeAdvice::Text(crate::errors::ANY_ROLE),
             encoders: None,
             heartbeat: Arc::default(),
+            last_fetched: Arc::default(),
         }
     }
 
@@ -213,9 +216,22 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and return rows only if they find
     /// work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        let (settings, mut retries) = (settings(self.deadline), 0);
+        self.poll_with(&settings(self.deadline), statements).await
+    }
+
+    /// Whether any event is pending. It needs no planner settings, which makes it cheaper than an empty fetch.
+    pub(crate) async fn any_pending(&self) -> Result<bool, StoreError> {
+        let probe = "SELECT WHERE countersign.any_pending()";
+        Ok(!self
+            .poll_with(&limits(self.deadline), probe)
+            .await?
+            .is_empty())
+    }
+
+    async fn poll_with(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, StoreError> {
+        let mut retries = 0;
         loop {
-            match self.pool.poll(&settings, statements).await {
+            match self.pool.poll(settings, statements).await {
                 Ok(rows) => return Ok(rows),
                 Err(Fault::Again(_)) if retries < REPEATS => retries += 1,
                 Err(fault) => return Err(Box::pin(self.explain(fault)).await),

@@ -27,6 +27,12 @@ use application_core::store::StoreError;
 use application_core::wire::EventFormats;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Lane;
+use std::sync::PoisonError;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this long without events, a cheaper probe precedes each fetch. That costs the next event one more round trip.
+const IDLE_AFTER: Duration = Duration::from_mins(1);
 
 #[async_trait::async_trait]
 impl RelayStore for PostgresStore {
@@ -56,10 +62,23 @@ impl RelayStore for PostgresStore {
         &self,
         requests: &[FetchRequest],
     ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        match short_queue::fetch(self, requests).await? {
-            Some(fetched) => Ok(fetched),
-            None => read::fetch(self, requests).await,
+        let last_fetched = || {
+            self.last_fetched
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let is_idle = last_fetched().is_none_or(|at| at.elapsed() >= IDLE_AFTER);
+        if is_idle && !self.any_pending().await? {
+            return Ok(Default::default());
         }
+        let fetched = match short_queue::fetch(self, requests).await? {
+            Some(fetched) => fetched,
+            None => read::fetch(self, requests).await?,
+        };
+        if !fetched.0.is_empty() {
+            *last_fetched() = Some(Instant::now());
+        }
+        Ok(fetched)
     }
 
     async fn write(

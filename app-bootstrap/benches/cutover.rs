@@ -24,7 +24,7 @@ async fn main() {
     let mut directions = ["cdc", "polling"].map(|to| (to, Vec::new(), Vec::new()));
     for _ in 0..rounds {
         for (to, freezes, waits) in &mut directions {
-            let load = Load::start(&outbox.scene, WRITERS, PAUSE).await;
+            let load = Load::start(&outbox.app, WRITERS, PAUSE).await;
             let status = outbox.cut_over(&format!("--to {to}"));
             let appended = load.finish().await;
             freezes.push(status["freezeMillis"].as_f64().unwrap());

@@ -6,14 +6,14 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
+use app::{TestApp, eventually};
 use receiver::{Receiver, append};
 use report::Report;
-use scene::{Scene, eventually};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use testkit::report;
-use testkit::service::{receiver, scene};
+use testkit::service::{app, receiver};
 
 const LATENCY: Duration = Duration::from_millis(200);
 
@@ -56,28 +56,28 @@ async fn main() {
     report.write("webhooks");
 }
 
-async fn scene() -> (Scene, Arc<Receiver>) {
-    let scene = Scene::new().await;
-    let topic = format!("{}.three", scene.topic);
-    scene.create_topic(&topic, 3).await;
-    scene.edit(&scene.topic, &topic);
-    scene.edit("[kafka]", "[postgres]\nmax-connections = 10\n[kafka]");
-    scene.prepare();
-    (scene, Receiver::start(LATENCY))
+async fn app() -> (TestApp, Arc<Receiver>) {
+    let app = TestApp::new().await;
+    let topic = format!("{}.three", app.topic);
+    app.create_topic(&topic, 3).await;
+    app.edit(&app.topic, &topic);
+    app.edit("[kafka]", "[postgres]\nmax-connections = 10\n[kafka]");
+    app.prepare();
+    (app, Receiver::start(LATENCY))
 }
 
 /// Delivers the start of a backlog that is already in the topic. Returns the peak resident memory in MiB.
 async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, backlog: usize) -> f64 {
-    let (scene, receiver) = scene().await;
-    append(&scene, "order", backlog, 4_000).await;
-    let mut database = scene.connect().await;
+    let (app, receiver) = app().await;
+    append(&app, "order", backlog, 4_000).await;
+    let mut database = app.connect().await;
     let mut count = async |sql: &'static str| -> i64 {
         sqlx::query_scalar(sql)
             .fetch_one(&mut database)
             .await
             .unwrap()
     };
-    let relay = scene.serve();
+    let relay = app.serve();
     eventually("the backlog is in the topic", async || {
         (count("SELECT count(*) FROM (TABLE countersign.outbox_waiting LIMIT 1) AS any_row").await
             == 0)
@@ -86,8 +86,8 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     .await;
     relay.stop().await;
 
-    receiver.subscribe(&scene, "bench", &format!("concurrency = {concurrency}"));
-    let (relay, events) = (scene.serve(), concurrency * rounds);
+    receiver.subscribe(&app, "bench", &format!("concurrency = {concurrency}"));
+    let (relay, events) = (app.serve(), concurrency * rounds);
     receiver.accepts(events).await;
     // Idle connections stay open for longer than a run, so this is the peak.
     let connections = count("SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'").await;
@@ -108,8 +108,8 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
 
 /// Milliseconds from commit to response for 40 healthy events a second, beside events that always get `status`.
 async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> f64 {
-    let (scene, receiver) = scene().await;
-    receiver.subscribe(&scene, "bench", "");
+    let (app, receiver) = app().await;
+    receiver.subscribe(&app, "bench", "");
     receiver.answer(move |aggregate, _| {
         if aggregate.starts_with("bad") {
             status
@@ -117,16 +117,16 @@ async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> 
             "200 OK"
         }
     });
-    let _relay = scene.serve();
-    append(&scene, "warm", 30, 30).await;
+    let _relay = app.serve();
+    append(&app, "warm", 30, 30).await;
     receiver.accepts(30).await;
-    let (mut database, mut committed) = (scene.connect().await, HashMap::new());
+    let (mut database, mut committed) = (app.connect().await, HashMap::new());
     let mut tick = tokio::time::interval(Duration::from_millis(25));
     for number in 0..samples {
         tick.tick().await;
         let one = r#"SELECT countersign.append('shop.order.placed', $1, '{"customer": "Ada", "total": "1", "lines": []}')"#;
         match arrival {
-            Arrival::AtOnce if number == samples / 20 => append(&scene, "bad", 500, 200).await,
+            Arrival::AtOnce if number == samples / 20 => append(&app, "bad", 500, 200).await,
             Arrival::Spread if number % 2 == 0 => {
                 let id = format!("bad-{}", number / 2 % 200);
                 sqlx::query(one)

@@ -9,7 +9,7 @@ use async_nats::HeaderMap;
 use futures_util::StreamExt as _;
 use outbound_messaging_nats::jetstream::MAX_IN_FLIGHT;
 use serde_json::json;
-use testkit::service::jetstream::StreamScene;
+use testkit::service::jetstream::JetStreamApp;
 use testkit::stream::StoredMessage;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -25,9 +25,9 @@ async fn main() {
     println!("| Replicas | Relay, events/s | Bare, messages/s | Ratio |\n|---|---|---|---|");
     let mut rows = Vec::new();
     for replicas in [1, 3] {
-        let shop = StreamScene::ready(replicas).await;
+        let shop = JetStreamApp::ready(replicas).await;
         shop.append(1..=events, AGGREGATES).await;
-        let relay = shop.scene.serve();
+        let relay = shop.app.serve();
         shop.wait_until_delivered().await;
         relay.stop().await;
         let drain = rate(&shop, events);
@@ -49,7 +49,7 @@ async fn main() {
     std::fs::write(folder.join("jetstream.json"), format!("{report:#}\n")).unwrap();
 }
 
-async fn publish(shop: &StreamScene, samples: &[StoredMessage], count: u32) {
+async fn publish(shop: &JetStreamApp, samples: &[StoredMessage], count: u32) {
     let client = async_nats::connect(shop.nats.urls()).await.unwrap();
     let requests = samples
         .iter()
@@ -70,7 +70,7 @@ async fn publish(shop: &StreamScene, samples: &[StoredMessage], count: u32) {
 }
 
 /// Messages per second. The stream must have stored exactly `expected`.
-fn rate(shop: &StreamScene, expected: u32) -> f64 {
+fn rate(shop: &JetStreamApp, expected: u32) -> f64 {
     let state = shop.stream().info()["state"].take();
     assert_eq!(state["messages"], expected);
     let time = |name: &str| OffsetDateTime::parse(state[name].as_str().unwrap(), &Rfc3339).unwrap();

@@ -9,10 +9,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 use testkit::report::Report;
-use testkit::service::backlog::{Backlog, database_load, fetch_ratio, scene};
+use testkit::service::app::{Serving, TestApp};
+use testkit::service::backlog::{Backlog, app, database_load, fetch_ratio};
 use testkit::service::billing::{rows, texts};
 use testkit::service::receiver::Receiver;
-use testkit::service::scene::{Scene, Serving};
 use testkit::wait::pass;
 
 const BACKLOG_BYTES: usize = 148 << 20;
@@ -38,14 +38,14 @@ async fn main() {
             ("backlog_200_kb_records", 6, 12, 200_000, "none"),
             ("backlog_zstd", 6, 12, 2_000, "zstd"),
         ] {
-            let (scene, serving) = serve(subscriptions, partitions).await;
+            let (app, serving) = serve(subscriptions, partitions).await;
             let records = BACKLOG_BYTES / bytes / (0..partitions).len();
             Backlog {
                 bytes,
                 compression,
                 ..Backlog::new("key", 0..partitions, records)
             }
-            .write(&scene);
+            .write(&app);
             report.value(name, settled_memory(&serving).await, "MiB");
         }
     }
@@ -89,16 +89,16 @@ fn dead_receivers(count: usize) -> Vec<SocketAddr> {
 }
 
 /// Returns once each subscription has its partitions. No receiver is running.
-async fn serve(subscriptions: usize, partitions: i32) -> (Scene, Serving) {
-    let scene = scene(partitions, &dead_receivers(subscriptions), "", "").await;
-    let serving = scene.serve();
+async fn serve(subscriptions: usize, partitions: i32) -> (TestApp, Serving) {
+    let app = app(partitions, &dead_receivers(subscriptions), "", "").await;
+    let serving = app.serve();
     rows(
-        &scene,
+        &app,
         "inbox_partition WHERE end_offset = 0",
         subscriptions * (0..partitions).len(),
     )
     .await;
-    (scene, serving)
+    (app, serving)
 }
 
 /// The peak, once it has grown by less than 1% in ten seconds.
@@ -113,16 +113,16 @@ async fn settled_memory(serving: &Serving) -> f64 {
 }
 
 async fn relay() -> f64 {
-    let scene = Scene::new().await;
-    scene.kafka().grow(300).await;
-    scene.prepare();
+    let app = TestApp::new().await;
+    app.kafka().grow(300).await;
+    app.prepare();
     let append = "SELECT count(countersign.append('shop.order.placed', 'order-' || n,
                       json_build_object('customer', repeat('x', 1000000), 'total', '1', 'lines', '[]'::json)::text))::text
                     FROM generate_series(1, 600) AS n";
-    texts(&scene, append).await;
-    let serving = scene.serve();
-    rows(&scene, "outbox_waiting", 0).await;
-    rows(&scene, "outbox_parked", 0).await;
+    texts(&app, append).await;
+    let serving = app.serve();
+    rows(&app, "outbox_waiting", 0).await;
+    rows(&app, "outbox_parked", 0).await;
     serving.peak_memory()
 }
 
@@ -130,9 +130,9 @@ async fn relay() -> f64 {
 async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);
-    let scene = scene(12, &addresses, "", "").await;
-    Backlog::new("key", 0..12, records).write(&scene);
-    let serving = scene.serve();
+    let app = app(12, &addresses, "", "").await;
+    Backlog::new("key", 0..12, records).write(&app);
+    let serving = app.serve();
     // Timing from the first request would leave out the records that are decoded ahead of it.
     serving
         .logged(&format!("subscription=\"s{dead}\"}}: partitions assigned"))
@@ -148,8 +148,8 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
 }
 
 async fn idle(report: &mut Report) {
-    let measure = async |(scene, serving): &(Scene, Serving)| {
-        let [transactions, _] = database_load(scene, IDLE_TIME).await;
+    let measure = async |(app, serving): &(TestApp, Serving)| {
+        let [transactions, _] = database_load(app, IDLE_TIME).await;
         let count = |folder| {
             std::fs::read_dir(format!("/proc/{}/{folder}", serving.id()))
                 .unwrap()
@@ -164,7 +164,7 @@ async fn idle(report: &mut Report) {
         serve(20, 60).await,
         serve(30, 12).await,
     ];
-    // The scenes outlive the measurements, because dropping a database blocks this task until the others' logins have ended.
+    // The apps outlive the measurements, because dropping a database blocks this task until the others' logins have ended.
     let [one, few, many, most] = running.each_ref().map(measure);
     let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
     report.value("idle_1_subscription", one.0, "transactions/s");
@@ -183,8 +183,8 @@ async fn idle(report: &mut Report) {
 }
 
 /// Returns once the records wait behind one held record in each of four partitions.
-async fn blocked(records: usize) -> (Scene, Serving) {
-    let scene = scene(4, &dead_receivers(1), "", "record-bytes = 8192").await;
+async fn blocked(records: usize) -> (TestApp, Serving) {
+    let app = app(4, &dead_receivers(1), "", "record-bytes = 8192").await;
     let blocked = Backlog {
         keys: 1,
         bytes: 100,
@@ -195,10 +195,10 @@ async fn blocked(records: usize) -> (Scene, Serving) {
         bytes: 10_000,
         ..blocked.clone()
     }
-    .write(&scene);
-    blocked.write(&scene);
-    let serving = scene.serve();
-    rows(&scene, "inbox_hold", records + 4).await;
-    texts(&scene, "VACUUM ANALYZE").await;
-    (scene, serving)
+    .write(&app);
+    blocked.write(&app);
+    let serving = app.serve();
+    rows(&app, "inbox_hold", records + 4).await;
+    texts(&app, "VACUUM ANALYZE").await;
+    (app, serving)
 }

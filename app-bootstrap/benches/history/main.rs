@@ -5,15 +5,15 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
+use app::{TestApp, environment, eventually, within};
 use report::Report;
-use scene::{Scene, environment, eventually, within};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use testkit::report;
-use testkit::service::scene;
+use testkit::service::app;
 
 const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'live-' || gen_random_uuid(),
     '{"customer": "Ada", "total": "19.90", "lines": [{"sku": "tea", "quantity": 2}]}')"#;
@@ -29,9 +29,9 @@ async fn main() {
         None if quick => 5_000,
         None => 10_000_000,
     };
-    let scene = Scene::ready().await;
-    scene.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n[kafka]");
-    let mut database = scene.connect().await;
+    let app = TestApp::ready().await;
+    app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n[kafka]");
+    let mut database = app.connect().await;
     for first in (0..events).step_by(usize::try_from(SEED_BATCH).unwrap()) {
         let seed = sqlx::query(include_str!("seed.sql"))
             .bind(first + 1)
@@ -42,7 +42,7 @@ async fn main() {
     database.execute("ANALYZE").await.unwrap();
 
     let mut report = Report::default();
-    let relay = scene.serve();
+    let relay = app.serve();
     build(&mut database, events, &mut report).await;
     let line = eventually("the operator token is printed", async || {
         let log = relay.log();
@@ -60,12 +60,12 @@ async fn main() {
     .await;
     relay.stop().await;
     let (turns, appends) = if quick { (1, 1_000) } else { (20, 4_800) };
-    append(&scene, turns, appends, &mut report).await;
+    append(&app, turns, appends, &mut report).await;
     report.write("history");
 
     let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
     let mut server = PgConnection::connect(&server).await.unwrap();
-    let drop = AssertSqlSafe(format!("DROP DATABASE {} WITH (FORCE)", scene.topic));
+    let drop = AssertSqlSafe(format!("DROP DATABASE {} WITH (FORCE)", app.topic));
     server.execute(drop).await.unwrap();
 }
 
@@ -132,8 +132,8 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
 
 /// Appends in turns, one event per transaction, and indexes each turn's events afterwards. The index does no work in a
 /// writer's transaction, so running it in series is its worst case: a server with no idle processor.
-async fn append(scene: &Scene, turns: u32, appends: u32, report: &mut Report) {
-    let mut database = scene.connect().await;
+async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
+    let mut database = app.connect().await;
     // Waiting for the disk would hide the index's share.
     database
         .execute("SET synchronous_commit = off")

@@ -6,13 +6,13 @@
     reason = "a benchmark that cannot continue ends here"
 )]
 
+use app::{PARTITIONS, TestApp, environment, within};
 use report::Report;
-use scene::{PARTITIONS, Scene, environment, within};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use testkit::report;
-use testkit::service::scene;
+use testkit::service::app;
 
 /// What one import cost. Memory is in MiB.
 #[derive(Default)]
@@ -37,10 +37,10 @@ async fn main() {
     for source in ["polled", "layout1"] {
         let mut memory = Vec::new();
         for rows in [largest / 10, largest] {
-            let scene = Scene::ready().await;
+            let app = TestApp::ready().await;
             let cost = match source {
-                "polled" => polled(&scene, rows).await,
-                _ => layout1(&scene, rows).await,
+                "polled" => polled(&app, rows).await,
+                _ => layout1(&app, rows).await,
             };
             let mut value =
                 |name, value, unit| report.value(&format!("{source}_{rows}_{name}"), value, unit);
@@ -62,7 +62,7 @@ async fn main() {
             let mut server = PgConnection::connect(&server).await.unwrap();
             execute(
                 &mut server,
-                &format!("DROP DATABASE {} WITH (FORCE)", scene.topic),
+                &format!("DROP DATABASE {} WITH (FORCE)", app.topic),
             )
             .await;
         }
@@ -75,42 +75,42 @@ async fn main() {
 }
 
 /// Rows of 300 bytes for 10,000 keys: the newest tenth pending, the rest published. An application keeps inserting.
-async fn polled(scene: &Scene, rows: u32) -> Cost {
-    let (mut database, topic) = (scene.connect().await, format!("{}.polled", scene.topic));
-    scene.create_topic(&topic, PARTITIONS).await;
+async fn polled(app: &TestApp, rows: u32) -> Cost {
+    let (mut database, topic) = (app.connect().await, format!("{}.polled", app.topic));
+    app.create_topic(&topic, PARTITIONS).await;
     let table = include_str!("../../tests/it/poller/table.sql").replace("TOPIC", &topic);
     let fill = format!(
         "{table} INSERT INTO outbox (aggregate, body, state) SELECT 'order-' || n % 10000, rpad(n::text, 300, 'x'), \
          CASE WHEN n <= {rows} * 0.9 THEN 'SENT' ELSE 'NEW' END FROM generate_series(1, {rows}) n; ANALYZE"
     );
     execute(&mut database, &fill).await;
-    scene.run(&words(
+    app.run(&words(
         "adopt plan outbox --view outbox_records --quiet-seconds 0",
     ));
-    scene.run(&["contracts", "publish"]);
-    let relay = scene.serve();
+    app.run(&["contracts", "publish"]);
+    let relay = app.serve();
     let apply = "adopt apply outbox --reference BENCH --reason benchmark --approval BENCH";
     let insert = "INSERT INTO outbox (aggregate, body) VALUES ('live', 'new')";
-    let cost = measure(scene, apply, Some(insert), rows).await;
+    let cost = measure(app, apply, Some(insert), rows).await;
     relay.stop().await;
     cost
 }
 
-async fn layout1(scene: &Scene, rows: u32) -> Cost {
-    let mut database = scene.connect().await;
+async fn layout1(app: &TestApp, rows: u32) -> Cost {
+    let mut database = app.connect().await;
     let migrations = include_str!("../../tests/compat/layout1/13cdc63/postgres/migrations.sql");
     execute(&mut database, "CREATE TABLE countersign_migration ()").await;
     execute(&mut database, migrations).await;
     let fill = include_str!("layout1.sql").replace("ROWS", &rows.to_string());
     execute(&mut database, &fill).await;
-    measure(scene, "migrate", None, rows).await
+    measure(app, "migrate", None, rows).await
 }
 
 /// Runs a command to its end. Every 50 ms it samples memory and, if there is one, times an application's insert.
-async fn measure(scene: &Scene, arguments: &str, insert: Option<&str>, rows: u32) -> Cost {
-    let (mut database, mut cost) = (scene.connect().await, Cost::default());
+async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32) -> Cost {
+    let (mut database, mut cost) = (app.connect().await, Cost::default());
     let started = Instant::now();
-    let mut command = scene.command(&words(arguments));
+    let mut command = app.command(&words(arguments));
     let mut child = command.stdout(Stdio::null()).spawn().unwrap();
     let status = within(Duration::from_hours(2), arguments, async || {
         let peak = memory(child.id().cast_signed(), "countersign", "VmHWM:");

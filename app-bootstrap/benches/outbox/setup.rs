@@ -356,7 +356,7 @@ impl BenchOutbox {
         std::fs::write(path, profile + tables).expect("written");
     }
 
-    /// The program with this scene's profile.
+    /// The program with this app's profile.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command

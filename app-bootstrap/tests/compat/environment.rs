@@ -1,7 +1,7 @@
 //! The binary follows the standard proxy and OpenTelemetry variables.
 
+use crate::app::{TestApp, eventually};
 use crate::release::run;
-use crate::scene::{Scene, eventually};
 use crate::service::{read_request, respond};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -17,8 +17,8 @@ struct Proxy {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
-    let scene = Scene::ready().await;
-    let proxy = Proxy::start(&scene);
+    let app = TestApp::ready().await;
+    let proxy = Proxy::start(&app);
     let profile = r#"[operators]
         listen = "127.0.0.1:0"
         issuer = "https://service.test/"
@@ -29,9 +29,9 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
         url = "https://service.test/events"
         secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
         [kafka]"#;
-    scene.edit("[kafka]", profile);
-    let relay = scene.serve_with("countersign.toml", &proxy.variables());
-    append_sampled(&scene).await;
+    app.edit("[kafka]", profile);
+    let relay = app.serve_with("countersign.toml", &proxy.variables());
+    append_sampled(&app).await;
     let address = eventually("the operator API listens", async || {
         let log = relay.log();
         Some(
@@ -44,7 +44,7 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
     })
     .await;
     let remote = |server: &str| {
-        let mut command = scene.command(&["inbox", "list", "--server", server]);
+        let mut command = app.command(&["inbox", "list", "--server", server]);
         // Its header, {"alg":"ES256","kid":"k1"}, makes the relay fetch the keys.
         let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsxIn0.e30.AA";
         command
@@ -78,7 +78,7 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn traces_follow_exporter_and_service_name_variables() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let attribute = (
         "OTEL_RESOURCE_ATTRIBUTES",
         "team=shop,service.name=from-attribute",
@@ -93,13 +93,13 @@ async fn traces_follow_exporter_and_service_name_variables() {
         (&[("OTEL_TRACES_EXPORTER", "none")], None),
     ];
     for ((variables, service), sent) in cases.into_iter().zip(1..) {
-        let proxy = Proxy::start(&scene);
-        let relay = scene.serve_with(
+        let proxy = Proxy::start(&app);
+        let relay = app.serve_with(
             "countersign.toml",
             &[&proxy.variables(), variables].concat(),
         );
-        append_sampled(&scene).await;
-        scene.records(sent).await;
+        append_sampled(&app).await;
+        app.records(sent).await;
         // Shutdown flushes the remaining spans.
         assert_eq!(relay.stop().await, Some(0));
         let requests = proxy.requests.lock().unwrap();
@@ -116,9 +116,9 @@ impl Proxy {
         deprecated,
         reason = "the alternative would link a third cryptography library"
     )]
-    fn start(scene: &Scene) -> Self {
+    fn start(app: &TestApp) -> Self {
         let key = rcgen::generate_simple_self_signed(["service.test".to_owned()]).unwrap();
-        let ca = scene.path().join("ca.pem").display().to_string();
+        let ca = app.path().join("ca.pem").display().to_string();
         std::fs::write(&ca, key.cert.pem()).unwrap();
         let private = PrivatePkcs8KeyDer::from(key.signing_key.serialize_der());
         let tls =
@@ -172,11 +172,11 @@ impl Proxy {
     }
 }
 
-async fn append_sampled(scene: &Scene) {
+async fn append_sampled(app: &TestApp) {
     let append = r#"SELECT countersign.append('shop.order.placed', 'order-1', '{"customer": "Ada", "total": "1", "lines": []}',
         traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')"#;
     sqlx::query(append)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
 }

@@ -1,6 +1,6 @@
 //! Signs operators' tokens, and finds the API that accepts them.
 
-use crate::scene::{Serving, eventually};
+use crate::app::{Serving, eventually};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::rand::SystemRandom;

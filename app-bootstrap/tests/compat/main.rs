@@ -24,4 +24,4 @@ mod service;
 mod sqlite;
 mod stored;
 
-use testkit::service::scene;
+use testkit::service::app;

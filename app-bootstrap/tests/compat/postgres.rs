@@ -1,7 +1,7 @@
 //! A released PostgreSQL database migrates with every row, and the released profile resumes its work.
 
+use crate::app::{LIMIT, TestApp, eventually};
 use crate::release::{Release, copy_directory, oldest_and_newest, read, releases};
-use crate::scene::{LIMIT, Scene, eventually};
 use crate::service::{Receiver, WEBHOOK_URL, act, parse, query};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use outbound_persistence_postgres::PostgresStore;
@@ -33,29 +33,29 @@ const ROW_QUERIES: &str = "
 #[tokio::test(flavor = "multi_thread")]
 async fn released_database_migrates_whole_and_resumes() {
     for release in oldest_and_newest(releases()) {
-        let scene = restore(&release).await;
-        migrate_whole(&scene).await;
-        resume(&scene).await;
+        let app = restore(&release).await;
+        migrate_whole(&app).await;
+        resume(&app).await;
     }
 }
 
 /// Migrates, and asserts that every column of every row is unchanged.
-pub(crate) async fn migrate_whole(scene: &Scene) {
-    let rows = column(scene, ROW_QUERIES).await.join(" UNION ALL ");
-    let mut lost = column(scene, &rows).await;
-    scene.run(&["migrate"]);
-    let after = column(scene, &rows).await;
+pub(crate) async fn migrate_whole(app: &TestApp) {
+    let rows = column(app, ROW_QUERIES).await.join(" UNION ALL ");
+    let mut lost = column(app, &rows).await;
+    app.run(&["migrate"]);
+    let after = column(app, &rows).await;
     lost.retain(|row| !after.contains(row));
     assert!(lost.is_empty(), "rows lost or changed: {lost:#?}");
 }
 
-async fn resume(scene: &Scene) {
+async fn resume(app: &TestApp) {
     let receiver = Receiver::start(None);
-    scene.edit(WEBHOOK_URL, &receiver.url);
-    scene.run(&["contracts", "check"]);
-    scene.run(&["contracts", "publish"]);
-    scene.run(&["preflight"]);
-    let relay = scene.serve();
+    app.edit(WEBHOOK_URL, &receiver.url);
+    app.run(&["contracts", "check"]);
+    app.run(&["contracts", "publish"]);
+    app.run(&["preflight"]);
+    let relay = app.serve();
     let mut accepted = receiver.wait_for(&["pending-1", "pending-2"]).await;
     accepted.retain(|id| !id.starts_with("pending-"));
     assert!(accepted.is_empty(), "the upgrade released {accepted:?}");
@@ -70,38 +70,38 @@ async fn resume(scene: &Scene) {
         ("skipped-1", "SKIPPED"),
     ] {
         assert_eq!(
-            field(scene, &format!("events show {id}"), "state"),
+            field(app, &format!("events show {id}"), "state"),
             state,
             "{id}"
         );
     }
-    assert_eq!(field(scene, "events show cdc-1", "eventId"), "cdc-1");
+    assert_eq!(field(app, "events show cdc-1", "eventId"), "cdc-1");
 
     // The release selected `failed-1` for a bulk requeue.
     act(
-        scene,
-        &format!("bulk apply {}", field(scene, "bulk list", "bulkId")),
+        app,
+        &format!("bulk apply {}", field(app, "bulk list", "bulkId")),
     );
-    act(scene, "events requeue held-1");
+    act(app, "events requeue held-1");
     act(
-        scene,
+        app,
         &format!(
             "scopes release {}",
-            field(scene, "events show paused-1", "recordKey")
+            field(app, "events show paused-1", "recordKey")
         ),
     );
     act(
-        scene,
-        &format!("inbox retry {}", field(scene, "inbox list", "record")),
+        app,
+        &format!("inbox retry {}", field(app, "inbox list", "record")),
     );
     act(
-        scene,
-        &format!("replay cancel {}", field(scene, "replay list", "id")),
+        app,
+        &format!("replay cancel {}", field(app, "replay list", "id")),
     );
     // This event follows `delivered-1` in its partition, so its arrival proves that the inbox skipped the old record.
     let append = r#"SELECT countersign.append('shop.order.placed', 'delivered',
         '{"customer": "Ada", "total": "1", "lines": []}', event_id => 'delivered-2')"#;
-    execute(scene, append).await;
+    execute(app, append).await;
     let expected = [
         "delivered-2",
         "failed-1",
@@ -120,9 +120,9 @@ async fn resume(scene: &Scene) {
     accepted.dedup();
     assert_eq!(accepted, expected);
 
-    execute(scene, &read(scene.path().join("append.sql"))).await;
+    execute(app, &read(app.path().join("append.sql"))).await;
     let newest = column(
-        scene,
+        app,
         "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC",
     )
     .await;
@@ -130,40 +130,36 @@ async fn resume(scene: &Scene) {
     receiver.wait_for(&[&newest[0]]).await;
     assert_eq!(relay.stop().await, Some(0));
 
-    crate::commands::resume(&PostgresStore::new(scene.url.parse().unwrap(), 1)).await;
-    std::fs::write(
-        scene.path().join("new.jsonl"),
-        scene.run(&["audit", "export"]),
-    )
-    .unwrap();
-    scene.run(&["audit", "verify", "audit.jsonl", "new.jsonl"]);
+    crate::commands::resume(&PostgresStore::new(app.url.parse().unwrap(), 1)).await;
+    std::fs::write(app.path().join("new.jsonl"), app.run(&["audit", "export"])).unwrap();
+    app.run(&["audit", "verify", "audit.jsonl", "new.jsonl"]);
 }
 
 /// Recreates the release's project directory, database and topic.
-async fn restore(release: &Release) -> Scene {
-    let scene = Scene::new().await;
-    std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
-    copy_directory(&release.fixtures.join("postgres"), scene.path());
-    scene.edit("localhost:9092", &scene.brokers.replace(',', "\", \""));
-    scene.edit("shop.events", &scene.topic);
-    load(&scene).await;
-    execute(&scene, include_str!("rename_topic.sql")).await;
-    let records = parse(&read(scene.path().join("topic.jsonl")));
-    produce(&scene, &scene.topic, &records).await;
-    scene
+async fn restore(release: &Release) -> TestApp {
+    let app = TestApp::new().await;
+    std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
+    copy_directory(&release.fixtures.join("postgres"), app.path());
+    app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
+    app.edit("shop.events", &app.topic);
+    load(&app).await;
+    execute(&app, include_str!("rename_topic.sql")).await;
+    let records = parse(&read(app.path().join("topic.jsonl")));
+    produce(&app, &app.topic, &records).await;
+    app
 }
 
-/// Loads the scene's `dump.sql`.
-pub(crate) async fn load(scene: &Scene) {
-    let dump = read(scene.path().join("dump.sql"));
+/// Loads the app's `dump.sql`.
+pub(crate) async fn load(app: &TestApp) {
+    let dump = read(app.path().join("dump.sql"));
     for script in [ROLES, &dump, include_str!("redate.sql")] {
-        execute(scene, script).await;
+        execute(app, script).await;
     }
 }
 
-pub(crate) async fn produce(scene: &Scene, topic: &str, records: &[Value]) {
+pub(crate) async fn produce(app: &TestApp, topic: &str, records: &[Value]) {
     let producer: FutureProducer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
     for line in records {
@@ -199,31 +195,31 @@ fn bytes(field: &Value) -> Option<Vec<u8>> {
 }
 
 /// A string field of the first document that a command prints.
-pub(crate) fn field(scene: &Scene, command: &str, name: &str) -> String {
-    let document = &query(scene, command)[0];
+pub(crate) fn field(app: &TestApp, command: &str, name: &str) -> String {
+    let document = &query(app, command)[0];
     document[name]
         .as_str()
         .unwrap_or_else(|| panic!("no {name} in {document}"))
         .to_owned()
 }
 
-pub(crate) async fn execute(scene: &Scene, script: &str) {
+pub(crate) async fn execute(app: &TestApp, script: &str) {
     sqlx::raw_sql(AssertSqlSafe(script))
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
 }
 
-pub(crate) async fn column(scene: &Scene, sql: &str) -> Vec<String> {
+pub(crate) async fn column(app: &TestApp, sql: &str) -> Vec<String> {
     sqlx::query_scalar(AssertSqlSafe(sql))
-        .fetch_all(&mut scene.connect().await)
+        .fetch_all(&mut app.connect().await)
         .await
         .unwrap()
 }
 
 /// Waits until a query returns this one text.
-pub(crate) async fn until(scene: &Scene, sql: &str, expected: &str) {
-    let mut database = scene.connect().await;
+pub(crate) async fn until(app: &TestApp, sql: &str, expected: &str) {
+    let mut database = app.connect().await;
     let mut last = None;
     eventually(&format!("{sql} returns {expected}"), async || {
         let query = sqlx::query_scalar::<_, Option<String>>(AssertSqlSafe(sql));
@@ -238,22 +234,22 @@ pub(crate) async fn until(scene: &Scene, sql: &str, expected: &str) {
 }
 
 /// Appends a valid event, whose ID is its aggregate and a number.
-pub(crate) async fn append(scene: &Scene, id: &str) {
+pub(crate) async fn append(app: &TestApp, id: &str) {
     append_payload(
-        scene,
+        app,
         id,
         r#"{"customer": "김하늘", "total": "19.90", "lines": []}"#,
     )
     .await;
 }
 
-pub(crate) async fn append_payload(scene: &Scene, id: &str, payload: &str) {
+pub(crate) async fn append_payload(app: &TestApp, id: &str, payload: &str) {
     let append = "SELECT countersign.append('shop.order.placed', split_part($1, '-', 1), $2, event_id => $1, \
                   traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')";
     sqlx::query(append)
         .bind(id)
         .bind(payload)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
 }

@@ -1,10 +1,10 @@
 //! The expensive checks: the released client suites, the programs of older releases, and the newest release's binary beside the current one.
 
+use crate::app::{TestApp, eventually};
 use crate::libraries::{Libraries, Package};
 use crate::postgres::{column, execute, until};
 use crate::programs::NEWEST;
 use crate::release::{checkout, releases, run};
-use crate::scene::{Scene, eventually};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -75,10 +75,10 @@ fn every_release_has_program_tests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_binary_relays_beside_the_current_one() {
-    let (binary, scene) = (released_binary(NEWEST, "binary"), Scene::new().await);
-    run(released(&binary, &scene).arg("migrate"));
-    run(released(&binary, &scene).args(["contracts", "publish"]));
-    let serve = || ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
+    let (binary, app) = (released_binary(NEWEST, "binary"), TestApp::new().await);
+    run(released(&binary, &app).arg("migrate"));
+    run(released(&binary, &app).args(["contracts", "publish"]));
+    let serve = || ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
     let mut old = serve();
     let mut rounds = 0;
     let mut round = async || {
@@ -87,11 +87,11 @@ async fn released_binary_relays_beside_the_current_one() {
             r#"SELECT countersign.append('shop.order.placed', 'order-' || n, '{{"customer": "Ada", "total": "{rounds}", "lines": []}}')
                  FROM generate_series(1, {AGGREGATES}) n"#
         );
-        execute(&scene, &append).await;
+        execute(&app, &append).await;
     };
     let drained = async || {
         until(
-            &scene,
+            &app,
             "SELECT count(*)::text FROM countersign.outbox_waiting",
             "0",
         )
@@ -102,22 +102,22 @@ async fn released_binary_relays_beside_the_current_one() {
 
     // The schema changes under the running release, and the current relay takes a share of its lanes.
     round().await;
-    scene.run(&["migrate"]);
-    scene.run(&["contracts", "publish"]);
-    let current = scene.serve();
+    app.run(&["migrate"]);
+    app.run(&["contracts", "publish"]);
+    let current = app.serve();
     for restarted in [false, true] {
-        let since = column(&scene, "SELECT now()::text").await.remove(0);
+        let since = column(&app, "SELECT now()::text").await.remove(0);
         let senders = format!(
             "SELECT count(DISTINCT w.worker)::text FROM countersign.outbox_worker w
                JOIN countersign.outbox_window b ON b.worker = w.number AND b.written_at > '{since}'"
         );
         eventually("both relays send a batch", async || {
             round().await;
-            (column(&scene, &senders).await == ["2"]).then_some(())
+            (column(&app, &senders).await == ["2"]).then_some(())
         })
         .await;
         round().await;
-        crate::scene::signal(old.0.id(), "-TERM");
+        crate::app::signal(old.0.id(), "-TERM");
         assert!(old.0.wait().unwrap().success());
         // A release must also start on the current schema, as after a rollback.
         if !restarted {
@@ -129,7 +129,7 @@ async fn released_binary_relays_beside_the_current_one() {
     assert_eq!(current.stop().await, Some(0));
 
     let mut delivered = BTreeMap::<_, Vec<u64>>::new();
-    for event in scene
+    for event in app
         .records(usize::try_from(rounds * AGGREGATES).unwrap())
         .await
     {
@@ -147,71 +147,74 @@ async fn released_binary_relays_beside_the_current_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
-    let (binary, scene) = (
+    let (binary, app) = (
         released_binary("ce1b2f37", "headers"),
-        Scene::migrated().await,
+        TestApp::migrated().await,
     );
-    let (topic, headers) = (format!("{}.typed", scene.topic), "headers.source = 'shop'");
-    scene.create_topic(&topic, 1).await;
-    scene.edit(
+    let (topic, headers) = (format!("{}.typed", app.topic), "headers.source = 'shop'");
+    app.create_topic(&topic, 1).await;
+    app.edit(
         REQUEST_IDS,
         &format!("[destinations.typed]\ntopic = '{topic}'\n{headers}"),
     );
-    scene.run(&["contracts", "publish"]);
-    execute(&scene, "SELECT countersign.publish_contract('shop.typed', 1, 'typed', 'order', true, '1 day', 'internal', schema) FROM countersign.outbox_contract").await;
-    execute(&scene, r#"SELECT countersign.append('shop.typed', 'a', '{"customer": "Ada", "total": "1", "lines": []}')"#).await;
-    scene.append(0..10).await;
+    app.run(&["contracts", "publish"]);
+    execute(&app, "SELECT countersign.publish_contract('shop.typed', 1, 'typed', 'order', true, '1 day', 'internal', schema) FROM countersign.outbox_contract").await;
+    execute(&app, r#"SELECT countersign.append('shop.typed', 'a', '{"customer": "Ada", "total": "1", "lines": []}')"#).await;
+    app.append(0..10).await;
 
-    scene.edit(headers, "");
-    let _old = ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
+    app.edit(headers, "");
+    let _old = ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
     let undelivered = "SELECT concat(string_agg(contract_id || ' ' || state, ', ')) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
-    until(&scene, undelivered, "shop.typed READY").await;
+    until(&app, undelivered, "shop.typed READY").await;
     assert_eq!(
         column(
-            &scene,
+            &app,
             "SELECT destinations::text FROM countersign.outbox_worker"
         )
         .await,
         ["{shop-events}"]
     );
-    assert_eq!(scene.output(&["status"]).status.code(), Some(7));
-    let _current = scene.serve();
-    until(&scene, undelivered, "").await;
+    assert_eq!(app.output(&["status"]).status.code(), Some(7));
+    let _current = app.serve();
+    until(&app, undelivered, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
-    let (binary, scene) = (released_binary("e5148734", "keys"), Scene::migrated().await);
-    scene.run(&["contracts", "publish"]);
+    let (binary, app) = (
+        released_binary("e5148734", "keys"),
+        TestApp::migrated().await,
+    );
+    app.run(&["contracts", "publish"]);
     let schedule = async |key: &str, delay: &str, total: u32| {
         let call = format!(
             r#"SELECT countersign.schedule_by_key('{key}', now() + interval '{delay}', 'shop.order.placed', 'order-1',
                       '{{"customer": "Ada", "total": "{total}", "lines": []}}')"#
         );
-        execute(&scene, &call).await;
+        execute(&app, &call).await;
     };
     let scheduled =
         "SELECT concat(string_agg(schedule_key, ', ')) FROM countersign.outbox_scheduled";
     schedule("replaced", "0", 1).await;
     schedule("replaced", "0", 2).await;
     schedule("cancelled", "0", 3).await;
-    execute(&scene, "SELECT countersign.cancel_by_key('cancelled')").await;
+    execute(&app, "SELECT countersign.cancel_by_key('cancelled')").await;
     schedule("later", "1 day", 4).await;
 
-    let _old = ReleasedRelay(released(&binary, &scene).arg("serve").spawn().unwrap());
-    until(&scene, scheduled, "later").await;
+    let _old = ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
+    until(&app, scheduled, "later").await;
     schedule("replaced", "0", 5).await;
-    let records = scene.records(2).await;
+    let records = app.records(2).await;
     let totals = Vec::from_iter(records.iter().map(|event| &event["payload"]["total"]));
     assert_eq!(totals, ["2", "5"]);
-    assert_eq!(column(&scene, scheduled).await, ["later"]);
+    assert_eq!(column(&app, scheduled).await, ["later"]);
 }
 
-fn released(binary: &Path, scene: &Scene) -> Command {
+fn released(binary: &Path, app: &TestApp) -> Command {
     let mut command = Command::new(binary);
     command
-        .current_dir(scene.path())
-        .env("DATABASE_URL", &scene.url);
+        .current_dir(app.path())
+        .env("DATABASE_URL", &app.url);
     command
 }
 

@@ -1,7 +1,7 @@
 //! Drives the product as its users do. Shared by the recorder and the upgrade tests.
 
+use crate::app::{Serving, TestApp, eventually};
 use crate::release::run;
-use crate::scene::{Scene, Serving, eventually};
 use application_core::operator::{Operators, Principal};
 use domain_core::identity::OperatorId;
 use inbound_operator_http::{Caller, api::BASE};
@@ -149,14 +149,14 @@ pub(crate) fn parse(output: &str) -> Vec<Value> {
     documents.unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
-/// Runs a command with space-separated arguments on the scene's database.
-pub(crate) fn words(scene: &Scene, arguments: &str) -> String {
-    run(&mut scene.command(&Vec::from_iter(arguments.split(' '))))
+/// Runs a command with space-separated arguments on the app's database.
+pub(crate) fn words(app: &TestApp, arguments: &str) -> String {
+    run(&mut app.command(&Vec::from_iter(arguments.split(' '))))
 }
 
 /// The same with `--json`; returns the documents it prints.
-pub(crate) fn query(scene: &Scene, arguments: &str) -> Vec<Value> {
-    parse(&words(scene, &format!("{arguments} --json")))
+pub(crate) fn query(app: &TestApp, arguments: &str) -> Vec<Value> {
+    parse(&words(app, &format!("{arguments} --json")))
 }
 
 /// The address and token of a development relay's operator API.
@@ -173,10 +173,10 @@ pub(crate) async fn operator_api(relay: &Serving) -> (String, String) {
     .await
 }
 
-/// Runs an operator action on the scene's database.
-pub(crate) fn act(scene: &Scene, arguments: &str) -> Vec<Value> {
+/// Runs an operator action on the app's database.
+pub(crate) fn act(app: &TestApp, arguments: &str) -> Vec<Value> {
     query(
-        scene,
+        app,
         &format!("{arguments} --reference INC-1 --reason compatibility"),
     )
 }

@@ -3,7 +3,7 @@
 use crate::adopt_fixture::{
     Adopted, OUTBOX, audited, count, create_user, execute, exits, status_with,
 };
-use crate::scene::eventually;
+use crate::app::eventually;
 use outbound_persistence_postgres::PostgresStore;
 use testkit::service::billing::texts;
 
@@ -11,21 +11,21 @@ const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
 
 impl Adopted {
     async fn alter(&self, sql: &str) {
-        execute(&mut self.scene.connect().await, sql).await;
+        execute(&mut self.app.connect().await, sql).await;
     }
 
     /// Runs a command as an operator who owns the table, and checks that it wrote one audit row with this detail.
     async fn repair(&self, arguments: &[&str], detail: &str) {
         let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
-        let operator = create_user(&self.scene, "operator", grants).await;
+        let operator = create_user(&self.app, "operator", grants).await;
         exits(
             0,
-            audited(&self.scene, arguments).env("DATABASE_URL", operator),
+            audited(&self.app, arguments).env("DATABASE_URL", operator),
         );
         let audit = format!(
             "countersign.outbox_audit WHERE reference = 'CHG-1' AND details::jsonb ? '{detail}'"
         );
-        assert_eq!(count(&mut self.scene.connect().await, &audit).await, 1);
+        assert_eq!(count(&mut self.app.connect().await, &audit).await, 1);
     }
 
     /// Applies the plan with the privileges that the guide lists.
@@ -36,10 +36,10 @@ impl Adopted {
                 .iter()
                 .map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")),
         );
-        let owner = create_user(&self.scene, "owner", &grants.join(";")).await;
+        let owner = create_user(&self.app, "owner", &grants.join(";")).await;
         exits(
             0,
-            audited(&self.scene, &["apply", "public.outbox"]).env("DATABASE_URL", owner),
+            audited(&self.app, &["apply", "public.outbox"]).env("DATABASE_URL", owner),
         )
     }
 }
@@ -63,9 +63,9 @@ async fn reports_and_repairs_a_replaced_table() {
          INSERT INTO outbox TABLE retired; GRANT ALL ON outbox TO PUBLIC").await;
     table.run("ROW(k, 2); ROW(k, 3)").await;
     let relay = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
-    let relay = create_user(&table.scene, "relay", relay).await;
+    let relay = create_user(&table.app, "relay", relay).await;
     for command in [&["adopt", "status"][..], &["preflight"], &["status"]] {
-        let said = exits(7, table.scene.command(command).env("DATABASE_URL", &relay));
+        let said = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
         assert!(said.contains("the trigger is missing"), "{said}");
     }
     table.alter("GRANT USAGE ON SCHEMA public TO PUBLIC").await;
@@ -73,7 +73,7 @@ async fn reports_and_repairs_a_replaced_table() {
     let said = table.apply_as_owner(&["outbox", "retired"]).await;
     assert!(said.contains("Up to 2 rows"), "{said}");
     for command in [&["adopt", "status"][..], &["status"]] {
-        let said = exits(7, table.scene.command(command).env("DATABASE_URL", &relay));
+        let said = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
         assert!(said.contains("adopt acknowledge"), "{said}");
     }
     let reinsert = repair("WITH missed").replace(":'since'", "'-infinity'");
@@ -88,13 +88,13 @@ async fn reports_and_repairs_a_replaced_table() {
     table
         .repair(&["acknowledge", "outbox"], "missedRowsAcknowledged")
         .await;
-    table.scene.run(&["adopt", "status"]);
+    table.app.run(&["adopt", "status"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let table = Adopted::new(OUTBOX).await;
-    let mut owner = table.scene.connect().await;
+    let mut owner = table.app.connect().await;
     table
         .alter("ALTER TABLE outbox DISABLE TRIGGER countersign_adopt")
         .await;
@@ -111,10 +111,10 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     table
         .alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt")
         .await;
-    let said = exits(7, &mut table.scene.command(&["status"]));
+    let said = exits(7, &mut table.app.command(&["status"]));
     assert!(said.contains("may have unpublished rows"), "{said}");
     execute(&mut owner, acknowledge).await;
-    table.scene.run(&["adopt", "status"]);
+    table.app.run(&["adopt", "status"]);
     let audit = "countersign.outbox_audit WHERE details::text LIKE '%missedRowsAcknowledged%'";
     assert_eq!(count(&mut owner, audit).await, 1);
 }
@@ -143,7 +143,7 @@ async fn follows_a_table_that_becomes_a_partition() {
     table.alter("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
          ALTER TABLE outbox ATTACH PARTITION first FOR VALUES IN ('k'); CREATE TABLE rest PARTITION OF outbox DEFAULT; \
          GRANT ALL ON outbox TO PUBLIC").await;
-    exits(7, &mut table.scene.command(&["adopt", "status"]));
+    exits(7, &mut table.app.command(&["adopt", "status"]));
     table.apply_as_owner(&["outbox", "first", "rest"]).await;
     table.run("ROW(k, 1); ROW(other, 2)").await;
     assert_eq!(table.values("other", 2).await, ["2"]);
@@ -155,7 +155,7 @@ async fn a_renamed_table_keeps_its_adoption() {
     table
         .alter("ALTER TABLE outbox RENAME TO events; ALTER TABLE events RENAME aggregateid TO key")
         .await;
-    table.scene.run(&[
+    table.app.run(&[
         "adopt",
         "plan",
         "public.outbox",
@@ -168,7 +168,7 @@ async fn a_renamed_table_keeps_its_adoption() {
     table.apply_as_owner(&["events"]).await;
     table.run("ROW(k, 1)").await;
     assert_eq!(table.values("k", 1).await, ["1"]);
-    table.scene.run(&["adopt", "status"]);
+    table.app.run(&["adopt", "status"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,34 +176,34 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     let mut table = Adopted::new(OUTBOX).await;
     let large = "00000000-0000-0000-0000-000000000001";
     table.run(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
-    status_with(&table.scene, [0, 1, 1]).await;
+    status_with(&table.app, [0, 1, 1]).await;
     let rename = |table: &Adopted, change| {
         table
-            .scene
+            .app
             .run(&["adopt", "plan", "outbox", "--rename-column", change])
     };
     rename(&table, "aggregateid=type");
     assert!(
-        exits(1, &mut audited(&table.scene, &["apply", "outbox"]))
+        exits(1, &mut audited(&table.app, &["apply", "outbox"]))
             .contains("the record key cannot change")
     );
     table
         .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
         .await;
     table.run("ROW(k, 2); ROW(other, 1)").await;
-    status_with(&table.scene, [0, 3, 1]).await;
+    status_with(&table.app, [0, 3, 1]).await;
     rename(&table, "type=typo");
     assert!(
-        exits(1, &mut audited(&table.scene, &["apply", "outbox"]))
+        exits(1, &mut audited(&table.app, &["apply", "outbox"]))
             .contains("typo, which does not exist")
     );
     rename(&table, "typo=aggregate_id");
     table.apply_as_owner(&["outbox"]).await;
     table.run("ROW(k, 3)").await;
-    status_with(&table.scene, [0, 1, 3]).await;
-    exits(0, &mut audited(&table.scene, &["discard", "outbox", large]));
+    status_with(&table.app, [0, 1, 3]).await;
+    exits(0, &mut audited(&table.app, &["discard", "outbox", large]));
     assert_eq!(table.values("k", 4).await, ["1", "2", "3"]);
-    exits(0, &mut audited(&table.scene, &["revert", "outbox"]));
+    exits(0, &mut audited(&table.app, &["revert", "outbox"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,7 +213,7 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
         .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
         .await;
     table.run("ROW(k, 1); ROW(k, 2)").await;
-    status_with(&table.scene, [0, 2, 0]).await;
+    status_with(&table.app, [0, 2, 0]).await;
     table
         .alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid")
         .await;
@@ -227,7 +227,7 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
             "aggregateid",
         ]
     };
-    exits(10, &mut audited(&table.scene, &undo("typo")));
+    exits(10, &mut audited(&table.app, &undo("typo")));
     table.repair(&undo("aggregate_id"), "renamedColumn").await;
     table.run("ROW(k, 3)").await;
     assert_eq!(table.values("k", 3).await, ["1", "2", "3"]);
@@ -236,17 +236,17 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let table = Adopted::new(OUTBOX).await;
-    let store = PostgresStore::at(&table.scene.url, false, 1).unwrap();
+    let store = PostgresStore::at(&table.app.url, false, 1).unwrap();
     assert!(!store.has_drifted().await.unwrap());
     let installed = "SELECT xmin::text FROM countersign.installation";
-    let before = texts(&table.scene, installed).await;
-    table.scene.run(&["migrate"]);
-    assert_eq!(texts(&table.scene, installed).await, before);
+    let before = texts(&table.app, installed).await;
+    table.app.run(&["migrate"]);
+    assert_eq!(texts(&table.app, installed).await, before);
     table
         .repair(&["capture-mode", "outbox", "inline"], "captureMode")
         .await;
     let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
-    assert_eq!(count(&mut table.scene.connect().await, inline).await, 1);
+    assert_eq!(count(&mut table.app.connect().await, inline).await, 1);
     assert!(!store.has_drifted().await.unwrap());
 
     // The same check notices a real change.
@@ -258,7 +258,7 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_table_gets_a_topic_under_either_name() {
     let table = Adopted::new(OUTBOX).await;
-    let scene = &table.scene;
+    let app = &table.app;
     table.alter("ALTER TABLE outbox RENAME TO events").await;
     let route = ["--set", "route.topic.replacement=${routedByValue}"];
     for (name, options) in [
@@ -266,14 +266,14 @@ async fn a_renamed_table_gets_a_topic_under_either_name() {
         ("events", &[]),
         ("public.outbox", &route),
     ] {
-        let topic = format!("{}.{name}", scene.topic);
-        scene.create_topic(&topic, 1).await;
-        scene.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());
-        exits(0, &mut audited(scene, &["apply", name]));
+        let topic = format!("{}.{name}", app.topic);
+        app.create_topic(&topic, 1).await;
+        app.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());
+        exits(0, &mut audited(app, &["apply", name]));
         let routed = format!(
             "countersign.outbox_adoption WHERE name = 'public.outbox' AND mapping -> 'topics' ? '{topic}'"
         );
-        assert_eq!(count(&mut scene.connect().await, &routed).await, 1);
+        assert_eq!(count(&mut app.connect().await, &routed).await, 1);
     }
-    scene.run(&["adopt", "status"]);
+    app.run(&["adopt", "status"]);
 }

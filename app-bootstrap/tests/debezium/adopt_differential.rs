@@ -3,9 +3,9 @@
 //! Each table gets its rows three times: while the connector runs, while nothing publishes, so that the handover reads
 //! them from the slot, and through the trigger.
 
-use crate::adopt_fixture::{JSON, address, audited, empty_scene, execute, exits, router_config};
+use crate::adopt_fixture::{JSON, address, audited, empty_app, execute, exits, router_config};
+use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, read};
-use crate::scene::{Scene, within};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use application_core::history::ports::topic_reader::{Offsets, ReadFrom, TopicRecord};
 
@@ -71,13 +71,13 @@ struct Comparable {
     timestamp: Option<i64>,
 }
 
-fn cases(scene: &str) -> Vec<Case> {
+fn cases(app: &str) -> Vec<Case> {
     let (headers, envelope) = (
         EVERY_COLUMN.replace('P', "header"),
         EVERY_COLUMN.replace('P', "envelope"),
     );
     let case = |name: &'static str, payload_type, properties: &[(&'static str, &str)]| {
-        let topic = format!("{scene}.{name}");
+        let topic = format!("{app}.{name}");
         let route = (".route.topic.replacement", topic.as_str());
         let properties = [&[route], properties].concat();
         Case {
@@ -117,13 +117,13 @@ fn cases(scene: &str) -> Vec<Case> {
         Case {
             properties: Vec::new(),
             topics: ["Order", "Customer"]
-                .map(|kind| format!("outbox.event.{scene}-{kind}"))
+                .map(|kind| format!("outbox.event.{app}-{kind}"))
                 .into(),
             ..case("defaults", "jsonb", &[])
         },
         Case {
             // The second value does not match, so it is the topic itself.
-            topics: vec![format!("Order.{scene}.v1"), format!("{scene}-Customer")],
+            topics: vec![format!("Order.{app}.v1"), format!("{app}-Customer")],
             ..case(
                 "regex",
                 "text",
@@ -224,8 +224,8 @@ impl Case {
     }
 
     /// Replaces the table's rows. Every third row has nulls in the optional columns.
-    async fn insert(&self, scene: &Scene) {
-        let mut connection = scene.connect().await;
+    async fn insert(&self, app: &TestApp) {
+        let mut connection = app.connect().await;
         execute(&mut connection, &format!("DELETE FROM {}", self.name)).await;
         let payload = match self.payload_type {
             "bytea" => r"convert_to(payload, 'UTF8') || '\x00ff'::bytea".to_owned(),
@@ -246,7 +246,7 @@ impl Case {
             .bind(self.payloads())
             .bind(KEYS.to_vec());
         insert
-            .bind(&scene.topic)
+            .bind(&app.topic)
             .bind(self.name)
             .execute(&mut connection)
             .await
@@ -254,7 +254,7 @@ impl Case {
     }
 
     /// The records after `offsets`, once all rows have arrived. Advances `offsets`.
-    async fn records(&self, scene: &Scene, offsets: &mut Vec<Offsets>) -> Vec<Comparable> {
+    async fn records(&self, app: &TestApp, offsets: &mut Vec<Offsets>) -> Vec<Comparable> {
         offsets.resize(self.topics.len(), Offsets::new());
         let mut found = Vec::new();
         within(
@@ -262,7 +262,7 @@ impl Case {
             &format!("the records of {}", self.name),
             async || {
                 for (topic, offsets) in self.topics.iter().zip(offsets.iter_mut()) {
-                    for record in read(scene, topic, ReadFrom::Offsets(offsets.clone())).await {
+                    for record in read(app, topic, ReadFrom::Offsets(offsets.clone())).await {
                         offsets.insert(record.partition, record.offset + 1);
                         found.push(self.comparable(topic, record));
                     }
@@ -299,11 +299,11 @@ impl Case {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adopted_tables_publish_the_same_records_as_debezium() {
-    let scene = empty_scene().await;
-    let connect = Connect::new(&scene).await;
-    let mut database = scene.connect().await;
-    let cases = cases(&scene.topic);
-    let connector = |case: &Case| format!("{}_{}", scene.topic, case.name);
+    let app = empty_app().await;
+    let connect = Connect::new(&app).await;
+    let mut database = app.connect().await;
+    let cases = cases(&app.topic);
+    let connector = |case: &Case| format!("{}_{}", app.topic, case.name);
     execute(&mut database, "CREATE TYPE mood AS ENUM ('glad', 'sad')").await;
     let mut starts = Vec::new();
     for case in &cases {
@@ -318,14 +318,14 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
             .iter()
             .map(|(key, value)| (*key, value.as_str()))
             .collect();
-        let (config, scene, connect) = (
-            router_config(&scene, &name, table, &properties),
-            &scene,
+        let (config, app, connect) = (
+            router_config(&app, &name, table, &properties),
+            &app,
             &connect,
         );
         starts.push(async move {
             for topic in &case.topics {
-                scene.create_topic(topic, 3).await;
+                app.create_topic(topic, 3).await;
             }
             connect.start(&name, &config).await;
         });
@@ -333,26 +333,26 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
     futures_util::future::join_all(starts).await;
     // Each new connector rebalances the worker, so the rows wait until all of them stream.
     for case in &cases {
-        case.insert(&scene).await;
+        case.insert(&app).await;
     }
 
     let mut expected = Vec::new();
     for case in &cases {
         let mut offsets = Vec::new();
-        expected.push((case.records(&scene, &mut offsets).await, offsets));
+        expected.push((case.records(&app, &mut offsets).await, offsets));
         let address = address(&connect, &connector(case));
-        scene.run(&[
+        app.run(&[
             "adopt",
             "plan",
             case.name,
             "--connector",
             &address,
             "--brokers",
-            &scene.brokers,
+            &app.brokers,
         ]);
     }
-    scene.run(&["migrate"]);
-    let _relay = scene.serve();
+    app.run(&["migrate"]);
+    let _relay = app.serve();
     for case in &cases {
         within(
             CONNECT_LIMIT,
@@ -378,11 +378,11 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
                 .then_some(())
         })
         .await;
-        case.insert(&scene).await;
-        exits(0, &mut audited(&scene, &["apply", case.name]));
-        assert_same(&case.records(&scene, offsets).await, debezium, case.name);
-        case.insert(&scene).await;
-        assert_same(&case.records(&scene, offsets).await, debezium, case.name);
+        case.insert(&app).await;
+        exits(0, &mut audited(&app, &["apply", case.name]));
+        assert_same(&case.records(&app, offsets).await, debezium, case.name);
+        case.insert(&app).await;
+        assert_same(&case.records(&app, offsets).await, debezium, case.name);
     }
 }
 

@@ -1,7 +1,7 @@
 //! A team that has an outbox table and no Countersign files yet.
 
+use crate::app::{Serving, TestApp, eventually};
 use crate::connect::{Connect, records, source_config};
-use crate::scene::{Scene, Serving, eventually};
 use application_core::debezium::ports::connect::ConnectorConfig;
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
@@ -23,11 +23,11 @@ const AUDIT: [&str; 6] = [
 ];
 
 /// A database, a topic and an empty folder.
-pub(crate) async fn empty_scene() -> Scene {
-    let scene = Scene::new().await;
-    std::fs::remove_dir_all(scene.path()).unwrap();
-    std::fs::create_dir(scene.path()).unwrap();
-    scene
+pub(crate) async fn empty_app() -> TestApp {
+    let app = TestApp::new().await;
+    std::fs::remove_dir_all(app.path()).unwrap();
+    std::fs::create_dir(app.path()).unwrap();
+    app
 }
 
 pub(crate) async fn execute(connection: &mut PgConnection, sql: &str) {
@@ -41,36 +41,36 @@ pub(crate) async fn count(connection: &mut PgConnection, from: &str) -> i64 {
 }
 
 /// Creates a user and returns its URL. `{user}` in `grants` stands for its name.
-pub(crate) async fn create_user(scene: &Scene, suffix: &str, grants: &str) -> String {
-    let (user, password) = (format!("{}_{suffix}", scene.topic), uuid::Uuid::new_v4());
+pub(crate) async fn create_user(app: &TestApp, suffix: &str, grants: &str) -> String {
+    let (user, password) = (format!("{}_{suffix}", app.topic), uuid::Uuid::new_v4());
     let create = format!(
         "DROP ROLE IF EXISTS {user}; CREATE ROLE {user} LOGIN PASSWORD '{password}'; {grants}"
     );
-    execute(&mut scene.connect().await, &create.replace("{user}", &user)).await;
-    let (_, server) = scene.url.rsplit_once('@').unwrap();
+    execute(&mut app.connect().await, &create.replace("{user}", &user)).await;
+    let (_, server) = app.url.rsplit_once('@').unwrap();
     format!("postgres://{user}:{password}@{server}")
 }
 
 /// A connection of an application that has privileges on its own tables only.
-pub(crate) async fn application(scene: &Scene) -> PgConnection {
-    PgConnection::connect(&application_url(scene).await)
+pub(crate) async fn application(app: &TestApp) -> PgConnection {
+    PgConnection::connect(&application_url(app).await)
         .await
         .unwrap()
 }
 
-pub(crate) async fn application_url(scene: &Scene) -> String {
+pub(crate) async fn application_url(app: &TestApp) -> String {
     let grants = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO {user}";
-    create_user(scene, "app", grants).await
+    create_user(app, "app", grants).await
 }
 
 /// A connector with the event router and string converters. A key that starts with `.` is the router's.
 pub(crate) fn router_config(
-    scene: &Scene,
+    app: &TestApp,
     name: &str,
     table: &str,
     properties: &[(&str, &str)],
 ) -> ConnectorConfig {
-    let mut config = source_config(scene, name);
+    let mut config = source_config(app, name);
     let table = format!("public.{table}");
     let defaults = [
         ("table.include.list", table.as_str()),
@@ -97,8 +97,8 @@ pub(crate) fn address(connect: &Connect, name: &str) -> String {
 }
 
 /// `countersign adopt` with these arguments and the audit flags.
-pub(crate) fn audited(scene: &Scene, arguments: &[&str]) -> Command {
-    scene.command(&[&["adopt"], arguments, &AUDIT].concat())
+pub(crate) fn audited(app: &TestApp, arguments: &[&str]) -> Command {
+    app.command(&[&["adopt"], arguments, &AUDIT].concat())
 }
 
 /// Runs a command without blocking the test's other tasks.
@@ -116,9 +116,9 @@ pub(crate) fn exits(code: i32, command: &mut Command) -> String {
 }
 
 /// The output of `adopt status`, once the first table has these numbers of waiting, quarantined and blocked rows.
-pub(crate) async fn status_with(scene: &Scene, rows: [u64; 3]) -> Value {
+pub(crate) async fn status_with(app: &TestApp, rows: [u64; 3]) -> Value {
     eventually(&format!("the queue has {rows:?} rows"), async || {
-        let status = scene.output(&["adopt", "status", "--json"]);
+        let status = app.output(&["adopt", "status", "--json"]);
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
         let counts =
             ["waiting", "quarantined", "blocked"].map(|name| status["tables"][0][name].as_u64());
@@ -131,8 +131,8 @@ pub(crate) async fn status_with(scene: &Scene, rows: [u64; 3]) -> Value {
 pub(crate) struct Adopted {
     pub(crate) relay: Serving,
     /// Has no Countersign privileges.
-    pub(crate) app: PgConnection,
-    pub(crate) scene: Scene,
+    pub(crate) app_connection: PgConnection,
+    pub(crate) app: TestApp,
 }
 
 impl Adopted {
@@ -141,10 +141,10 @@ impl Adopted {
     }
 
     pub(crate) async fn with(table: &str, value_converter: &str) -> Self {
-        let scene = empty_scene().await;
-        execute(&mut scene.connect().await, table).await;
+        let app = empty_app().await;
+        execute(&mut app.connect().await, table).await;
         let route = "route.topic.replacement=${routedByValue}";
-        scene.run(&[
+        app.run(&[
             "adopt",
             "plan",
             "outbox",
@@ -153,36 +153,40 @@ impl Adopted {
             "--set",
             &format!("value.converter={value_converter}"),
             "--topic",
-            &scene.topic,
+            &app.topic,
             "--brokers",
-            &scene.brokers,
+            &app.brokers,
         ]);
-        scene.run(&["migrate"]);
-        let relay = scene.serve_fast();
-        exits(0, &mut audited(&scene, &["apply", "outbox"]));
-        let app = application(&scene).await;
-        Self { relay, app, scene }
+        app.run(&["migrate"]);
+        let relay = app.serve_fast();
+        exits(0, &mut audited(&app, &["apply", "outbox"]));
+        let app_connection = application(&app).await;
+        Self {
+            relay,
+            app_connection,
+            app,
+        }
     }
 
-    /// Runs statements as the application. `ROW(key, number)` inserts a row for the scene's topic.
+    /// Runs statements as the application. `ROW(key, number)` inserts a row for the app's topic.
     pub(crate) async fn run(&mut self, sql: &str) {
         let mut expanded = String::new();
         let mut rest = sql;
         while let Some((before, row)) = rest.split_once("ROW(") {
             let (arguments, after) = row.split_once(')').unwrap();
             let (key, number) = arguments.split_once(", ").unwrap();
-            let topic = &self.scene.topic;
+            let topic = &self.app.topic;
             expanded += &format!(
                 "{before}INSERT INTO outbox VALUES (gen_random_uuid(), '{topic}', '{key}', 'T', '{number}')"
             );
             rest = after;
         }
-        execute(&mut self.app, &(expanded + rest)).await;
+        execute(&mut self.app_connection, &(expanded + rest)).await;
     }
 
     /// The values with this key, once the topic has `total` records.
     pub(crate) async fn values(&self, key: &str, total: usize) -> Vec<String> {
-        let mut records = records(&self.scene, &self.scene.topic, total).await;
+        let mut records = records(&self.app, &self.app.topic, total).await;
         assert_eq!(records.len(), total);
         records.retain(|record| record.key.as_deref() == Some(key.as_bytes()));
         records

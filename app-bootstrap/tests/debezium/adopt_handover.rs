@@ -1,11 +1,11 @@
 //! A service and a consumer that were written for Debezium run through an adoption, and back.
 
 use crate::adopt_fixture::{
-    OUTBOX, address, application_url, audited, count, create_user, empty_scene, execute, exits,
+    OUTBOX, address, application_url, audited, count, create_user, empty_app, execute, exits,
     output, router_config,
 };
+use crate::app::{PARTITIONS, TestApp, consumer, eventually, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records};
-use crate::scene::{PARTITIONS, Scene, consumer, eventually, within};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use rdkafka::message::{Headers as _, Message as _};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ const ACCOUNTS: u128 = 5;
 /// A connector on the usual table, and the topic that it writes to.
 struct Team {
     connect: Connect,
-    scene: Scene,
+    app: TestApp,
     topic: String,
 }
 
@@ -49,54 +49,54 @@ impl Team {
     }
 
     async fn with(properties: &[(&str, &str)]) -> Self {
-        let scene = empty_scene().await;
-        let connect = Connect::new(&scene).await;
-        let topic = format!("outbox.event.{}", scene.topic);
-        scene.create_topic(&topic, PARTITIONS).await;
+        let app = empty_app().await;
+        let connect = Connect::new(&app).await;
+        let topic = format!("outbox.event.{}", app.topic);
+        app.create_topic(&topic, PARTITIONS).await;
         let accounts = format!(
             "{OUTBOX}; CREATE TABLE account AS SELECT n::text AS id, 0::bigint AS version FROM generate_series(0, {ACCOUNTS}) n; \
              ALTER TABLE account ADD PRIMARY KEY (id)"
         );
-        execute(&mut scene.connect().await, &accounts).await;
+        execute(&mut app.connect().await, &accounts).await;
         // Debezium creates its default publication, which is for all tables.
         connect
             .start(
-                &scene.topic,
-                &router_config(&scene, &scene.topic, "outbox", properties),
+                &app.topic,
+                &router_config(&app, &app.topic, "outbox", properties),
             )
             .await;
         Self {
             connect,
-            scene,
+            app,
             topic,
         }
     }
 
     fn plan(&self, connector: &str) {
-        let scene = &self.scene;
-        scene.run(&[
+        let app = &self.app;
+        app.run(&[
             "adopt",
             "plan",
             "outbox",
             "--connector",
             connector,
             "--brokers",
-            &scene.brokers,
+            &app.brokers,
         ]);
-        scene.run(&["migrate"]);
+        app.run(&["migrate"]);
     }
 
     async fn insert(&self, text: &str) {
         let insert = format!(
             "INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '\"{text}\"')",
-            self.scene.topic
+            self.app.topic
         );
-        execute(&mut self.scene.connect().await, &insert).await;
+        execute(&mut self.app.connect().await, &insert).await;
     }
 
     /// The topic's values, once it has this many.
     async fn values(&self, count: usize) -> Vec<String> {
-        let records = records(&self.scene, &self.topic, count).await;
+        let records = records(&self.app, &self.topic, count).await;
         records
             .iter()
             .map(|record| serde_json::from_slice(record.value.as_ref().unwrap()).unwrap())
@@ -111,14 +111,14 @@ impl Team {
         let mut shell = Command::new("bash");
         shell
             .args(["-c", &format!("exec {line}")])
-            .current_dir(self.scene.path())
+            .current_dir(self.app.path())
             .env(
                 "PATH",
                 format!("{}:{}", binary.display(), std::env::var("PATH").unwrap()),
             )
-            .env("DATABASE_URL", &self.scene.url)
-            .env("KAFKA", &self.scene.brokers)
-            .env("CONNECTOR", address(&self.connect, &self.scene.topic));
+            .env("DATABASE_URL", &self.app.url)
+            .env("KAFKA", &self.app.brokers)
+            .env("CONNECTOR", address(&self.connect, &self.app.topic));
         shell
     }
 }
@@ -126,21 +126,21 @@ impl Team {
 impl Load {
     async fn start(team: &Team) -> Self {
         let (url, stop_writing) = (
-            application_url(&team.scene).await,
+            application_url(&team.app).await,
             Arc::new(AtomicBool::new(false)),
         );
         let mut writers = JoinSet::new();
         for number in 0..WRITERS {
             writers.spawn(write(
                 url.clone(),
-                team.scene.topic.clone(),
+                team.app.topic.clone(),
                 number,
                 stop_writing.clone(),
             ));
         }
         let consumed = Arc::new(Mutex::new(Vec::new()));
         let (consumer, log) = (
-            consumer(&team.scene.brokers, &team.topic, PARTITIONS),
+            consumer(&team.app.brokers, &team.topic, PARTITIONS),
             Arc::downgrade(&consumed),
         );
         std::thread::spawn(move || {
@@ -284,13 +284,13 @@ async fn the_guide_migrates_a_running_service_and_back() {
     let status = team
         .connect
         .client
-        .status(&team.scene.topic)
+        .status(&team.app.topic)
         .await
         .unwrap()
         .unwrap();
     assert!(status.is_stopped());
     let slots = "pg_replication_slots WHERE database = current_database()";
-    assert_eq!(count(&mut team.scene.connect().await, slots).await, 0);
+    assert_eq!(count(&mut team.app.connect().await, slots).await, 0);
 
     for line in commands("Go back to Debezium") {
         println!("$ {line}\n{}", exits(0, &mut team.shell(line)));
@@ -298,7 +298,7 @@ async fn the_guide_migrates_a_running_service_and_back() {
     load.flows(true).await;
     load.verify().await;
     assert!(
-        team.scene
+        team.app
             .run(&["adopt", "status"])
             .contains("no table is adopted")
     );
@@ -307,22 +307,22 @@ async fn the_guide_migrates_a_running_service_and_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     let team = Team::new().await;
-    let (scene, load) = (&team.scene, Load::start(&team).await);
+    let (app, load) = (&team.app, Load::start(&team).await);
     load.flows(true).await;
-    team.plan(&address(&team.connect, &scene.topic));
-    let relay = create_user(scene, "relay", "GRANT countersign_relay TO {user}").await;
+    team.plan(&address(&team.connect, &app.topic));
+    let relay = create_user(app, "relay", "GRANT countersign_relay TO {user}").await;
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER TABLE outbox OWNER TO {user}";
-    let owner = create_user(scene, "owner", owner).await;
-    let _relay = scene.serve_with("countersign.toml", &[("DATABASE_URL", &relay)]);
+    let owner = create_user(app, "owner", owner).await;
+    let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &relay)]);
     let adopt = |action: &str| {
-        let mut command = audited(scene, &[action, "outbox"]);
+        let mut command = audited(app, &[action, "outbox"]);
         command.env("DATABASE_URL", &owner);
         command
     };
     assert!(exits(10, &mut adopt("apply")).contains("needs the REPLICATION attribute"));
     execute(
-        &mut scene.connect().await,
-        &format!("ALTER ROLE {}_owner REPLICATION", scene.topic),
+        &mut app.connect().await,
+        &format!("ALTER ROLE {}_owner REPLICATION", app.topic),
     )
     .await;
 
@@ -340,7 +340,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         "--reason",
         "test",
     ];
-    exits(0, scene.command(&abort).env("DATABASE_URL", &owner));
+    exits(0, app.command(&abort).env("DATABASE_URL", &owner));
     load.flows(true).await;
 
     for step in [
@@ -358,10 +358,10 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     // A failed event would keep the connector from starting after the point of no return.
     let failed = "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
                   SELECT -1, 'HOLD', contract_id, destination, 'system', 'a' FROM countersign.outbox_contract LIMIT 1";
-    execute(&mut scene.connect().await, failed).await;
+    execute(&mut app.connect().await, failed).await;
     assert!(exits(10, &mut adopt("revert")).contains("have failed events"));
     execute(
-        &mut scene.connect().await,
+        &mut app.connect().await,
         "DELETE FROM countersign.outbox_delivery WHERE position = -1",
     )
     .await;
@@ -383,15 +383,15 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_the_connector_when_the_lock_deadline_passes() {
     let team = Team::new().await;
-    let scene = &team.scene;
+    let app = &team.app;
     team.insert("before").await;
     team.values(1).await;
-    team.plan(&address(&team.connect, &scene.topic));
-    let _relay = scene.serve();
-    let mut open = scene.connect().await;
+    team.plan(&address(&team.connect, &app.topic));
+    let _relay = app.serve();
+    let mut open = app.connect().await;
     let insert = format!(
         "BEGIN; INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '\"slow\"')",
-        scene.topic
+        app.topic
     );
     execute(&mut open, &insert).await;
 
@@ -399,7 +399,7 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
     eventually("the handover gives up on the lock", async || {
         let said = exits(
             1,
-            &mut audited(scene, &["apply", "outbox", "--deadline", "8"]),
+            &mut audited(app, &["apply", "outbox", "--deadline", "8"]),
         );
         said.contains("an open transaction holds a lock on public.outbox")
             .then_some(())
@@ -409,7 +409,7 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
     assert_eq!(team.values(2).await, ["before", "meanwhile"]);
 
     execute(&mut open, "COMMIT").await;
-    exits(0, &mut audited(scene, &["apply", "outbox"]));
+    exits(0, &mut audited(app, &["apply", "outbox"]));
     team.insert("after").await;
     assert_eq!(
         team.values(4).await,
@@ -421,14 +421,14 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 async fn publishes_the_rows_that_a_failed_connector_left() {
     // The large row exceeds the connector's limit, which is lower than the topic's.
     let team = Team::with(&[("producer.override.max.request.size", "20000")]).await;
-    let (scene, client) = (&team.scene, &team.connect.client);
+    let (app, client) = (&team.app, &team.connect.client);
     team.insert("before").await;
     team.values(1).await;
     let large = "x".repeat(30_000);
     let row = |text: &str| {
         format!(
             "(gen_random_uuid(), '{}', 'k', 'T', '\"{text}\"')",
-            scene.topic
+            app.topic
         )
     };
     let insert = format!(
@@ -436,16 +436,16 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
         row("first"),
         row(&large)
     );
-    execute(&mut scene.connect().await, &insert).await;
+    execute(&mut app.connect().await, &insert).await;
     within(CONNECT_LIMIT, "the connector fails", async || {
-        client.status(&scene.topic).await.ok()??.failure().map(drop)
+        client.status(&app.topic).await.ok()??.failure().map(drop)
     })
     .await;
     team.insert("while failed").await;
 
-    team.plan(&address(&team.connect, &scene.topic));
-    let _relay = scene.serve();
-    exits(0, &mut audited(scene, &["apply", "outbox"]));
+    team.plan(&address(&team.connect, &app.topic));
+    let _relay = app.serve();
+    exits(0, &mut audited(app, &["apply", "outbox"]));
     team.insert("after").await;
     let values = eventually("the last row arrives", async || {
         Some(team.values(5).await).filter(|values| values.last().unwrap() == "after")
@@ -461,53 +461,49 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_connector_that_the_operator_stops() {
     let team = Team::new().await;
-    let (scene, client) = (&team.scene, &team.connect.client);
+    let (app, client) = (&team.app, &team.connect.client);
     team.insert("published").await;
     team.values(1).await;
-    let config = router_config(scene, &scene.topic, "outbox", &[]);
-    let file = json!({ "name": scene.topic, "config": config.0 });
-    std::fs::write(scene.path().join("connector.json"), file.to_string()).unwrap();
+    let config = router_config(app, &app.topic, "outbox", &[]);
+    let file = json!({ "name": app.topic, "config": config.0 });
+    std::fs::write(app.path().join("connector.json"), file.to_string()).unwrap();
     team.plan("connector.json");
-    let plan = std::fs::read_to_string(scene.path().join("adoptions/public.outbox.json")).unwrap();
+    let plan = std::fs::read_to_string(app.path().join("adoptions/public.outbox.json")).unwrap();
     assert!(!plan.contains(config.get("database.password").unwrap()));
-    let _relay = scene.serve();
+    let _relay = app.serve();
 
     within(CONNECT_LIMIT, "the connector stops", async || {
-        let stopped = client.status(&scene.topic).await.ok()??.is_stopped();
+        let stopped = client.status(&app.topic).await.ok()??.is_stopped();
         if !stopped {
-            client
-                .apply(&scene.topic, ConnectorAction::Stop)
-                .await
-                .ok()?;
+            client.apply(&app.topic, ConnectorAction::Stop).await.ok()?;
             crate::pass(Duration::from_secs(1)).await;
         }
         stopped.then_some(())
     })
     .await;
     let offsets = eventually("the offsets", async || {
-        client.offsets(&scene.topic).await.ok()
+        client.offsets(&app.topic).await.ok()
     })
     .await;
     let offset = json!(offsets[0].offset).to_string();
     team.insert("unpublished").await;
     let said = exits(
         0,
-        &mut audited(scene, &["apply", "outbox", "--offset", &offset]),
+        &mut audited(app, &["apply", "outbox", "--offset", &offset]),
     );
     assert!(said.contains("queued 1 rows"), "{said}");
     team.insert("after").await;
     assert_eq!(team.values(3).await, ["published", "unpublished", "after"]);
 
     let replan = ["adopt", "plan", "outbox", "--set", "route.by.field=type"];
-    assert!(exits(1, &mut scene.command(&replan)).contains("pass --connector again"));
-    execute(&mut scene.connect().await, "DROP TABLE outbox").await;
+    assert!(exits(1, &mut app.command(&replan)).contains("pass --connector again"));
+    execute(&mut app.connect().await, "DROP TABLE outbox").await;
     exits(
         0,
-        &mut audited(scene, &["revert", "public.outbox", "--without-connector"]),
+        &mut audited(app, &["revert", "public.outbox", "--without-connector"]),
     );
     assert!(
-        scene
-            .run(&["adopt", "status"])
+        app.run(&["adopt", "status"])
             .contains("no table is adopted")
     );
 }

@@ -12,26 +12,26 @@ const DOCUMENT: &str = "INSERT INTO outbox SELECT gen_random_uuid(), current_dat
 async fn admits_in_batches_and_singly_around_bad_rows() {
     let Adopted {
         relay,
-        mut app,
-        scene,
+        mut app_connection,
+        app,
     } = Adopted::new(&OUTBOX.replace("PRIMARY KEY", "")).await;
     relay.stop().await;
     // Row 510 repeats the id of row 509, row 570 has an unknown topic, and the rows from 621 have 100 kB each.
     let rows = "BEGIN ISOLATION LEVEL REPEATABLE READ; \
         INSERT INTO outbox SELECT md5((n - (n = 510)::integer)::text)::uuid, CASE n WHEN 570 THEN 'unknown' ELSE current_database() END, \
                'k', 'T', jsonb_build_array(n, repeat('x', (n > 620)::integer * 100000)) FROM generate_series(1, 690) n; COMMIT";
-    execute(&mut app, rows).await;
-    let mut database = scene.connect().await;
+    execute(&mut app_connection, rows).await;
+    let mut database = app.connect().await;
     for expected in [500, 60, 60, 60, 10, 0] {
         let release = sqlx::query_scalar::<_, i32>("SELECT countersign.release_adopted_rows(500)");
         assert_eq!(release.fetch_one(&mut database).await.unwrap(), expected);
     }
     let transactions = "(SELECT DISTINCT xmin::text FROM (SELECT xmin FROM countersign.outbox_event ORDER BY position LIMIT 500) e) t";
     assert_eq!(count(&mut database, transactions).await, 1);
-    status_with(&scene, [0, 1, 0]).await;
+    status_with(&app, [0, 1, 0]).await;
 
-    let _relay = scene.serve_fast();
-    let records = records(&scene, &scene.topic, 689).await.into_iter();
+    let _relay = app.serve_fast();
+    let records = records(&app, &app.topic, 689).await.into_iter();
     let numbers = records.map(|record| {
         serde_json::from_slice::<(u32, String)>(&record.value.unwrap())
             .unwrap()
@@ -47,12 +47,12 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
 async fn limits_a_json_payload_as_it_is_sent() {
     let mut table = Adopted::new(OUTBOX).await;
     table.run(DOCUMENT).await;
-    status_with(&table.scene, [0, 0, 0]).await;
+    status_with(&table.app, [0, 0, 0]).await;
     assert_eq!(table.values("k", 1).await[0].len(), 880_000);
 
     let mut escaped = Adopted::with(OUTBOX, JSON).await;
     escaped.run(DOCUMENT).await;
-    status_with(&escaped.scene, [0, 1, 0]).await;
+    status_with(&escaped.app, [0, 1, 0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +60,7 @@ async fn limits_a_binary_payload_as_it_is_sent() {
     let mut table = Adopted::with(&OUTBOX.replace("jsonb", "bytea"), BINARY).await;
     table.run("INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', repeat('x', n)::bytea \
                FROM unnest(ARRAY[600000, 1040000, 1050000]) n").await;
-    status_with(&table.scene, [0, 1, 0]).await;
+    status_with(&table.app, [0, 1, 0]).await;
     assert!(table.values("k", 2).await == [600_000, 1_040_000].map(|bytes| "x".repeat(bytes)));
 }
 
@@ -69,7 +69,7 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
     let mut table = Adopted::new(&format!(
         "{} PARTITION BY LIST (aggregateid); CREATE TABLE first PARTITION OF outbox FOR VALUES IN ('k')", OUTBOX.replace("PRIMARY KEY", "")
     )).await;
-    let (mut owner, mut total) = (table.scene.connect().await, 0);
+    let (mut owner, mut total) = (table.app.connect().await, 0);
     for mode in ["inline", "queue"] {
         let prepare = format!(
             r#"ALTER TABLE outbox ADD "it's ""%s" integer; SELECT countersign.set_capture_mode('public.outbox', '{mode}')"#
@@ -98,11 +98,11 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
 async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     let Adopted {
         relay,
-        mut app,
-        scene,
+        mut app_connection,
+        app,
     } = Adopted::new(OUTBOX).await;
     relay.stop().await;
-    let mut owner = scene.connect().await;
+    let mut owner = app.connect().await;
     execute(
         &mut owner,
         "ALTER TABLE outbox ADD added text DEFAULT 'later'",
@@ -116,7 +116,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     for n in 0..40 {
         let level = ["SERIALIZABLE", "READ COMMITTED"][n / 20];
         execute(
-            &mut app,
+            &mut app_connection,
             &format!("BEGIN ISOLATION LEVEL {level}; {}; COMMIT", insert(n)),
         )
         .await;
@@ -129,8 +129,8 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
         .await,
         40
     );
-    let relay = scene.serve_fast();
-    let records = records(&scene, &scene.topic, 40).await.into_iter();
+    let relay = app.serve_fast();
+    let records = records(&app, &app.topic, 40).await.into_iter();
     let places: Vec<(i32, u32)> = records
         .map(|record| {
             (
@@ -145,7 +145,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     let inline = "ALTER TABLE outbox OWNER TO countersign_operator; SET ROLE countersign_operator; \
                   SELECT countersign.set_capture_mode('public.outbox', 'inline'); RESET ROLE";
     execute(&mut owner, inline).await;
-    execute(&mut app, &insert(40)).await;
+    execute(&mut app_connection, &insert(40)).await;
     assert_eq!(count(&mut owner, "countersign.outbox_event").await, 41);
     assert_eq!(
         count(&mut owner, "pg_proc WHERE proname LIKE 'queue_insert%'").await,
@@ -155,10 +155,10 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
-    let Adopted { relay, scene, .. } = Adopted::new(OUTBOX).await;
+    let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     // The lock keeps a last request of the stopped relay from admitting the rows.
-    let mut database = scene.connect().await;
+    let mut database = app.connect().await;
     let rows = "SELECT pg_advisory_lock('countersign.outbox_adopted_row'::regclass::oid::integer, 0); \
         INSERT INTO outbox SELECT gen_random_uuid(), CASE n WHEN 4 THEN 'unknown' ELSE current_database() END, 'k', 'T', '1' \
           FROM generate_series(1, 4) n";
@@ -166,7 +166,7 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     let age = "UPDATE countersign.outbox_adopted_row SET queued_at = '2020-01-01Z'";
     execute(&mut database, age).await;
     let json = |command: &[&str]| -> serde_json::Value {
-        serde_json::from_slice(&scene.output(command).stdout).unwrap()
+        serde_json::from_slice(&app.output(command).stdout).unwrap()
     };
     let destination = &json(&["status", "--json"])["destinations"][0];
     assert_eq!(destination["pending"], 3);
@@ -175,7 +175,7 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     assert_eq!(outbox["unresolved"], 4);
     assert!(outbox["oldest"].as_str().unwrap().starts_with("2020-01-01"));
 
-    scene.run(&[
+    app.run(&[
         "outbox",
         "freeze",
         "--reference",
@@ -205,9 +205,9 @@ async fn admit(database: &mut PgConnection, key: &str, rows: u32) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
-    let Adopted { relay, scene, .. } = Adopted::new(OUTBOX).await;
+    let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
     relay.stop().await;
-    let (dump, database) = (&mut scene.connect().await, &mut scene.connect().await);
+    let (dump, database) = (&mut app.connect().await, &mut app.connect().await);
     let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
                 SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
     execute(dump, hold).await;
@@ -234,18 +234,18 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
 async fn admits_rows_that_appear_below_those_already_admitted() {
     let Adopted {
         relay,
-        mut app,
-        scene,
+        mut app_connection,
+        app,
     } = Adopted::new(OUTBOX).await;
     relay.stop().await;
-    let database = &mut scene.connect().await;
+    let database = &mut app.connect().await;
     let late = format!(
         "BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}",
         insert_rows("late", 1)
     );
-    execute(&mut app, &late).await;
+    execute(&mut app_connection, &late).await;
     assert_eq!(admit(database, "k", 600).await, 600);
-    execute(&mut app, "COMMIT").await;
+    execute(&mut app_connection, "COMMIT").await;
     assert_eq!(admit(database, "late", 1).await, 602);
     let in_order = "(SELECT array_agg(o.ctid ORDER BY e.position) = array_agg(o.ctid ORDER BY o.ctid) AS same \
                        FROM outbox o JOIN countersign.outbox_event e ON e.event_id = o.id::text WHERE aggregateid = 'late') t WHERE same";

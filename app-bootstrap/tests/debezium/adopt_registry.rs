@@ -1,7 +1,7 @@
 //! The recipe for Avro and Protobuf, with Confluent's serializers and a real schema registry.
 
 mod release_tier {
-    use crate::adopt_fixture::{audited, empty_scene, execute, exits};
+    use crate::adopt_fixture::{audited, empty_app, execute, exits};
     use crate::connect::records;
     use crate::server::Server;
     use serde_json::json;
@@ -22,19 +22,19 @@ mod release_tier {
     #[tokio::test(flavor = "multi_thread")]
     async fn an_adopted_table_carries_avro_and_protobuf_unchanged() {
         let mut registry = Server::start("registry", &[]);
-        let (url, scene) = (registry.url().await, empty_scene().await);
-        let mut database = scene.connect().await;
+        let (url, app) = (registry.url().await, empty_app().await);
+        let mut database = app.connect().await;
         execute(&mut database, block("sql\n")).await;
         let formats =
-            ["avro", "protobuf"].map(|format| (format, format!("{}.{format}", scene.topic)));
+            ["avro", "protobuf"].map(|format| (format, format!("{}.{format}", app.topic)));
         for (_, topic) in &formats {
-            scene.create_topic(topic, 1).await;
+            app.create_topic(topic, 1).await;
             let plan = block("sh\n")
                 .replace("\\\n", "")
                 .replace(['\'', '"'], "")
-                .replace("$KAFKA", &scene.brokers)
+                .replace("$KAFKA", &app.brokers)
                 .replace("orders", topic);
-            scene.run(
+            app.run(
                 &plan
                     .lines()
                     .next()
@@ -44,23 +44,23 @@ mod release_tier {
                     .collect::<Vec<_>>(),
             );
         }
-        scene.run(&["migrate"]);
-        let _relay = scene.serve();
-        exits(0, &mut audited(&scene, &["apply", "outbox"]));
+        app.run(&["migrate"]);
+        let _relay = app.serve();
+        exits(0, &mut audited(&app, &["apply", "outbox"]));
 
         for (format, topic) in &formats {
-            let (schema, payload) = (write_schema(&scene, format, 1), json!({"item": "café"}));
-            let encoded = convert(&scene, &url, &[request(topic, &schema, &payload)]).remove(0);
+            let (schema, payload) = (write_schema(&app, format, 1), json!({"item": "café"}));
+            let encoded = convert(&app, &url, &[request(topic, &schema, &payload)]).remove(0);
             let bytes: Vec<u8> = serde_json::from_value(encoded).unwrap();
             let written: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             let insert = format!(
                 r"INSERT INTO outbox (aggregatetype, aggregateid, payload) VALUES ('{topic}', 'order-1', '\x{written}')"
             );
             execute(&mut database, &insert).await;
-            let value = records(&scene, topic, 1).await.remove(0).value.unwrap();
+            let value = records(&app, topic, 1).await.remove(0).value.unwrap();
             assert_eq!(value, bytes);
             assert_eq!(
-                convert(&scene, &url, &[request(topic, &schema, &json!(value))]),
+                convert(&app, &url, &[request(topic, &schema, &json!(value))]),
                 [payload]
             );
         }

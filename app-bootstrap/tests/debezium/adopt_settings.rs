@@ -1,34 +1,34 @@
 //! The files and settings that `adopt plan` accepts.
 
-use crate::adopt_fixture::{OUTBOX, empty_scene, execute, exits};
-use crate::scene::Scene;
+use crate::adopt_fixture::{OUTBOX, empty_app, execute, exits};
+use crate::app::TestApp;
 use serde_json::{Value, json};
 
 const CONNECT: &str = include_str!("connectors/connect.properties");
 const SERVER: &str = include_str!("connectors/application.properties");
 const STRIMZI: &str = include_str!("connectors/strimzi.yaml");
 
-async fn shop() -> Scene {
-    let scene = empty_scene().await;
+async fn shop() -> TestApp {
+    let app = empty_app().await;
     let setup = format!(
         "{OUTBOX}; INSERT INTO outbox VALUES (gen_random_uuid(), 'Order', 'k', 'T', '1'); ALTER TABLE outbox ADD at timestamp; \
          CREATE TABLE beat (at timestamp); CREATE PUBLICATION dbz_publication FOR ALL TABLES"
     );
-    execute(&mut scene.connect().await, &setup).await;
-    scene
+    execute(&mut app.connect().await, &setup).await;
+    app
 }
 
 #[track_caller]
-fn plan(scene: &Scene, code: i32, name: &str, text: &str) -> String {
-    std::fs::write(scene.path().join(name), text).unwrap();
-    let mut plan = scene.command(&[
+fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
+    std::fs::write(app.path().join(name), text).unwrap();
+    let mut plan = app.command(&[
         "adopt",
         "plan",
         "outbox",
         "--connector",
         name,
         "--brokers",
-        &scene.brokers,
+        &app.brokers,
     ]);
     let said = exits(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
     assert!(!said.contains("hunter2"), "{said}");
@@ -37,10 +37,10 @@ fn plan(scene: &Scene, code: i32, name: &str, text: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_file_format_gives_the_same_plan() {
-    let scene = shop().await;
+    let app = shop().await;
     let planned = |name: &str, text: &str| {
-        plan(&scene, 0, name, text);
-        let file = scene.path().join("adoptions/public.outbox.json");
+        plan(&app, 0, name, text);
+        let file = app.path().join("adoptions/public.outbox.json");
         let plan: Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
         std::fs::remove_file(file).unwrap();
         plan
@@ -69,7 +69,7 @@ async fn every_file_format_gives_the_same_plan() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resolves_debezium_servers_expressions_from_its_own_file() {
-    let scene = shop().await;
+    let app = shop().await;
     for (expression, lines, topic) in [
         ("${shop.stage:sandbox}", "shop.stage=eu", "eu"),
         ("${shop.stage:sandbox}", "shop.stage=", "sandbox"),
@@ -87,16 +87,16 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
         ("${stage:sandbox}", "stage=file", "live"),
     ] {
         let file = SERVER.replace("${SHOP_TOPIC_PREFIX:shop}", expression) + lines;
-        let said = plan(&scene, 0, "application.properties", &file);
+        let said = plan(&app, 0, "application.properties", &file);
         assert!(said.contains(&format!("topic    {topic}.Order")), "{said}");
     }
     let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
-    plan(&scene, 1, "application.properties", &cycle);
+    plan(&app, 1, "application.properties", &cycle);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explains_unusable_files_without_quoting_them() {
-    let scene = shop().await;
+    let app = shop().await;
     for (name, text, cause) in [
         (
             "c.yaml",
@@ -122,15 +122,15 @@ async fn explains_unusable_files_without_quoting_them() {
             "! value.converter",
         ),
     ] {
-        let said = plan(&scene, 1, name, text);
+        let said = plan(&app, 1, name, text);
         assert!(said.contains(cause), "{said}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn judges_each_setting_as_debezium_does() {
-    let scene = shop().await;
-    std::fs::write(scene.path().join("values"), "topic=from-file").unwrap();
+    let app = shop().await;
+    std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
     for (code, settings, verdict) in [
         (
             0,
@@ -194,7 +194,7 @@ async fn judges_each_setting_as_debezium_does() {
         ),
     ] {
         let text = CONNECT.to_owned() + &settings.replace('@', "transforms.route.");
-        let said = plan(&scene, code, "c.properties", &text);
+        let said = plan(&app, code, "c.properties", &text);
         assert!(said.contains(verdict), "{settings}: {said}");
     }
 }

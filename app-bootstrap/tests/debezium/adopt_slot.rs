@@ -1,10 +1,10 @@
 //! A handover in either direction publishes every row or refuses, whatever happened to the slot and the publication.
 
 use crate::adopt_fixture::{
-    address, audited, count, create_user, empty_scene, execute, exits, output, router_config,
+    address, audited, count, create_user, empty_app, execute, exits, output, router_config,
 };
+use crate::app::{Serving, TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records};
-use crate::scene::{Scene, Serving, within};
 use application_core::debezium::ports::connect::{ConnectorConfig, KafkaConnect as _};
 use serde_json::json;
 use std::os::unix::process::ExitStatusExt as _;
@@ -20,14 +20,14 @@ const SLOTS: &str = "pg_replication_slots WHERE database = current_database()";
 /// A partitioned table. Its topic, slot, publication and connector are named like the database.
 struct Source {
     connect: Connect,
-    scene: Scene,
+    app: TestApp,
 }
 
 impl Source {
     async fn new(setup: &str) -> Self {
-        let scene = empty_scene().await;
-        let connect = Connect::new(&scene).await;
-        let source = Self { connect, scene };
+        let app = empty_app().await;
+        let connect = Connect::new(&app).await;
+        let source = Self { connect, app };
         source.sql(&format!("{TABLE}; {setup}")).await;
         source
     }
@@ -35,8 +35,8 @@ impl Source {
     /// Runs statements in which `:name` stands for the database's name.
     async fn sql(&self, sql: &str) {
         execute(
-            &mut self.scene.connect().await,
-            &sql.replace(":name", &self.scene.topic),
+            &mut self.app.connect().await,
+            &sql.replace(":name", &self.app.topic),
         )
         .await;
     }
@@ -47,15 +47,15 @@ impl Source {
             properties,
         ]
         .concat();
-        router_config(&self.scene, &self.scene.topic, "outbox.*", &properties)
+        router_config(&self.app, &self.app.topic, "outbox.*", &properties)
     }
 
     /// Starts Debezium, and returns the connector's address.
     async fn start(&self, properties: &[(&str, &str)]) -> String {
         self.connect
-            .start(&self.scene.topic, &self.config(properties))
+            .start(&self.app.topic, &self.config(properties))
             .await;
-        address(&self.connect, &self.scene.topic)
+        address(&self.connect, &self.app.topic)
     }
 
     /// Leaves the slot of a connector that is down, and returns its file.
@@ -67,7 +67,7 @@ impl Source {
 
     fn file(&self, properties: &[(&str, &str)]) -> &'static str {
         std::fs::write(
-            self.scene.path().join("c.json"),
+            self.app.path().join("c.json"),
             json!(self.config(properties).0).to_string(),
         )
         .unwrap();
@@ -77,26 +77,21 @@ impl Source {
     #[track_caller]
     fn plan(&self, code: i32, connector: &str) -> String {
         let mut plan = self
-            .scene
+            .app
             .command(&["adopt", "plan", "outbox", "--connector", connector]);
         exits(
             code,
-            plan.args([
-                "--topic",
-                &self.scene.topic,
-                "--brokers",
-                &self.scene.brokers,
-            ]),
+            plan.args(["--topic", &self.app.topic, "--brokers", &self.app.brokers]),
         )
     }
 
     fn serve(&self) -> Serving {
-        self.scene.run(&["migrate"]);
-        self.scene.serve_fast()
+        self.app.run(&["migrate"]);
+        self.app.serve_fast()
     }
 
     fn adopt(&self, action: &str) -> Command {
-        audited(&self.scene, &[action, "outbox"])
+        audited(&self.app, &[action, "outbox"])
     }
 
     #[track_caller]
@@ -121,7 +116,7 @@ impl Source {
     async fn assert_published_through(&self, last: usize) {
         self.insert(last, last).await;
         let values = within(CONNECT_LIMIT, "the last row arrives", async || {
-            let records = records(&self.scene, &self.scene.topic, 1).await;
+            let records = records(&self.app, &self.app.topic, 1).await;
             let values: Vec<usize> = records
                 .iter()
                 .map(|record| serde_json::from_slice(record.value.as_ref().unwrap()).unwrap())
@@ -133,7 +128,7 @@ impl Source {
 
     async fn await_dropped_slot(&self) {
         let slot = format!("{SLOTS} AND slot_name = current_database()");
-        let mut database = self.scene.connect().await;
+        let mut database = self.app.connect().await;
         within(CONNECT_LIMIT, "Debezium drops its slot", async || {
             (count(&mut database, &slot).await == 0).then_some(())
         })
@@ -159,7 +154,7 @@ async fn takes_over_from_a_connector_that_drops_its_slot() {
     source.insert(2, 20).await;
     exits(0, &mut source.adopt("apply"));
     source.assert_published_through(21).await;
-    assert_eq!(count(&mut source.scene.connect().await, SLOTS).await, 0);
+    assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,7 +169,7 @@ async fn an_abort_restores_a_dropped_slot() {
     source.insert(2, 5).await;
     source.crash("apply", "install-trigger");
     source.insert(6, 9).await;
-    source.scene.run(&[
+    source.app.run(&[
         "cutover",
         "abort",
         "--reference",
@@ -182,15 +177,15 @@ async fn an_abort_restores_a_dropped_slot() {
         "--reason",
         "test",
     ]);
-    assert_eq!(count(&mut source.scene.connect().await, SLOTS).await, 1);
+    assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 1);
     source.assert_published_through(10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_list_must_match_the_partitions_in_both_directions() {
     let source = Source::new("").await;
-    let heartbeats = format!("__debezium-heartbeat.{}", source.scene.topic);
-    source.scene.create_topic(&heartbeats, 1).await;
+    let heartbeats = format!("__debezium-heartbeat.{}", source.app.topic);
+    source.app.create_topic(&heartbeats, 1).await;
     let connector = source.start(&[("heartbeat.interval.ms", "100")]).await;
     source.assert_published_through(1).await;
     let root = [("table.include.list", "public.outbox")];
@@ -211,7 +206,7 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
         source
             .connect
             .client
-            .put_config(&source.scene.topic, &config)
+            .put_config(&source.app.topic, &config)
             .await
             .ok()
     })
@@ -244,7 +239,7 @@ async fn asks_about_relations_that_may_have_been_partitions() {
     let _relay = source.serve();
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER ROLE {user} REPLICATION; \
                  ALTER TABLE outbox OWNER TO {user}; ALTER TABLE outbox_3 OWNER TO {user}";
-    let owner = create_user(&source.scene, "owner", owner).await;
+    let owner = create_user(&source.app, "owner", owner).await;
     source.insert(1, 3).await;
     source.sql("INSERT INTO scratch (payload) VALUES (0); INSERT INTO orders VALUES (0); DROP TABLE outbox_1, outbox_old, scratch, orders").await;
     for (relation, publish) in [("public.outbox_old", "true"), ("public.scratch", "false")] {
@@ -282,7 +277,7 @@ async fn refuses_an_offset_beyond_the_wal() {
         "SELECT countersign.queue_unpublished_rows('public.outbox', 'FFFF/0', NULL, NULL, 0)",
     );
     let error = read
-        .execute(&mut source.scene.connect().await)
+        .execute(&mut source.app.connect().await)
         .await
         .unwrap_err();
     assert!(
@@ -308,14 +303,14 @@ async fn irreversible_steps_check_the_next_publisher() {
     source.crash("apply", "catch-up");
     source.sql("DROP TRIGGER countersign_adopt ON outbox").await;
     source.refuses("apply", 1, "has been restored");
-    assert_eq!(count(&mut source.scene.connect().await, SLOTS).await, 2);
+    assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 2);
     exits(0, &mut source.adopt("apply"));
 
     source.crash("revert", "create-slot");
     source.sql("DROP PUBLICATION :name CASCADE").await;
     source.refuses("revert", 1, "does not carry the inserts");
     source.assert_published_through(1).await;
-    assert_eq!(count(&mut source.scene.connect().await, SLOTS).await, 0);
+    assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -323,9 +318,9 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     const REMARK: &str =
         "! message.prefix.include.list: the connector also forwards pg_logical_emit_message";
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    let (scene, file) = (&source.scene, source.stopped().await);
-    let topic = format!("{}.message", scene.topic);
-    scene.create_topic(&topic, 1).await;
+    let (app, file) = (&source.app, source.stopped().await);
+    let topic = format!("{}.message", app.topic);
+    app.create_topic(&topic, 1).await;
     let emit = "SELECT pg_logical_emit_message(true, 'audit', 'event')";
     source
         .sql(&format!("SET synchronous_commit = on; {emit}"))
@@ -335,7 +330,7 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
         0,
         source.file(&[("message.prefix.exclude.list", "a{1,2}udit")]),
     );
-    assert_eq!(count(&mut scene.connect().await, SLOTS).await, 1);
+    assert_eq!(count(&mut app.connect().await, SLOTS).await, 1);
 
     // A user that cannot read the slot learns it from Kafka Connect.
     let connector = source.start(&[]).await;
@@ -344,14 +339,14 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
         source
             .connect
             .client
-            .topics(&scene.topic)
+            .topics(&app.topic)
             .await
             .ok()?
             .contains(&topic)
             .then_some(())
     })
     .await;
-    let reader = create_user(scene, "reader", "GRANT SELECT ON outbox TO {user}").await;
-    let mut plan = scene.command(&["adopt", "plan", "outbox", "--connector", &connector]);
+    let reader = create_user(app, "reader", "GRANT SELECT ON outbox TO {user}").await;
+    let mut plan = app.command(&["adopt", "plan", "outbox", "--connector", &connector]);
     assert!(exits(1, plan.env("DATABASE_URL", reader)).contains(REMARK));
 }

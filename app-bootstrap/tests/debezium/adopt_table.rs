@@ -1,11 +1,11 @@
 //! An adopted table in operation, and what `adopt plan` reports. These tests need no connector.
 
 use crate::adopt_fixture::{
-    Adopted, OUTBOX, audited, count, create_user, empty_scene, execute, exits, router_config,
+    Adopted, OUTBOX, audited, count, create_user, empty_app, execute, exits, router_config,
     status_with,
 };
+use crate::app::TestApp;
 use crate::connect::records;
-use crate::scene::Scene;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -15,11 +15,11 @@ async fn publishes_in_commit_order_what_was_inserted() {
     ))
     .await;
     // The first insert commits last, because its update waits for the other transaction's lock.
-    let mut other = table.scene.connect().await;
+    let mut other = table.app.connect().await;
     table.run("BEGIN; ROW(k, 2)").await;
     let first = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '1')",
-        table.scene.topic
+        table.app.topic
     );
     execute(
         &mut other,
@@ -45,7 +45,7 @@ async fn publishes_in_commit_order_what_was_inserted() {
     let large = format!(
         "BEGIN; INSERT INTO outbox SELECT md5('id')::uuid, '{}', 'large', 'T', to_jsonb(string_agg(md5(n::text), '')) \
          FROM generate_series(1, 3000) n; DELETE FROM outbox; COMMIT;",
-        table.scene.topic
+        table.app.topic
     );
     table.run(&large.repeat(2)).await;
     assert_eq!(
@@ -62,10 +62,7 @@ async fn publishes_in_commit_order_what_was_inserted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn quarantines_a_row_and_blocks_only_its_key() {
     let mut table = Adopted::new(OUTBOX).await;
-    let (topic, new_topic) = (
-        table.scene.topic.clone(),
-        format!("{}.new", table.scene.topic),
-    );
+    let (topic, new_topic) = (table.app.topic.clone(), format!("{}.new", table.app.topic));
     let too_large = "00000000-0000-0000-0000-000000000002";
     let rows = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{new_topic}', 'a', 'T', '\"secret\"'); ROW(a, 1); \
@@ -73,7 +70,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
          INSERT INTO outbox VALUES ('{too_large}', '{topic}', 'b', 'T', to_jsonb(repeat('x', 2000000))); ROW(b, 1); ROW(c, 1)"
     );
     table.run(&rows).await;
-    let status = status_with(&table.scene, [0, 2, 3]).await;
+    let status = status_with(&table.app, [0, 2, 3]).await;
     assert_eq!(table.values("a", 3).await, ["1", "2"]);
     let quarantine = &status["quarantine"];
     assert_eq!(
@@ -84,17 +81,17 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         (&quarantine[0]["blocks"], &quarantine[1]["id"]),
         (&json!(2), &json!(too_large))
     );
-    let scene = &table.scene;
-    let shown = exits(7, &mut scene.command(&["adopt", "status"]));
+    let app = &table.app;
+    let shown = exits(7, &mut app.command(&["adopt", "status"]));
     assert!(
         shown.contains("payload: must be at most") && !shown.contains("secret"),
         "{shown}"
     );
     table.relay.logged("ADOPTION_QUARANTINE").await;
-    assert!(exits(10, &mut audited(scene, &["revert", "outbox"])).contains("has quarantined rows"));
+    assert!(exits(10, &mut audited(app, &["revert", "outbox"])).contains("has quarantined rows"));
 
-    assert!(exits(0, &mut audited(scene, &["retry", "outbox"])).contains("queued 5 rows"));
-    status_with(scene, [0, 2, 3]).await;
+    assert!(exits(0, &mut audited(app, &["retry", "outbox"])).contains("queued 5 rows"));
+    status_with(app, [0, 2, 3]).await;
     let unapproved = [
         "adopt",
         "discard",
@@ -105,18 +102,15 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         "--reason",
         "test",
     ];
-    assert!(exits(10, &mut scene.command(&unapproved)).contains("--approval"));
-    exits(
-        10,
-        &mut audited(scene, &["discard", "outbox", "no-such-row"]),
-    );
-    exits(0, &mut audited(scene, &["discard", "outbox", too_large]));
+    assert!(exits(10, &mut app.command(&unapproved)).contains("--approval"));
+    exits(10, &mut audited(app, &["discard", "outbox", "no-such-row"]));
+    exits(0, &mut audited(app, &["discard", "outbox", too_large]));
     assert_eq!(table.values("b", 4).await, ["1"]);
 
-    scene.create_topic(&new_topic, 1).await;
-    scene.run(&["adopt", "plan", "outbox", "--topic", &new_topic]);
-    exits(0, &mut audited(scene, &["apply", "outbox"]));
-    let released = records(scene, &new_topic, 3).await.into_iter();
+    app.create_topic(&new_topic, 1).await;
+    app.run(&["adopt", "plan", "outbox", "--topic", &new_topic]);
+    exits(0, &mut audited(app, &["apply", "outbox"]));
+    let released = records(app, &new_topic, 3).await.into_iter();
     let released: Vec<_> = released.map(|record| record.value.unwrap()).collect();
     assert_eq!(released, [&b"\"secret\""[..], b"1", b"2"]);
     table.relay.logged("destinations reloaded").await;
@@ -125,24 +119,24 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         !log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"),
         "{log}"
     );
-    exits(0, &mut scene.command(&["adopt", "status"]));
+    exits(0, &mut app.command(&["adopt", "status"]));
     let audit = "countersign.outbox_audit WHERE act IN ('retry_quarantine', 'discard_quarantined_row', 'update_adoption')";
-    assert_eq!(count(&mut scene.connect().await, audit).await, 3);
+    assert_eq!(count(&mut app.connect().await, audit).await, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_wait_during_a_freeze_and_resume_in_order() {
     let mut table = Adopted::new(OUTBOX).await;
-    let gate = |scene: &Scene, action| {
-        scene.run(&["outbox", action, "--reference", "INC-1", "--reason", "test"])
+    let gate = |app: &TestApp, action| {
+        app.run(&["outbox", action, "--reference", "INC-1", "--reason", "test"])
     };
-    gate(&table.scene, "freeze");
+    gate(&table.app, "freeze");
     let rows: Vec<_> = (1..=200)
         .map(|number| format!("ROW(k, {number})"))
         .collect();
     table.run(&rows[..199].join("; ")).await;
-    status_with(&table.scene, [199, 0, 0]).await;
-    gate(&table.scene, "unfreeze");
+    status_with(&table.app, [199, 0, 0]).await;
+    gate(&table.app, "unfreeze");
     table.run(&rows[199]).await;
     let expected: Vec<_> = (1..=200).map(|number| number.to_string()).collect();
     assert_eq!(table.values("k", 200).await, expected);
@@ -154,21 +148,21 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
         "{OUTBOX} PARTITION BY HASH (id); CREATE TABLE part PARTITION OF outbox FOR VALUES WITH (MODULUS 1, REMAINDER 0)"
     );
     let mut table = Adopted::new(&partitioned).await;
-    let mut owner = table.scene.connect().await;
-    assert!(table.scene.run(&["preflight"]).contains("  adopted tables"));
+    let mut owner = table.app.connect().await;
+    assert!(table.app.run(&["preflight"]).contains("  adopted tables"));
     for damage in [
         "ALTER TABLE part DISABLE TRIGGER countersign_adopt",
         "DROP TRIGGER countersign_adopt ON outbox",
     ] {
         execute(&mut owner, damage).await;
-        let said = exits(7, &mut table.scene.command(&["preflight"]));
+        let said = exits(7, &mut table.app.command(&["preflight"]));
         assert!(
             said.contains("! adopted tables: public.outbox: the trigger is missing or disabled"),
             "{said}"
         );
         table.relay.logged("ADOPTION_TRIGGER").await;
         assert!(
-            exits(0, &mut audited(&table.scene, &["apply", "outbox"]))
+            exits(0, &mut audited(&table.app, &["apply", "outbox"]))
                 .contains("restored its trigger")
         );
         table.run("ROW(k, 1)").await;
@@ -179,7 +173,7 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inserts_survive_a_change_of_the_table() {
     let mut table = Adopted::new(OUTBOX).await;
-    let mut owner = table.scene.connect().await;
+    let mut owner = table.app.connect().await;
     execute(
         &mut owner,
         "ALTER TABLE outbox ADD \"odd \"\" column\" point DEFAULT '(1,2)'",
@@ -188,7 +182,7 @@ async fn inserts_survive_a_change_of_the_table() {
     table.run("ROW(k, 1)").await;
     execute(&mut owner, "ALTER TABLE outbox RENAME payload TO body").await;
     table.run("ROW(k, 2)").await;
-    let status = status_with(&table.scene, [0, 1, 0]).await;
+    let status = status_with(&table.app, [0, 1, 0]).await;
     assert_eq!(
         status["quarantine"][0]["reason"],
         "the row has no column payload"
@@ -201,19 +195,19 @@ async fn inserts_survive_a_change_of_the_table() {
         "table.field.event.payload=body",
     ];
     table
-        .scene
+        .app
         .run(&[&["adopt", "plan", "outbox"][..], &settings].concat());
-    exits(0, &mut audited(&table.scene, &["apply", "outbox"]));
+    exits(0, &mut audited(&table.app, &["apply", "outbox"]));
     assert_eq!(table.values("k", 2).await, ["1", "2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_names_every_setting_that_it_cannot_reproduce() {
-    let scene = empty_scene().await;
+    let app = empty_app().await;
     let create = format!(
         "{OUTBOX}; ALTER TABLE outbox ADD amount numeric; CREATE TABLE orders (); CREATE PUBLICATION p FOR ALL TABLES"
     );
-    execute(&mut scene.connect().await, &create).await;
+    execute(&mut app.connect().await, &create).await;
     let properties = [
         ("table.include.list", "public.outbox,public.orders"),
         ("value.converter", "io.confluent.connect.avro.AvroConverter"),
@@ -236,10 +230,10 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
             "amount:header,type:partition",
         ),
     ];
-    let mut config = router_config(&scene, "p", "outbox", &properties);
+    let mut config = router_config(&app, "p", "outbox", &properties);
     config.0.remove("key.converter");
     std::fs::write(
-        scene.path().join("connector.json"),
+        app.path().join("connector.json"),
         json!(config.0).to_string(),
     )
     .unwrap();
@@ -252,7 +246,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         "--topic",
         "t",
     ];
-    let said = exits(1, scene.command(&plan).arg("--json"));
+    let said = exits(1, app.command(&plan).arg("--json"));
     assert!(!said.contains("hunter2"), "{said}");
     let report: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
     let settings = |blocking: bool| {
@@ -286,46 +280,44 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
             vec!["header.converter", "heartbeat.interval.ms"]
         )
     );
-    assert_eq!(std::fs::read_dir(scene.path()).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(app.path()).unwrap().count(), 1);
 
     let config = router_config(
-        &scene,
+        &app,
         "p",
         "outbox",
         &[("column.exclude.list", "public.outbox.amount")],
     );
     std::fs::write(
-        scene.path().join("connector.json"),
+        app.path().join("connector.json"),
         json!(config.0).to_string(),
     )
     .unwrap();
-    assert!(exits(1, &mut scene.command(&plan)).contains("! column.exclude.list"));
+    assert!(exits(1, &mut app.command(&plan)).contains("! column.exclude.list"));
     assert!(
         exits(
             0,
-            scene
-                .command(&plan)
-                .args(["--ignore", "column.exclude.list"])
+            app.command(&plan).args(["--ignore", "column.exclude.list"])
         )
         .contains("? column.exclude.list")
     );
-    scene.run(&["config", "check"]);
-    assert!(exits(1, &mut scene.command(&["adopt", "plan", "absent"])).contains("does not exist"));
+    app.run(&["config", "check"]);
+    assert!(exits(1, &mut app.command(&["adopt", "plan", "absent"])).contains("does not exist"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_without_privileges_is_told_the_one_that_the_command_needs() {
-    let scene = Scene::migrated().await;
-    scene.run(&["migrate"]);
+    let app = TestApp::migrated().await;
+    app.run(&["migrate"]);
     // The database refuses each command before it contacts Kafka Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
-    scene.edit(
+    app.edit(
         "[kafka]",
         &format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]"),
     );
-    execute(&mut scene.connect().await, OUTBOX).await;
-    let user = create_user(&scene, "none", "").await;
+    execute(&mut app.connect().await, OUTBOX).await;
+    let user = create_user(&app, "none", "").await;
     let operator = "needs the role countersign_operator";
     for (command, advice) in [
         ("adopt plan outbox", "GRANT SELECT on the table"),
@@ -333,7 +325,7 @@ async fn a_user_without_privileges_is_told_the_one_that_the_command_needs() {
         ("cutover status", operator),
         ("cdc verify", operator),
     ] {
-        let mut command = scene.command(&command.split(' ').collect::<Vec<_>>());
+        let mut command = app.command(&command.split(' ').collect::<Vec<_>>());
         let error = exits(1, command.env("DATABASE_URL", &user));
         assert!(
             error.contains(advice) && !error.contains("countersign_relay"),
@@ -344,19 +336,19 @@ async fn a_user_without_privileges_is_told_the_one_that_the_command_needs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
-    let scene = empty_scene().await;
+    let app = empty_app().await;
     let table = format!("{OUTBOX}; CREATE PUBLICATION p FOR TABLE outbox");
-    execute(&mut scene.connect().await, &table).await;
-    let config = router_config(&scene, "p", "outbox", &[]);
+    execute(&mut app.connect().await, &table).await;
+    let config = router_config(&app, "p", "outbox", &[]);
     let text = serde_json::to_string_pretty(&json!({"name": "p", "config": config.0})).unwrap();
     let plan = |code, file: &[u8]| {
-        std::fs::write(scene.path().join("connector.json"), file).unwrap();
+        std::fs::write(app.path().join("connector.json"), file).unwrap();
         let arguments = "adopt plan outbox --connector connector.json --topic t".split(' ');
-        exits(code, scene.command(&[]).args(arguments))
+        exits(code, app.command(&[]).args(arguments))
     };
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
     plan(0, text.as_bytes());
-    let written = scene.path().join("adoptions/public.outbox.json");
+    let written = app.path().join("adoptions/public.outbox.json");
     let expected = std::fs::read_to_string(&written).unwrap();
 
     let marked = windows(&text);
@@ -386,10 +378,10 @@ async fn its_contract_cannot_be_retired() {
     let table = Adopted::new(OUTBOX).await;
     let contract: String =
         sqlx::query_scalar("SELECT contract_id || '.v1' FROM countersign.outbox_contract")
-            .fetch_one(&mut table.scene.connect().await)
+            .fetch_one(&mut table.app.connect().await)
             .await
             .unwrap();
-    let output = table.scene.output(&[
+    let output = table.app.output(&[
         "contracts",
         "retire",
         &contract,

@@ -1,8 +1,8 @@
 //! A production connector as the publication authority.
 
+use crate::app::eventually;
 use crate::cdc_fixture::{ALLOW, CdcOutbox, PAYLOAD, refusal};
 use crate::connect::{read, records};
-use crate::scene::eventually;
 use crate::second_operator::approve_erasure;
 use application_core::debezium::cdc::CdcStatus;
 use application_core::history::ports::topic_reader::ReadFrom;
@@ -15,7 +15,7 @@ const REMOVE_OLD: &str = "SELECT countersign.remove_old('0 s', 100)";
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let (scene, cdc) = (&outbox.scene, &outbox.cdc);
+    let (app, cdc) = (&outbox.app, &outbox.cdc);
     outbox.append(&["history"]).await;
     cdc.prepare(Production).await.unwrap();
     outbox.stream().await;
@@ -71,7 +71,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         .await;
     outbox.cover().await;
     assert_eq!(outbox.published(3).await, ["first", "held", "migrated"]);
-    let heartbeats = records(scene, &format!("{}.heartbeat", scene.topic), 1).await;
+    let heartbeats = records(app, &format!("{}.heartbeat", app.topic), 1).await;
     assert!(
         heartbeats
             .iter()
@@ -94,14 +94,14 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
             "SELECT countersign.append('shop.order.placed', 'same', '{PAYLOAD}', {sequence}, event_id => 'sequence-{sequence}')"
         )
     };
-    let mut slow = scene.connect().await;
+    let mut slow = app.connect().await;
     slow.execute(AssertSqlSafe(format!("BEGIN; {}", append(1))))
         .await
         .unwrap();
     outbox.sql(&append(2)).await;
     slow.execute("COMMIT").await.unwrap();
     outbox.cover().await;
-    let all = read(scene, &scene.topic, ReadFrom::Beginning).await;
+    let all = read(app, &app.topic, ReadFrom::Beginning).await;
     let ids = all
         .iter()
         .filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
@@ -113,7 +113,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         0,
         &format!("events erase --aggregate same --key gone {why}"),
     );
-    approve_erasure(scene, "gone").await;
+    approve_erasure(app, "gone").await;
     let erased = outbox.json(0, &format!("erasures apply gone {why}"));
     assert!(
         erased["erased"]["events"] == 2 && erased["offsets"] == 2,
@@ -128,14 +128,14 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_what_it_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
-    let (scene, name) = (&outbox.scene, &outbox.scene.topic);
+    let (app, name) = (&outbox.app, &outbox.app.topic);
     outbox.append(&["unvalidated"]).await;
     outbox
         .sql(&format!(
             "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
         ))
         .await;
-    scene.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
+    app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
     let report = outbox.expect(7, "cdc verify");
     for blocker in [
         "cdc.ordered-contracts",
@@ -145,7 +145,7 @@ async fn refuses_what_it_cannot_publish_faithfully() {
     ] {
         assert!(report.contains(blocker), "{report}");
     }
-    scene.edit(
+    app.edit(
         "heartbeat-topic = 'no-such-topic'",
         "ordered-contracts = 'allow'",
     );
@@ -215,7 +215,7 @@ async fn refuses_what_it_cannot_publish_faithfully() {
     outbox.sql(ordered).await;
     for (change, problem) in [
         (
-            bind("shop-events", &outbox.scene.topic, "cloudevents"),
+            bind("shop-events", &outbox.app.topic, "cloudevents"),
             "only the envelope format",
         ),
         (
@@ -293,7 +293,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     assert_eq!(outbox.published(1).await, ["poison"]);
     eventually("no finding remains", async || {
         outbox
-            .scene
+            .app
             .output(&["cdc", "verify"])
             .status
             .success()
@@ -317,7 +317,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
 
     // Each change is rolled back after the check has seen it.
-    let mut connection = outbox.scene.connect().await;
+    let mut connection = outbox.app.connect().await;
     for change in [
         format!("DROP PUBLICATION {name}"),
         format!("ALTER PUBLICATION {name} SET (publish = 'insert, delete')"),

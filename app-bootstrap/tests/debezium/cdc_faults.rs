@@ -1,10 +1,10 @@
 //! The connector's own Kafka login, and the crash of its worker.
 
+use crate::app::{TestApp, within};
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::connect::{CONNECT_LIMIT, Connect, read, records, start_worker};
 use crate::cutover_acls::rights::Operation::{Describe, DescribeConfigs, Read, Write};
 use crate::cutover_acls::{broker, rights};
-use crate::scene::{Scene, within};
 use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use std::path::Path;
@@ -23,9 +23,9 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         .strip_prefix("secret://file")
         .unwrap();
     let mut worker = start_worker(&address.to_string());
-    let scene = Scene::at(address.to_string()).await;
-    let connect = Connect::at(&scene, format!("http://{}", worker.url().await));
-    let mut outbox = CdcOutbox::on(scene, connect, ALLOW).await;
+    let app = TestApp::at(address.to_string()).await;
+    let connect = Connect::at(&app, format!("http://{}", worker.url().await));
+    let mut outbox = CdcOutbox::on(app, connect, ALLOW).await;
     let jaas = format!(
         "org.apache.kafka.common.security.plain.PlainLoginModule required username=\"{USER}\" password=\"secret\";"
     );
@@ -42,7 +42,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .0
             .insert(format!("producer.override.{key}"), value.to_owned());
     }
-    let (scene, topic) = (&outbox.scene, &outbox.scene.topic);
+    let (app, topic) = (&outbox.app, &outbox.app.topic);
     rights::grant(
         address,
         "ANONYMOUS",
@@ -51,7 +51,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     );
     rights::grant(address, USER, topic, &[Describe]);
     // Metadata is applied in order, so the ACLs are in force once this topic exists.
-    scene.create_topic("after-acls", 1).await;
+    app.create_topic("after-acls", 1).await;
     assert!(
         outbox
             .expect(7, "preflight")
@@ -88,7 +88,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     rights::grant(address, USER, topic, &[Write]);
     // The relay restarts the task, and is ready although it may not write itself.
     let relay = outbox.serve();
-    let partition = records(scene, topic, 1).await[0].partition;
+    let partition = records(app, topic, 1).await[0].partition;
     outbox.cover().await;
     outbox.health(true, None).await;
     relay.stop().await;
@@ -101,7 +101,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let offsets = format!("connect-{}-offsets", worker.address().port());
     let limit_offset_size = async |bytes: &str| {
         let settings = [("cleanup.policy", "compact"), ("max.message.bytes", bytes)];
-        scene.topic_named(&offsets).configure(&settings).await;
+        app.topic_named(&offsets).configure(&settings).await;
     };
     limit_offset_size("64").await;
     within(CONNECT_LIMIT, "an offset commit fails", async || {
@@ -128,7 +128,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     worker.start_again().await;
     assert!(report.contains("Kafka Connect is unavailable"), "{report}");
     assert_eq!(outbox.published(3).await, ["denied", "twice", "twice"]);
-    let mut copies = read(scene, topic, ReadFrom::Beginning).await;
+    let mut copies = read(app, topic, ReadFrom::Beginning).await;
     copies.retain(|record| record.header("id") == Some("twice"));
     assert_eq!(
         (&copies[0].key, &copies[0].value),

@@ -1,8 +1,8 @@
 //! Lost slots, lost WAL and failovers, and the backfill that follows them.
 
+use crate::app::{TestApp, environment, eventually, get, within};
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::connect::{CONNECT_LIMIT, Connect};
-use crate::scene::{Scene, environment, eventually, get, within};
 use crate::server::Server;
 use domain_core::cdc::ConnectorRole::Production;
 use domain_core::cdc::GapCause;
@@ -33,13 +33,13 @@ async fn gap(outbox: &CdcOutbox) -> GapCause {
 }
 
 async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
-    let scene = Scene::on(
+    let app = TestApp::on(
         server.url().await,
         environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
     )
     .await;
-    let connect = Connect::new(&scene).await;
-    CdcOutbox::on(scene, connect, &format!("{ALLOW}\n{extra}")).await
+    let connect = Connect::new(&app).await;
+    CdcOutbox::on(app, connect, &format!("{ALLOW}\n{extra}")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,7 +50,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         .local_addr()
         .unwrap()
         .to_string();
-    outbox.scene.edit(
+    outbox.app.edit(
         "[kafka]",
         &format!("[metrics]\nlisten = '{address}'\n\n[kafka]"),
     );
@@ -94,7 +94,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         .await;
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
     metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
-    let status = outbox.scene.output(&["outbox", "status"]).stdout;
+    let status = outbox.app.output(&["outbox", "status"]).stdout;
     assert!(
         String::from_utf8(status)
             .unwrap()
@@ -165,7 +165,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let name = outbox.activate().await;
     outbox.stream().await;
     outbox.stop().await;
-    outbox.scene.append(0..1_200).await;
+    outbox.app.append(0..1_200).await;
     outbox
         .sql(&format!("SELECT pg_drop_replication_slot('{name}')"))
         .await;
@@ -204,7 +204,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     let ends = outbox
         .cdc
         .topics
-        .end_offsets(&outbox.scene.topic)
+        .end_offsets(&outbox.app.topic)
         .await
         .unwrap();
     outbox
@@ -305,9 +305,9 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
 async fn a_relay_without_cdc_settings_is_not_ready_under_cdc() {
     let outbox = CdcOutbox::new(ALLOW).await;
     outbox.activate().await;
-    let profile = std::fs::read_to_string(outbox.scene.path().join("countersign.toml")).unwrap();
+    let profile = std::fs::read_to_string(outbox.app.path().join("countersign.toml")).unwrap();
     let table = &profile[profile.find("[cdc]").unwrap()..profile.find("[kafka]").unwrap()];
-    outbox.scene.edit(table, "");
+    outbox.app.edit(table, "");
     let _relay = outbox.serve();
     outbox.health(false, Some("without a [cdc] section")).await;
 }

@@ -1,7 +1,7 @@
 //! The Kafka Connect client and the topic reader against the real services.
 
+use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, read, reader, records, source_config};
-use crate::scene::{Scene, within};
 use application_core::debezium::ports::connect::{
     ConnectError, ConnectorAction, KafkaConnect as _,
 };
@@ -11,13 +11,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manages_a_connector_and_reads_its_topic() {
-    let scene = Scene::new().await;
-    let connect = Connect::new(&scene).await;
-    let (client, name) = (&connect.client, scene.topic.as_str());
-    let mut database = scene.connect().await;
+    let app = TestApp::new().await;
+    let connect = Connect::new(&app).await;
+    let (client, name) = (&connect.client, app.topic.as_str());
+    let mut database = app.connect().await;
     let table = "CREATE TABLE outbox (id text PRIMARY KEY, aggregatetype text, aggregateid text, payload text)";
     sqlx::query(table).execute(&mut database).await.unwrap();
-    let mut config = source_config(&scene, name);
+    let mut config = source_config(&app, name);
     for (key, value) in [
         ("name", name),
         (
@@ -55,21 +55,18 @@ async fn manages_a_connector_and_reads_its_topic() {
     assert_eq!(client.config(name).await, Ok(Some(config)));
     let insert = "INSERT INTO outbox VALUES ('e1', 't', 'k', 'one'), ('e2', 't', 'k', NULL)";
     sqlx::query(insert).execute(&mut database).await.unwrap();
-    let found = records(&scene, name, 2).await;
+    let found = records(&app, name, 2).await;
     assert_eq!(found[0].header("id"), Some("e1"));
     assert_eq!(found[0].key.as_deref(), Some(&b"k"[..]));
     assert_eq!(found[0].value.as_deref(), Some(&b"one"[..]));
     assert_eq!(found[1].value, None);
     let after_first = ReadFrom::Offsets([(found[0].partition, 1)].into());
-    assert_eq!(read(&scene, name, after_first).await, found[1..]);
+    assert_eq!(read(&app, name, after_first).await, found[1..]);
     let time = found[0].timestamp.unwrap();
-    assert_eq!(read(&scene, name, ReadFrom::Time(time)).await, found);
-    assert_eq!(
-        read(&scene, name, ReadFrom::Time(time + 3_600_000)).await,
-        []
-    );
+    assert_eq!(read(&app, name, ReadFrom::Time(time)).await, found);
+    assert_eq!(read(&app, name, ReadFrom::Time(time + 3_600_000)).await, []);
     let absent = format!("{name}_absent");
-    let error = reader(&scene).end_offsets(&absent).await;
+    let error = reader(&app).end_offsets(&absent).await;
     assert_eq!(error, Err(TopicReadError::Missing(absent)));
 
     client.apply(name, ConnectorAction::Stop).await.unwrap();

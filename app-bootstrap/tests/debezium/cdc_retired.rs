@@ -10,7 +10,7 @@ const APPEND: &str = "SELECT countersign.append('shop.old', 'a', '{}')";
 
 /// Publishes a second destination, and returns the name of its topic.
 async fn publish_old(outbox: &CdcOutbox, format: &str) -> String {
-    let topic = format!("{}.old", outbox.scene.topic);
+    let topic = format!("{}.old", outbox.app.topic);
     outbox.sql(&format!(
         "SELECT countersign.publish_binding('old', '{topic}', 1, 1000000, 'optional', '{format}', 'hash');
          SELECT countersign.publish_contract('shop.old', 1, 'old', 'order', true, '1 day', 'internal', '{{}}')"
@@ -25,10 +25,10 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     outbox.expect(7, "cdc verify");
     outbox.expect(0, RETIRE);
     outbox.expect(0, "cdc verify");
-    let store = PostgresStore::at(&outbox.scene.url, false, 1).unwrap();
+    let store = PostgresStore::at(&outbox.app.url, false, 1).unwrap();
     assert_eq!(
         store.outbox_facts().await.unwrap().topics,
-        [outbox.scene.topic.as_str()]
+        [outbox.app.topic.as_str()]
     );
 
     outbox.activate().await;
@@ -42,13 +42,13 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
 async fn events_are_confirmed_after_a_retired_topic_is_deleted() {
     let outbox = CdcOutbox::new(ALLOW).await;
     let topic = publish_old(&outbox, "envelope").await;
-    outbox.scene.create_topic(&topic, 1).await;
+    outbox.app.create_topic(&topic, 1).await;
     outbox.activate().await;
     outbox.sql(APPEND).await;
     outbox.stream().await;
     outbox.cdc.confirm(Production).await.unwrap();
     outbox.expect(0, RETIRE);
-    outbox.scene.topic_named(&topic).delete().await;
+    outbox.app.topic_named(&topic).delete().await;
 
     outbox.append(&["later"]).await;
     // This also checks that the connector's expected routes are unchanged.

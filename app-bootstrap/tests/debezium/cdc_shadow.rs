@@ -1,8 +1,8 @@
 //! The shadow connector, and the parity of Debezium's records with the relay's.
 
+use crate::app::within;
 use crate::cdc_fixture::{CdcOutbox, PAYLOAD};
 use crate::connect::{CONNECT_LIMIT, read, records};
-use crate::scene::within;
 use application_core::history::ports::topic_reader::{ReadFrom, TopicRecord};
 use domain_core::cdc::ConnectorRole::Shadow;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -21,7 +21,7 @@ fn content(mut record: TopicRecord) -> impl PartialEq + std::fmt::Debug {
 #[tokio::test(flavor = "multi_thread")]
 async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     let outbox = CdcOutbox::new("").await;
-    let (scene, topic) = (&outbox.scene, format!("{}.shadow", outbox.scene.topic));
+    let (app, topic) = (&outbox.app, format!("{}.shadow", outbox.app.topic));
     let stamped = "SELECT count(*) FROM countersign.outbox_event \
                     WHERE num_nonnulls(dispatch_authority, publication_epoch, cdc_destination, cdc_timestamp) > 0";
     outbox.append(&["history"]).await;
@@ -34,7 +34,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         .as_str()
         .unwrap()
         .to_owned();
-    scene.append(0..20).await;
+    app.append(0..20).await;
     // Incompressible text, so that the envelope is stored out of line.
     outbox
         .sql(
@@ -53,11 +53,11 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         json!({"matched": 22, "mismatched": 0, "missing": 0})
     );
 
-    let relay = scene.serve();
-    let mut relayed = records(scene, &scene.topic, 23).await;
+    let relay = app.serve();
+    let mut relayed = records(app, &app.topic, 23).await;
     relay.stop().await;
     relayed.retain(|record| record.header("id") != Some("history"));
-    let shadowed = read(scene, &topic, ReadFrom::Beginning).await;
+    let shadowed = read(app, &topic, ReadFrom::Beginning).await;
     let dated = shadowed
         .iter()
         .find(|record| record.header("id") == Some("007"))
@@ -104,7 +104,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         .value("SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = 'altered'")
         .await;
     let producer: FutureProducer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
     let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'rekeyed'";
@@ -180,7 +180,7 @@ async fn maps_a_partitioned_table_through_its_root() {
         )
         .await;
     outbox.expect(0, "cdc shadow start");
-    outbox.scene.append(0..10).await;
+    outbox.app.append(0..10).await;
     assert_eq!(
         outbox
             .value("SELECT count(DISTINCT tableoid) FROM countersign.outbox_event")

@@ -1,15 +1,15 @@
 //! Cutovers between the relay and Debezium under load: crashes, aborts, rollback and recovery.
 
+use crate::app::within;
 use crate::connect::{CONNECT_LIMIT, read};
 use crate::cutover_fixture::{Load, Outbox, id, is_from_connector, sentinel_topic};
-use crate::scene::within;
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use application_core::history::ports::topic_reader::ReadFrom;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(crate) async fn load(outbox: &Outbox) -> Load {
-    Load::start(&outbox.scene, 2, Duration::from_millis(40)).await
+    Load::start(&outbox.app, 2, Duration::from_millis(40)).await
 }
 
 /// Kills the runner after each step's effect, and again after the step is recorded. Each run resumes the one before.
@@ -89,9 +89,9 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
             "NOT EXISTS (SELECT FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED')",
         )
         .await;
-    let export = outbox.scene.run(&["audit", "export"]);
-    std::fs::write(outbox.scene.path().join("audit"), export).unwrap();
-    outbox.scene.run(&["audit", "verify", "audit", "audit"]);
+    let export = outbox.app.run(&["audit", "export"]);
+    std::fs::write(outbox.app.path().join("audit"), export).unwrap();
+    outbox.app.run(&["audit", "verify", "audit", "audit"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,8 +111,8 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
     let by_connector: Vec<_> = by_connector.map(id).collect();
     assert_eq!(by_connector.len(), BTreeSet::from_iter(&by_connector).len());
 
-    let scene = &outbox.scene;
-    let sentinels = read(scene, &sentinel_topic(scene), ReadFrom::Beginning).await;
+    let app = &outbox.app;
+    let sentinels = read(app, &sentinel_topic(app), ReadFrom::Beginning).await;
     let sentinels = sentinels.iter().map(|record| {
         let id = id(record).trim_end_matches(|sign: char| sign.is_ascii_digit() || sign == '-');
         (id, is_from_connector(record))
@@ -132,7 +132,7 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
         ]
     );
     // The sentinel's contract is in the database only, which must not disturb a deployment.
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,7 +189,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let outbox = Outbox::new().await;
     outbox.cut_over("--to cdc");
     let load = load(&outbox).await;
-    crate::connect::records(&outbox.scene, &outbox.scene.topic, 10).await;
+    crate::connect::records(&outbox.app, &outbox.app.topic, 10).await;
     let slot = stop_connector(&outbox).await;
     outbox
         .value(&format!("pg_drop_replication_slot('{slot}')"))
@@ -224,7 +224,7 @@ async fn recovers_while_kafka_connect_is_unreachable() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unreachable = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-    outbox.scene.edit(&outbox.connect.url, &unreachable);
+    outbox.app.edit(&outbox.connect.url, &unreachable);
 
     outbox.cut_over("--to polling --recover");
     let client = &outbox.connect.client;

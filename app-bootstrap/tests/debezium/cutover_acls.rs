@@ -1,9 +1,9 @@
 //! Cutovers on a broker that enforces ACLs, where the relay and the connector are different principals.
 
+use crate::app::{TestApp, eventually, within};
 use crate::connect::{CONNECT_LIMIT, Connect, start_worker};
 use crate::cutover::load;
 use crate::cutover_fixture::{Outbox, sentinel_topic};
-use crate::scene::{Scene, eventually, within};
 use rights::Operation::{Describe, DescribeConfigs, Read, Write};
 use std::fs;
 use std::net::SocketAddr;
@@ -68,11 +68,11 @@ group.initial.rebalance.delay.ms=0
 async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let (_broker, address, login) = broker().await;
     let mut worker = start_worker(&address.to_string());
-    let scene = Scene::at(address.to_string()).await;
-    let connect = Connect::at(&scene, format!("http://{}", worker.url().await));
-    Outbox::set_up(&scene, &connect).await;
-    scene.edit(&format!("brokers = [\"{address}\"]"), &login);
-    let topics = [scene.topic.clone(), sentinel_topic(&scene)];
+    let app = TestApp::at(address.to_string()).await;
+    let connect = Connect::at(&app, format!("http://{}", worker.url().await));
+    Outbox::set_up(&app, &connect).await;
+    app.edit(&format!("brokers = [\"{address}\"]"), &login);
+    let topics = [app.topic.clone(), sentinel_topic(&app)];
     for topic in &topics {
         for user in [RELAY, CONNECTOR] {
             rights::grant(
@@ -93,18 +93,18 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
             .iter()
             .for_each(|topic| rights::revoke(address, user, topic, &[Write]))
     };
-    let outbox = Outbox::start(scene, connect).await;
+    let outbox = Outbox::start(app, connect).await;
     let load = load(&outbox).await;
     let principal = format!("--connector-principal User:{CONNECTOR}");
     let output = outbox.expect(10, &format!("cutover plan --to cdc {principal}"));
     assert!(output.contains("both publishers may write"), "{output}");
     revoke(CONNECTOR);
     // Metadata is applied in order, so the revocation is in force once this topic exists.
-    outbox.scene.create_topic("revoked", 1).await;
+    outbox.app.create_topic("revoked", 1).await;
 
     for (to, old, new) in [("cdc", RELAY, CONNECTOR), ("polling", CONNECTOR, RELAY)] {
         outbox.approved(&format!("--to {to} {principal}"));
-        let log = outbox.scene.path().join("cutover.log");
+        let log = outbox.app.path().join("cutover.log");
         let mut runner = outbox.command("cutover run");
         let mut runner = runner
             .stderr(fs::File::create(&log).unwrap())
@@ -133,7 +133,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         load.advance().await;
         // A relay without Write is healthy while the connector is the publisher.
         eventually("the relay is ready", async || {
-            (outbox.scene.described().first()?["ready"] == true).then_some(())
+            (outbox.app.described().first()?["ready"] == true).then_some(())
         })
         .await;
         if to == "cdc" {
@@ -147,7 +147,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let verify = "outbox verify --destination shop-events";
     outbox.expect(0, verify);
     rights::revoke(address, RELAY, &topics[0], &[Read]);
-    outbox.scene.create_topic("unreadable", 1).await;
+    outbox.app.create_topic("unreadable", 1).await;
     let output = outbox.expect(1, verify);
     assert!(output.contains("Read"), "{output}");
 }

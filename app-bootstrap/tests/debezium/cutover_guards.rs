@@ -1,8 +1,8 @@
 //! What keeps a cutover safe: approval, one runner, the freeze limit, the epoch fence and the reports of a dead runner.
 
+use crate::app::signal;
 use crate::cutover::load;
 use crate::cutover_fixture::{Outbox, append, id, is_from_connector, sqlstate, text};
-use crate::scene::signal;
 use sqlx::Executor as _;
 use std::process::Stdio;
 use tokio::task::block_in_place;
@@ -47,8 +47,8 @@ async fn needs_an_approval_and_audits_every_transition() {
     outbox.expect(0, "outbox freeze");
     // The documented privileges are enough.
     let (user, mut admin) = (
-        format!("{}_cutover", outbox.scene.topic),
-        outbox.scene.connect().await,
+        format!("{}_cutover", outbox.app.topic),
+        outbox.app.connect().await,
     );
     let create = format!(
         "CREATE ROLE {user} LOGIN REPLICATION PASSWORD 'secret' IN ROLE countersign_operator"
@@ -56,7 +56,7 @@ async fn needs_an_approval_and_audits_every_transition() {
     admin.execute(sqlx::AssertSqlSafe(create)).await.unwrap();
     let url = format!(
         "postgres://{user}:secret@{}",
-        outbox.scene.url.rsplit_once('@').unwrap().1
+        outbox.app.url.rsplit_once('@').unwrap().1
     );
     let as_operator = |line| {
         let output = block_in_place(|| {
@@ -143,7 +143,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.approved("--to cdc");
     outbox.kill_after("drain:recorded", "cutover run");
     outbox.relay.logged("CUTOVER_STALLED").await;
-    let status = outbox.scene.run(&["outbox", "status"]);
+    let status = outbox.app.run(&["outbox", "status"]);
     for part in [
         "CUTOVER_STALLED",
         "it has frozen appends",
@@ -152,7 +152,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
         assert!(status.contains(part), "{status}");
     }
     assert_eq!(
-        outbox.scene.output(&["cutover", "status"]).status.code(),
+        outbox.app.output(&["cutover", "status"]).status.code(),
         Some(7)
     );
     let output = outbox.expect(10, "outbox epoch --expected 1 CDC");
@@ -164,7 +164,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.expect(0, "cutover run");
     assert!(
         !outbox
-            .scene
+            .app
             .run(&["outbox", "status"])
             .contains("CUTOVER_STALLED")
     );
@@ -184,9 +184,9 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     outbox.kill_after("catch-up:recorded", "cutover run");
     let stale_ticket = outbox.status()["run"].clone();
     let [mut snapshot, mut idle, mut open] = [
-        outbox.scene.connect().await,
-        outbox.scene.connect().await,
-        outbox.scene.connect().await,
+        outbox.app.connect().await,
+        outbox.app.connect().await,
+        outbox.app.connect().await,
     ];
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM countersign.outbox_route";
     snapshot.execute(begin).await.unwrap();
@@ -206,7 +206,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
         .until("SELECT progress LIKE '%still open%' FROM countersign.cutover")
         .await;
     let commit = format!("SELECT countersign.commit_cutover(1, {stale_ticket})");
-    let mut other = outbox.scene.connect().await;
+    let mut other = outbox.app.connect().await;
     let error = other
         .execute(sqlx::AssertSqlSafe(commit))
         .await
@@ -220,7 +220,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     assert_eq!(sqlstate(&error), "40001");
     let after = append(&mut idle, "after").await.unwrap();
     idle.execute("COMMIT").await.unwrap();
-    let records = crate::connect::records(&outbox.scene, &outbox.scene.topic, 2).await;
+    let records = crate::connect::records(&outbox.app, &outbox.app.topic, 2).await;
     let records = records
         .iter()
         .map(|record| (id(record), is_from_connector(record)));

@@ -1,7 +1,7 @@
 //! The Rust consumer reads what Debezium's outbox event router writes with each converter.
 
+use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records, source_config};
-use crate::scene::{Scene, within};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Mapping, Received};
 use serde::{Deserialize, Serialize};
@@ -56,16 +56,16 @@ async fn note(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_each_routed_event_once_whatever_the_converter() {
-    let scene = Scene::ready().await;
-    let pool = PgPool::connect(&scene.url).await.unwrap();
+    let app = TestApp::ready().await;
+    let pool = PgPool::connect(&app.url).await.unwrap();
     let tables = "CREATE TABLE outbox_text (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text DEFAULT 'appointment', \
                                             aggregateid text, type text, payload jsonb); \
                   CREATE TABLE outbox_expanded (LIKE outbox_text INCLUDING ALL); CREATE TABLE effect (what text)";
     pool.execute(tables).await.unwrap();
-    let connect = Connect::new(&scene).await;
+    let connect = Connect::new(&app).await;
     for (number, (table, converter, schemas, expand)) in CONNECTORS.into_iter().enumerate() {
-        let name = format!("{}_{number}", scene.topic);
-        let mut config = source_config(&scene, &name);
+        let name = format!("{}_{number}", app.topic);
+        let mut config = source_config(&app, &name);
         let table = format!("public.outbox_{table}");
         let router = [
             ("table.include.list", table.as_str()),
@@ -75,7 +75,7 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
                 "transforms.outbox.type",
                 "io.debezium.transforms.outbox.EventRouter",
             ),
-            ("transforms.outbox.route.topic.replacement", &scene.topic),
+            ("transforms.outbox.route.topic.replacement", &app.topic),
             (
                 "transforms.outbox.table.fields.additional.placement",
                 "type:header:eventType",
@@ -99,14 +99,12 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
         );
         pool.execute(AssertSqlSafe(insert)).await.unwrap();
     }
-    let written = records(&scene, &scene.topic, 3 * CONNECTORS.len())
-        .await
-        .len();
+    let written = records(&app, &app.topic, 3 * CONNECTORS.len()).await.len();
 
     let mapping = Mapping::default()
         .event_type("Booked", "clinic.booked.v2")
         .tombstones("clinic.erased");
-    let brokers: Vec<_> = scene.brokers.split(',').collect();
+    let brokers: Vec<_> = app.brokers.split(',').collect();
     let consumer = Consumer::new("clinic", &pool)
         .mapping(mapping)
         .on(|tx, booked: Received<Booked>| {
@@ -131,7 +129,7 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
         })
         .subscribe(Configuration::new(
             Connection::plaintext(&brokers),
-            &scene.topic,
+            &app.topic,
         ))
         .unwrap();
     let consumed = within(CONNECT_LIMIT, "every record is consumed", async || {

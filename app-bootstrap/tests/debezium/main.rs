@@ -28,5 +28,5 @@ mod formats_router;
 
 use testkit::debezium::{cdc_fixture, connect, cutover_fixture};
 use testkit::server;
-use testkit::service::{scene, second_operator};
+use testkit::service::{app, second_operator};
 use testkit::wait::pass;

@@ -3,7 +3,7 @@
 //! Invariant: the rules are those that are shipped; only their times are shorter. Each alert is silent before its fault,
 //! and after it, and the shipped dashboard has shown something in each of its panels.
 
-use crate::scene::{Scene, Serving, environment, eventually, get, within};
+use crate::app::{Serving, TestApp, environment, eventually, get, within};
 use crate::server::{Server, go_on, stop};
 use sqlx::PgConnection;
 use std::collections::BTreeSet;
@@ -37,43 +37,43 @@ const HURRY: [(&str, &str); 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     let mut kafka = Server::start("kafka", &[]);
-    let scene = Scene::on(
+    let app = TestApp::on(
         environment("COUNTERSIGN_TEST_POSTGRES_URL"),
         kafka.url().await,
     )
     .await;
-    scene.prepare();
+    app.prepare();
     let (relay_at, watch_at) = (free_address(), free_address());
     let listen = format!(
         "[metrics]\nlisten = \"{relay_at}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
     );
-    scene.edit("[kafka]", &listen);
-    let watch = Prometheus::start(&scene, &relay_at, &watch_at);
+    app.edit("[kafka]", &listen);
+    let watch = Prometheus::start(&app, &relay_at, &watch_at);
     watch.fires("CountersignDown", "DOWN").await;
 
-    let relay = scene.serve_fast();
-    scene.append(0..10).await;
-    scene.records(10).await;
+    let relay = app.serve_fast();
+    app.append(0..10).await;
+    app.records(10).await;
     watch.is_silent().await;
 
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
     sqlx::query(append)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
     watch.fires("CountersignTrouble", "TROUBLE").await;
-    decide(&scene, &["events", "skip", "bad", "--approval", "CHG-1"]);
+    decide(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
     watch.is_silent().await;
 
-    decide(&scene, &["outbox", "fence", "--everything"]);
+    decide(&app, &["outbox", "fence", "--everything"]);
     watch.fires("CountersignHeldBack", "FENCED").await;
-    scene.append(0..1).await;
+    app.append(0..1).await;
     watch.fires("CountersignBacklog", "BACKLOG_AGE").await;
-    decide(&scene, &["outbox", "lift", "--everything"]);
+    decide(&app, &["outbox", "lift", "--everything"]);
     watch.is_silent().await;
 
     // A relay that was stopped for longer than its lease writes too late, once it goes on.
-    let other = hang_while_it_sends(&scene, &relay, &kafka).await;
+    let other = hang_while_it_sends(&app, &relay, &kafka).await;
     watch.fires("CountersignLeaseLapsed", "LEASE_LAPSED").await;
     drop(other);
     watch.is_silent().await;
@@ -81,7 +81,7 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     // Nobody knows what became of events whose broker fell silent; once is no alert.
     for _ in 0..2 {
         let before = unanswered(&relay_at).unwrap();
-        let mut session = hand_over(&scene, &kafka).await;
+        let mut session = hand_over(&app, &kafka).await;
         within(PATIENCE, "the deadline of a window", async || {
             (unanswered(&relay_at)? > before).then_some(())
         })
@@ -93,7 +93,7 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
         .fires("CountersignIndeterminate", "INDETERMINATE")
         .await;
     kafka.kill().await;
-    scene.append(0..10).await;
+    app.append(0..10).await;
     watch
         .fires("CountersignStandsStill", "BROKER_UNAVAILABLE")
         .await;
@@ -119,24 +119,24 @@ fn unanswered(relay: &str) -> Option<u32> {
 }
 
 /// Decides as a runbook says.
-fn decide(scene: &Scene, what: &[&str]) {
-    scene.run(&[what, &["--reference", "INC-1", "--reason", "a test"]].concat());
+fn decide(app: &TestApp, what: &[&str]) {
+    app.run(&[what, &["--reference", "INC-1", "--reason", "a test"]].concat());
 }
 
 /// The relay is stopped before it can write down what became of a window.
-async fn hang_while_it_sends(scene: &Scene, relay: &Serving, kafka: &Server) -> Serving {
-    let mut session = hand_over(scene, kafka).await;
+async fn hang_while_it_sends(app: &TestApp, relay: &Serving, kafka: &Server) -> Serving {
+    let mut session = hand_over(app, kafka).await;
     stop(relay.id()).await;
     go_on(kafka.id());
-    let profile = std::fs::read_to_string(scene.path().join("countersign.toml")).unwrap();
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     let (quiet, _) = profile.split_once("[metrics]").unwrap();
     let (_, kafka) = profile.split_once("[relay]").unwrap();
     std::fs::write(
-        scene.path().join("other.toml"),
+        app.path().join("other.toml"),
         format!("{quiet}[relay]{kafka}"),
     )
     .unwrap();
-    let other = scene.serve_profile("other.toml");
+    let other = app.serve_profile("other.toml");
     // It has the lanes of the one that is not heard of, and sends anew what nobody recorded.
     all_are_sent(&mut session).await;
     go_on(relay.id());
@@ -144,10 +144,10 @@ async fn hang_while_it_sends(scene: &Scene, relay: &Serving, kafka: &Server) -> 
 }
 
 /// The relay sends events to a broker that is stopped and does not answer.
-async fn hand_over(scene: &Scene, kafka: &Server) -> PgConnection {
+async fn hand_over(app: &TestApp, kafka: &Server) -> PgConnection {
     stop(kafka.id()).await;
-    scene.append(0..10).await;
-    let mut session = scene.connect().await;
+    app.append(0..10).await;
+    let mut session = app.connect().await;
     let open = "SELECT count(*) FROM countersign.outbox_window o WHERE phase = 'OPENED'
         AND NOT EXISTS (SELECT FROM countersign.outbox_window s WHERE s.phase = 'SETTLED' AND s.window_id = o.window_id)";
     eventually("a window is open", async || {
@@ -182,7 +182,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn start(scene: &Scene, relay: &str, address: &str) -> Self {
+    fn start(app: &TestApp, relay: &str, address: &str) -> Self {
         let rules = HURRY.iter().fold(RULES.to_owned(), |rules, (slow, quick)| {
             assert!(rules.contains(slow), "{slow}");
             rules.replace(slow, quick)
@@ -191,11 +191,11 @@ impl Prometheus {
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [alerts.yml]\n\
              scrape_configs: [{{job_name: countersign, static_configs: [{{targets: ['{relay}']}}]}}]\n"
         );
-        std::fs::write(scene.path().join("alerts.yml"), rules).unwrap();
-        std::fs::write(scene.path().join("prometheus.yml"), config).unwrap();
-        let log = File::create(scene.path().join("prometheus.log")).unwrap();
+        std::fs::write(app.path().join("alerts.yml"), rules).unwrap();
+        std::fs::write(app.path().join("prometheus.yml"), config).unwrap();
+        let log = File::create(app.path().join("prometheus.log")).unwrap();
         let child = Command::new("prometheus")
-            .current_dir(scene.path())
+            .current_dir(app.path())
             .args([
                 "--config.file=prometheus.yml",
                 "--storage.tsdb.path=metrics",

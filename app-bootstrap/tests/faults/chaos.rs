@@ -5,11 +5,11 @@
 //! the outbox is in trouble, and nobody acted.
 
 use crate::account::account;
+use crate::app::{Serving, TestApp, within};
 use crate::consumers::{Consumers, is_one};
 use crate::evidence::{
     KEEP_DISCREPANCIES, assert_no_discrepancy, committed, number, number_of, topic,
 };
-use crate::scene::{Scene, Serving, within};
 use crate::server::{Server, go_on, is_stopped, stop};
 use crate::writers::{BUSY, Writers, prepare};
 use crate::{Bounds, Choices, pass};
@@ -64,27 +64,26 @@ async fn every_event_is_accounted_for_whatever_fails() {
     let mut choices = Choices(bounds.seed);
     let mut database = Server::start("postgres", &[]);
     let mut broker = Server::start("kafka", &[]);
-    let scene = Scene::on(database.url().await, broker.url().await).await;
-    scene.prepare();
-    prepare(&scene).await;
-    scene.connect().await.execute(WINDOWS_STAY).await.unwrap();
-    scene
-        .connect()
+    let app = TestApp::on(database.url().await, broker.url().await).await;
+    app.prepare();
+    prepare(&app).await;
+    app.connect().await.execute(WINDOWS_STAY).await.unwrap();
+    app.connect()
         .await
         .execute(KEEP_DISCREPANCIES)
         .await
         .unwrap();
-    let acts = number(&scene, ACTS).await;
+    let acts = number(&app, ACTS).await;
 
-    let mut relays = [(); 3].map(|()| scene.serve());
-    let mut consumers = Consumers::start(&scene, TEST).await;
-    let writers = Writers::start(&scene, &mut choices, BUSY);
+    let mut relays = [(); 3].map(|()| app.serve());
+    let mut consumers = Consumers::start(&app, TEST).await;
+    let writers = Writers::start(&app, &mut choices, BUSY);
     let until = Instant::now() + bounds.faults;
     let (to_relays, consumers_killed, to_servers) = tokio::join!(
-        fail_relays(&scene, &mut relays, choices.branch(), until),
+        fail_relays(&app, &mut relays, choices.branch(), until),
         consumers.fail(choices.branch(), until),
         fail_servers(
-            &scene,
+            &app,
             &mut database,
             &mut broker,
             choices.branch(),
@@ -93,14 +92,14 @@ async fn every_event_is_accounted_for_whatever_fails() {
     );
     let told = writers.stop().await;
     within(PATIENCE, "nothing waits any more", async || {
-        (number(&scene, UNSENT).await == 0).then_some(())
+        (number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
     for relay in relays {
         assert_eq!(relay.stop().await, Some(0));
     }
 
-    let (events, records) = (committed(&scene).await, topic(&scene).await);
+    let (events, records) = (committed(&app).await, topic(&app).await);
     let wrong = account(&events, &records);
     println!(
         "seed {}: {} events, {} records, {} wrong; {told:?}; {to_relays:?}; {consumers_killed} consumers killed; {to_servers:?}",
@@ -110,15 +109,15 @@ async fn every_event_is_accounted_for_whatever_fails() {
         wrong.len()
     );
     assert!(wrong.is_empty(), "{:#?}", &wrong[..wrong.len().min(20)]);
-    assert_eq!(number(&scene, TROUBLE).await, 0, "events in trouble");
+    assert_eq!(number(&app, TROUBLE).await, 0, "events in trouble");
     assert_eq!(
-        number(&scene, NOT_RECORDED).await,
+        number(&app, NOT_RECORDED).await,
         0,
         "events in another state"
     );
-    assert_eq!(number(&scene, ACTS).await, acts, "somebody acted");
+    assert_eq!(number(&app, ACTS).await, acts, "somebody acted");
     // The events that retention deleted are among those that were found in the topic above.
-    let deleted = number(&scene, DELETED).await;
+    let deleted = number(&app, DELETED).await;
     assert!(
         (1..=deleted).contains(&to_servers.removed),
         "{deleted} events are gone; {to_servers:?}"
@@ -131,7 +130,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     ];
     assert!(!kinds.contains(&0), "{told:?}");
     consumers.finish().await;
-    assert_no_discrepancy(&scene).await;
+    assert_no_discrepancy(&app).await;
 }
 
 /// What happened to relays; each was seen to take effect.
@@ -143,7 +142,7 @@ struct ToRelays {
 }
 
 async fn fail_relays(
-    scene: &Scene,
+    app: &TestApp,
     relays: &mut [Serving; 3],
     mut choices: Choices,
     until: Instant,
@@ -158,14 +157,14 @@ async fn fail_relays(
                 RelayFault::Killed => {
                     relay.kill();
                     choices.pause(0, 2_000).await;
-                    *relay = scene.serve();
+                    *relay = app.serve();
                     done.killed += 1;
                 }
                 RelayFault::Stopped => {
-                    stop_past_the_lease(scene, relay).await;
+                    stop_past_the_lease(app, relay).await;
                     done.stopped_past_the_lease += 1;
                 }
-                RelayFault::Cut => done.connections_cut += cut_connections(scene).await,
+                RelayFault::Cut => done.connections_cut += cut_connections(app).await,
             }
         }
     }
@@ -173,10 +172,10 @@ async fn fail_relays(
 }
 
 /// Stops a relay that holds lanes until others have them, and lets it go on as if nothing had been.
-async fn stop_past_the_lease(scene: &Scene, relay: &Serving) {
+async fn stop_past_the_lease(app: &TestApp, relay: &Serving) {
     let pid = relay.id().to_string();
     within(PATIENCE, "the relay holds lanes", async || {
-        (number_of(scene, LANES_OF, &pid).await > 0).then_some(())
+        (number_of(app, LANES_OF, &pid).await > 0).then_some(())
     })
     .await;
     stop(relay.id()).await;
@@ -185,7 +184,7 @@ async fn stop_past_the_lease(scene: &Scene, relay: &Serving) {
         "others take over from a stopped relay",
         async || {
             assert!(is_stopped(relay.id()), "somebody let it go on");
-            (number_of(scene, LANES_OF, &pid).await == 0).then_some(())
+            (number_of(app, LANES_OF, &pid).await == 0).then_some(())
         },
     )
     .await;
@@ -193,7 +192,7 @@ async fn stop_past_the_lease(scene: &Scene, relay: &Serving) {
 }
 
 /// Ends every connection of relays, and of writers; tells how many of relays.
-async fn cut_connections(scene: &Scene) -> i64 {
+async fn cut_connections(app: &TestApp) -> i64 {
     const CUT: &str = "
         WITH ended AS MATERIALIZED (
             SELECT application_name = 'countersign' AS relay, pg_terminate_backend(pid) AS ended
@@ -202,7 +201,7 @@ async fn cut_connections(scene: &Scene) -> i64 {
         )
         SELECT count(*) FROM ended WHERE relay AND ended";
     within(PATIENCE, "relays have connections", async || {
-        Some(number(scene, CUT).await).filter(|cut| *cut > 0)
+        Some(number(app, CUT).await).filter(|cut| *cut > 0)
     })
     .await
 }
@@ -222,7 +221,7 @@ struct ToServers {
 }
 
 async fn fail_servers(
-    scene: &Scene,
+    app: &TestApp,
     database: &mut Server,
     broker: &mut Server,
     mut choices: Choices,
@@ -237,14 +236,14 @@ async fn fail_servers(
     ];
     let until = Instant::now() + time;
     let mut done = ToServers::default();
-    let mut snapshot = OldSnapshot::hold(scene).await;
+    let mut snapshot = OldSnapshot::hold(app).await;
     while done.broker_killed == 0 || Instant::now() < until {
         for fault in choices.shuffled(ALL) {
             choices.pause(500, 6_000).await;
-            done.removed += number(scene, REMOVE).await;
+            done.removed += number(app, REMOVE).await;
             match fault {
                 ServerFault::DatabaseRestarted | ServerFault::DatabaseKilled => {
-                    snapshot.was_held(scene).await;
+                    snapshot.was_held(app).await;
                     done.old_snapshots += 1;
                     if matches!(fault, ServerFault::DatabaseKilled) {
                         database.kill().await;
@@ -254,7 +253,7 @@ async fn fail_servers(
                         done.database_restarted += 1;
                     }
                     database.start_again().await;
-                    snapshot = OldSnapshot::hold(scene).await;
+                    snapshot = OldSnapshot::hold(app).await;
                 }
                 ServerFault::BrokerStopped => {
                     let time = 1_000 + choices.below(7_000);
@@ -267,7 +266,7 @@ async fn fail_servers(
                     broker.kill().await;
                     if time >= WITH_OUTAGE && done.outages_beyond_every_deadline == 0 {
                         pass(OUTAGE).await;
-                        assert!(number(scene, UNSENT).await > 0, "services wrote meanwhile");
+                        assert!(number(app, UNSENT).await > 0, "services wrote meanwhile");
                         done.outages_beyond_every_deadline += 1;
                     }
                     broker.start_again().await;
@@ -278,11 +277,11 @@ async fn fail_servers(
     }
     // In a short run, no event may have been old enough so far. Writers and relays are still running.
     within(PATIENCE, "retention deletes events", async || {
-        done.removed += number(scene, REMOVE).await;
+        done.removed += number(app, REMOVE).await;
         (done.removed > 0).then_some(())
     })
     .await;
-    snapshot.was_held(scene).await;
+    snapshot.was_held(app).await;
     done.old_snapshots += 1;
     done
 }
@@ -296,9 +295,9 @@ struct OldSnapshot {
 impl OldSnapshot {
     const EVENTS: &str = "SELECT count(*) FROM written";
 
-    async fn hold(scene: &Scene) -> Self {
+    async fn hold(app: &TestApp) -> Self {
         // Whoever cuts connections knows it by its name, from the first moment on.
-        let options: PgConnectOptions = scene.url.parse().unwrap();
+        let options: PgConnectOptions = app.url.parse().unwrap();
         let options = options.application_name("old snapshot");
         let mut connection = options.connect().await.unwrap();
         let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
@@ -308,7 +307,7 @@ impl OldSnapshot {
     }
 
     /// It still sees what it saw, and others see more.
-    async fn was_held(&mut self, scene: &Scene) {
+    async fn was_held(&mut self, app: &TestApp) {
         let events: i64 = self
             .connection
             .fetch_one(Self::EVENTS)
@@ -319,7 +318,7 @@ impl OldSnapshot {
         within(
             PATIENCE,
             "services write beside an old snapshot",
-            async || (number(scene, Self::EVENTS).await > events).then_some(()),
+            async || (number(app, Self::EVENTS).await > events).then_some(()),
         )
         .await;
     }

@@ -3,8 +3,8 @@
 //! Invariant: an effect says which event it comes from, so that it can be held against what services committed.
 
 use crate::Choices;
+use crate::app::{PARTITIONS, TestApp, within};
 use crate::evidence::number;
-use crate::scene::{PARTITIONS, Scene, within};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -77,7 +77,7 @@ pub(crate) async fn is_one() -> bool {
 
 /// The members of one group.
 pub(crate) struct Consumers<'s> {
-    scene: &'s Scene,
+    app: &'s TestApp,
     /// The test whose process also makes consumers.
     test: &'static str,
     members: [Child; 3],
@@ -85,18 +85,14 @@ pub(crate) struct Consumers<'s> {
 
 impl<'s> Consumers<'s> {
     /// The business refuses one event of an aggregate, until it is asked again at the end.
-    pub(crate) async fn start(scene: &'s Scene, test: &'static str) -> Self {
+    pub(crate) async fn start(app: &'s TestApp, test: &'static str) -> Self {
         let tables = "
             CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE, aggregate text, sequence bigint);
             CREATE TABLE refused (aggregate text, sequence bigint);
             INSERT INTO refused VALUES ('order-0007', 2)";
-        scene.connect().await.execute(tables).await.unwrap();
-        let members = [(); 3].map(|()| member(scene, test));
-        Self {
-            scene,
-            test,
-            members,
-        }
+        app.connect().await.execute(tables).await.unwrap();
+        let members = [(); 3].map(|()| member(app, test));
+        Self { app, test, members }
     }
 
     /// Kills one after the other, and starts others in their place; tells how many.
@@ -108,7 +104,7 @@ impl<'s> Consumers<'s> {
             one.kill().unwrap();
             one.wait().unwrap();
             choices.pause(0, 2_000).await;
-            *one = member(self.scene, self.test);
+            *one = member(self.app, self.test);
             killed += 1;
         }
         killed
@@ -116,15 +112,15 @@ impl<'s> Consumers<'s> {
 
     /// Waits until all that is committed has its effect, once and in order, and no record is left.
     pub(crate) async fn finish(mut self) {
-        let scene = self.scene;
+        let app = self.app;
         let wait = async |what, query, wanted| {
             within(PATIENCE, what, async || {
-                (number(scene, query).await == wanted).then_some(())
+                (number(app, query).await == wanted).then_some(())
             })
             .await;
         };
         let kept_back = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
-        let kept_back = number(scene, kept_back).await;
+        let kept_back = number(app, kept_back).await;
         assert!(kept_back > 0, "nothing was refused");
         wait(
             "everything has its effect but what is refused, and what is behind it",
@@ -132,15 +128,14 @@ impl<'s> Consumers<'s> {
             kept_back,
         )
         .await;
-        scene
-            .connect()
+        app.connect()
             .await
             .execute("TRUNCATE refused")
             .await
             .unwrap();
-        let held = scene.run(&["inbox", "list"]);
+        let held = app.run(&["inbox", "list"]);
         let record = held.split_whitespace().next().unwrap();
-        scene.run(&[
+        app.run(&[
             "inbox",
             "retry",
             record,
@@ -151,10 +146,10 @@ impl<'s> Consumers<'s> {
         ]);
         wait("everything has its effect", MISSING, 0).await;
         wait("nothing is held", HELD, 0).await;
-        assert_eq!(number(scene, INVENTED).await, 0, "effects of nothing");
-        assert_eq!(number(scene, OUT_OF_ORDER).await, 0, "effects out of order");
+        assert_eq!(number(app, INVENTED).await, 0, "effects of nothing");
+        assert_eq!(number(app, OUT_OF_ORDER).await, 0, "effects out of order");
         within(PATIENCE, "no partition has a record left", async || {
-            (lag(scene) == 0).then_some(())
+            (lag(app) == 0).then_some(())
         })
         .await;
         for member in &mut self.members {
@@ -165,13 +160,10 @@ impl<'s> Consumers<'s> {
     }
 }
 
-fn member(scene: &Scene, test: &str) -> Child {
+fn member(app: &TestApp, test: &str) -> Child {
     Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(
-            MEMBER,
-            format!("{} {} {}", scene.url, scene.brokers, scene.topic),
-        )
+        .env(MEMBER, format!("{} {} {}", app.url, app.brokers, app.topic))
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
@@ -179,18 +171,18 @@ fn member(scene: &Scene, test: &str) -> Child {
 }
 
 /// Records that the group has not committed.
-fn lag(scene: &Scene) -> i64 {
+fn lag(app: &TestApp) -> i64 {
     let mut config = ClientConfig::new();
     config
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .set("group.id", GROUP);
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
-    all.add_partition_range(&scene.topic, 0, PARTITIONS - 1);
+    all.add_partition_range(&app.topic, 0, PARTITIONS - 1);
     let committed = consumer.committed_offsets(all, PATIENCE).unwrap();
     let left = committed.elements().into_iter().map(|found| {
         let (first, end) = consumer
-            .fetch_watermarks(&scene.topic, found.partition(), PATIENCE)
+            .fetch_watermarks(&app.topic, found.partition(), PATIENCE)
             .unwrap();
         match found.offset() {
             Offset::Offset(next) => end - next,

@@ -1,7 +1,7 @@
 //! What a run left: rows, windows and records.
 
 use crate::account::{Event, Record};
-use crate::scene::{PARTITIONS, Scene, within};
+use crate::app::{PARTITIONS, TestApp, within};
 use crate::writers::is_a_fault;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -25,29 +25,29 @@ pub(crate) const KEEP_DISCREPANCIES: &str = "
     CREATE TRIGGER keep AFTER INSERT ON countersign.outbox_discrepancy FOR EACH ROW EXECUTE FUNCTION keep_discrepancy()";
 
 /// Lets reconciliation examine every remaining event, and asserts that it has found nothing since [`KEEP_DISCREPANCIES`].
-pub(crate) async fn assert_no_discrepancy(scene: &Scene) {
+pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
     const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
                                WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
     within(
         PATIENCE,
         "reconciliation examines every event",
-        async || (number(scene, STEP).await + number(scene, UNFINISHED).await == 0).then_some(()),
+        async || (number(app, STEP).await + number(app, UNFINISHED).await == 0).then_some(()),
     )
     .await;
     let found = "SELECT concat_ws(' ', kind, consumer_id, event_id) FROM discrepancy LIMIT 20";
-    assert_eq!(texts(scene, found).await, [""; 0], "false alarms");
+    assert_eq!(texts(app, found).await, [""; 0], "false alarms");
 }
 
 /// One number from a database that may be away for a while.
-pub(crate) async fn number(scene: &Scene, query: &'static str) -> i64 {
-    number_of(scene, query, "").await
+pub(crate) async fn number(app: &TestApp, query: &'static str) -> i64 {
+    number_of(app, query, "").await
 }
 
 /// The same about something with a name.
-pub(crate) async fn number_of(scene: &Scene, query: &'static str, name: &str) -> i64 {
+pub(crate) async fn number_of(app: &TestApp, query: &'static str, name: &str) -> i64 {
     let ask = async || {
-        let mut connection = <PgConnection as sqlx::Connection>::connect(&scene.url).await?;
+        let mut connection = <PgConnection as sqlx::Connection>::connect(&app.url).await?;
         let query = sqlx::query(query);
         let query = if name.is_empty() {
             query
@@ -68,7 +68,7 @@ pub(crate) async fn number_of(scene: &Scene, query: &'static str, name: &str) ->
 
 /// Every committed event, with the place that the windows name for it. A row of the business without its event,
 /// or an event without its row, has nothing in the other's place.
-pub(crate) async fn committed(scene: &Scene) -> Vec<Event> {
+pub(crate) async fn committed(app: &TestApp) -> Vec<Event> {
     let all = "
         WITH recorded AS MATERIALIZED (
             SELECT t.position, l.partition, t.place
@@ -80,7 +80,7 @@ pub(crate) async fn committed(scene: &Scene) -> Vec<Event> {
                coalesce(a.envelope_bytes, ''), r.partition, r.place
           FROM written w FULL JOIN appended a USING (event_id) LEFT JOIN recorded r USING (position)";
     let rows = sqlx::query(all)
-        .fetch_all(&mut scene.connect().await)
+        .fetch_all(&mut app.connect().await)
         .await
         .unwrap();
     let event = |row: &sqlx::postgres::PgRow| {
@@ -98,8 +98,8 @@ pub(crate) async fn committed(scene: &Scene) -> Vec<Event> {
 }
 
 /// The whole topic, as any consumer reads it.
-pub(crate) async fn topic(scene: &Scene) -> Vec<Record> {
-    let (brokers, topic) = (scene.brokers.clone(), scene.topic.clone());
+pub(crate) async fn topic(app: &TestApp) -> Vec<Record> {
+    let (brokers, topic) = (app.brokers.clone(), app.topic.clone());
     tokio::task::spawn_blocking(move || read(&brokers, &topic))
         .await
         .unwrap()

@@ -4,10 +4,10 @@
 //! forgot is there too, and nothing can take it back.
 
 use crate::account::account;
+use crate::app::{Serving, TestApp, environment, within};
 use crate::chaos::UNSENT;
 use crate::evidence::{committed, number, topic};
 use crate::line::Line;
-use crate::scene::{Scene, Serving, environment, within};
 use crate::server::Server;
 use crate::writers::{BUSY, Writers, prepare};
 use crate::{Bounds, Choices};
@@ -71,7 +71,7 @@ async fn a_database_is_restored_to_a_point_in_time() {
     let mut story = Story::begin().await;
     let copy = story.first.copy().await;
     story.go_on(SOME).await;
-    let mut session = story.scene.connect().await;
+    let mut session = story.app.connect().await;
     let point = "SELECT pg_create_restore_point('before the mistake')";
     session.execute(point).await.unwrap();
     story.go_on(SOME).await;
@@ -98,7 +98,7 @@ async fn a_dump_is_restored_into_a_new_server() {
     let mut second = Server::start("postgres", KEEPS_LOG);
     let url = second.url().await;
     let mut session = PgConnection::connect(&url).await.unwrap();
-    let name = story.scene.url.rsplit_once('/').unwrap().1;
+    let name = story.app.url.rsplit_once('/').unwrap().1;
     // A dump has no roles: they belong to the server.
     for role in [
         "business", "relay", "operator", "reader", "consumer", "session", "executor",
@@ -111,7 +111,7 @@ async fn a_dump_is_restored_into_a_new_server() {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/restore.sh");
     let (server, _) = url.rsplit_once('/').unwrap();
     let to = format!("{server}/{name}");
-    let restored = Command::new(program).args([&story.scene.url, &to]).status();
+    let restored = Command::new(program).args([&story.app.url, &to]).status();
     assert!(restored.unwrap().success());
     // Whoever knew the lost server finds this one the same.
     let password = format!("ALTER ROLE postgres PASSWORD '{}'", story.password());
@@ -145,7 +145,7 @@ struct Story {
     // Relays end before what they run on.
     relays: [Serving; 2],
     writers: Writers,
-    scene: Scene,
+    app: TestApp,
     first: Server,
     line: Line,
 }
@@ -156,14 +156,14 @@ impl Story {
         let url = first.url().await;
         let line = Line::to(first.address()).await;
         let url = url.replace(&first.address().to_string(), &line.address.to_string());
-        let scene = Scene::on(url, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
-        scene.prepare();
-        prepare(&scene).await;
+        let app = TestApp::on(url, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
+        app.prepare();
+        prepare(&app).await;
         let mut choices = Choices(Bounds::of_environment().seed);
         let story = Self {
-            writers: Writers::start(&scene, &mut choices, BUSY),
-            relays: [scene.serve(), scene.serve()],
-            scene,
+            writers: Writers::start(&app, &mut choices, BUSY),
+            relays: [app.serve(), app.serve()],
+            app,
             first,
             line,
         };
@@ -178,11 +178,11 @@ impl Story {
 
     /// Until so many more events are written, and as many recorded.
     async fn go_on(&self, events: i64) {
-        let scene = &self.scene;
+        let app = &self.app;
         for what in [WRITTEN, RECORDED] {
-            let before = number(scene, what).await;
+            let before = number(app, what).await;
             within(PATIENCE, what, async || {
-                (number(scene, what).await >= before + events).then_some(())
+                (number(app, what).await >= before + events).then_some(())
             })
             .await;
         }
@@ -194,22 +194,22 @@ impl Story {
         self.line.cut().await;
         self.line.lead_to(second.address()).await;
         within(PATIENCE, "it takes writes", async || {
-            (number(&self.scene, FOLLOWS).await == 0).then_some(())
+            (number(&self.app, FOLLOWS).await == 0).then_some(())
         })
         .await;
         self.go_on(SOME).await;
         let told = self.writers.stop().await;
-        let scene = &self.scene;
+        let app = &self.app;
         within(PATIENCE, "nothing waits any more", async || {
-            (number(scene, UNSENT).await == 0).then_some(())
+            (number(app, UNSENT).await == 0).then_some(())
         })
         .await;
         for relay in self.relays {
             assert_eq!(relay.stop().await, Some(0));
         }
-        let events = committed(scene).await;
+        let events = committed(app).await;
         let known: HashSet<_> = events.iter().map(|event| event.id.clone()).collect();
-        let (kept, forgotten): (Vec<_>, Vec<_>) = topic(scene)
+        let (kept, forgotten): (Vec<_>, Vec<_>) = topic(app)
             .await
             .into_iter()
             .partition(|record| known.contains(&record.id));
@@ -222,6 +222,6 @@ impl Story {
         assert!(!forgotten.is_empty(), "the database forgot nothing");
         let wrong = account(&events, &kept);
         assert!(wrong.is_empty(), "{:#?}", &wrong[..wrong.len().min(20)]);
-        assert_eq!(number(scene, TROUBLE).await, 0, "events in trouble");
+        assert_eq!(number(app, TROUBLE).await, 0, "events in trouble");
     }
 }

@@ -1,9 +1,9 @@
 //! A broker that has no room for more.
 
 use crate::account::account;
+use crate::app::{TestApp, eventually};
 use crate::chaos::{TROUBLE, UNSENT};
 use crate::evidence::{committed, number, topic};
-use crate::scene::{Scene, eventually};
 use crate::server::Server;
 use crate::writers::{prepare, write};
 
@@ -11,20 +11,20 @@ use crate::writers::{prepare, write};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_broker_is_said_and_costs_nothing() {
     let mut broker = Server::start("kafka", &[]);
-    let scene = Scene::at(broker.url().await).await;
-    scene.prepare();
-    prepare(&scene).await;
-    let relay = scene.serve_fast();
+    let app = TestApp::at(broker.url().await).await;
+    app.prepare();
+    prepare(&app).await;
+    let relay = app.serve_fast();
     let ready = async |ready: bool| {
         eventually("readiness tells the truth", async || {
-            (scene.described().first()?["ready"] == ready).then_some(())
+            (app.described().first()?["ready"] == ready).then_some(())
         })
         .await;
     };
     ready(true).await;
 
     broker.limit_files(256 << 10);
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     for _ in 0..6 {
         write(&mut connection, 1_000).await;
     }
@@ -33,16 +33,16 @@ async fn a_full_broker_is_said_and_costs_nothing() {
     assert!(log.contains("Error while appending records"), "{log}");
     relay.logged("BROKER_UNAVAILABLE").await;
     ready(false).await;
-    assert!(number(&scene, UNSENT).await > 0);
+    assert!(number(&app, UNSENT).await > 0);
 
     broker.start_again().await;
     eventually("nothing waits any more", async || {
-        (number(&scene, UNSENT).await == 0).then_some(())
+        (number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
     ready(true).await;
-    let events = committed(&scene).await;
+    let events = committed(&app).await;
     assert_eq!(events.len(), 6_000);
-    assert_eq!(account(&events, &topic(&scene).await), [""; 0]);
-    assert_eq!(number(&scene, TROUBLE).await, 0);
+    assert_eq!(account(&events, &topic(&app).await), [""; 0]);
+    assert_eq!(number(&app, TROUBLE).await, 0);
 }

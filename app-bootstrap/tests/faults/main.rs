@@ -25,7 +25,7 @@ mod topics;
 mod writers;
 
 use std::time::Duration;
-use testkit::service::scene;
+use testkit::service::app;
 use testkit::wait::pass;
 use testkit::{line, server};
 

@@ -1,19 +1,19 @@
 //! An operator's act in the middle of a service's work.
 
 use crate::account::account;
+use crate::app::{TestApp, eventually};
 use crate::chaos::UNSENT;
 use crate::evidence::{committed, number, topic};
-use crate::scene::{Scene, eventually};
 use crate::writers::{prepare, write};
 
 const PARKED: &str = "SELECT count(*) FROM countersign.outbox_parked";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_aggregate_that_is_released_while_events_arrive_keeps_its_order() {
-    let scene = Scene::ready().await;
-    prepare(&scene).await;
-    let _relays = [scene.serve(), scene.serve()];
-    let mut connection = scene.connect().await;
+    let app = TestApp::ready().await;
+    prepare(&app).await;
+    let _relays = [app.serve(), app.serve()];
+    let mut connection = app.connect().await;
     write(&mut connection, 1).await;
     let key = sqlx::query_scalar("SELECT partition_key_text FROM countersign.outbox_event");
     let key: String = key.fetch_one(&mut connection).await.unwrap();
@@ -26,11 +26,11 @@ async fn an_aggregate_that_is_released_while_events_arrive_keeps_its_order() {
     });
     let until = async |query, number_is: fn(i64) -> bool| {
         eventually(query, async || {
-            number_is(number(&scene, query).await).then_some(())
+            number_is(number(&app, query).await).then_some(())
         })
         .await;
     };
-    let act = |act| scene.run(&["scopes", act, &key, "--reference=INC-1", "--reason=a test"]);
+    let act = |act| app.run(&["scopes", act, &key, "--reference=INC-1", "--reason=a test"]);
     for _ in 0..2 {
         act("hold");
         // More than is let go at once.
@@ -41,8 +41,5 @@ async fn an_aggregate_that_is_released_while_events_arrive_keeps_its_order() {
     stop.send(()).unwrap();
     writer.await.unwrap();
     until(UNSENT, |unsent| unsent == 0).await;
-    assert_eq!(
-        account(&committed(&scene).await, &topic(&scene).await),
-        [""; 0]
-    );
+    assert_eq!(account(&committed(&app).await, &topic(&app).await), [""; 0]);
 }

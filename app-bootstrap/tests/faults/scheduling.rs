@@ -4,7 +4,7 @@
 //! Invariant: the oracle is the order of commits, which a trigger records without the product's help. A model replays the
 //! calls and the runner's moves in that order, and the topic must have exactly the events that the model has sent.
 
-use crate::scene::{LIMIT, PARTITIONS, Scene, consumer, eventually};
+use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually};
 use crate::{Bounds, Choices};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::Message as _;
@@ -55,11 +55,11 @@ mod release_tier {
 
 async fn run(seed: u64, transactions: usize) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
-    let scene = Scene::ready().await;
-    scene.edit("[kafka]", "[relay]\nlease = \"2s\"\n[kafka]");
-    scene.connect().await.execute(RECORD_COMMITS).await.unwrap();
-    let (mut killed, _survivor) = (scene.serve(), scene.serve());
-    rows(&scene, "outbox_worker", 2).await;
+    let app = TestApp::ready().await;
+    app.edit("[kafka]", "[relay]\nlease = \"2s\"\n[kafka]");
+    app.connect().await.execute(RECORD_COMMITS).await.unwrap();
+    let (mut killed, _survivor) = (app.serve(), app.serve());
+    rows(&app, "outbox_worker", 2).await;
 
     let mut choices = Choices(seed);
     let progress = Progress {
@@ -68,7 +68,7 @@ async fn run(seed: u64, transactions: usize) {
     };
     let kill_at = transactions / 3 + choices.below(transactions / 3);
     let writers =
-        (0..WRITERS).map(|number| write(&scene, LEVELS[number % 3], choices.branch(), &progress));
+        (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], choices.branch(), &progress));
     let writers = futures_util::future::join_all(writers.collect::<Vec<_>>());
     let kill = async {
         eventually("the time of the kill", async || {
@@ -77,12 +77,12 @@ async fn run(seed: u64, transactions: usize) {
         .await;
         killed.kill();
     };
-    let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&scene, choices, &progress));
+    let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, choices, &progress));
     let settled = "outbox_scheduled WHERE failure IS NULL";
-    rows(&scene, settled, 0).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    rows(&app, settled, 0).await;
+    rows(&app, "outbox_waiting", 0).await;
 
-    let model = Model::replay(&scene).await;
+    let model = Model::replay(&app).await;
     assert_eq!(model.pending, BTreeMap::new(), "never sent");
     for id in duplicates.concat() {
         assert!(
@@ -90,7 +90,7 @@ async fn run(seed: u64, transactions: usize) {
             "{id} was rejected as a duplicate, and was never sent"
         );
     }
-    check_topic(&scene, &model.sent).await;
+    check_topic(&app, &model.sent).await;
     println!("{:?}", model.outcomes);
     assert_eq!(
         model.outcomes.len(),
@@ -117,8 +117,8 @@ impl Progress {
 }
 
 /// A third runner, because the relays poll only once a second and would rarely meet a call.
-async fn move_often(scene: &Scene, mut choices: Choices, progress: &Progress) {
-    let mut connection = scene.connect().await;
+async fn move_often(app: &TestApp, mut choices: Choices, progress: &Progress) {
+    let mut connection = app.connect().await;
     while progress.begun() < progress.total {
         let release = "BEGIN; SELECT countersign.release_scheduled(), pg_sleep(0.003); COMMIT";
         connection.execute(release).await.unwrap();
@@ -128,12 +128,12 @@ async fn move_often(scene: &Scene, mut choices: Choices, progress: &Progress) {
 
 /// Runs transactions at one level, and returns the ids that were rejected as duplicates.
 async fn write(
-    scene: &Scene,
+    app: &TestApp,
     level: &str,
     mut choices: Choices,
     progress: &Progress,
 ) -> Vec<String> {
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     let (mut duplicates, mut commits) = (Vec::new(), 0);
     while let Some(number) = progress.next() {
         let id = format!("id-{}", number / TRANSACTIONS_PER_ID);
@@ -243,10 +243,10 @@ struct Model {
 }
 
 impl Model {
-    async fn replay(scene: &Scene) -> Self {
+    async fn replay(app: &TestApp) -> Self {
         let history = "SELECT *, (extract(epoch FROM at) * 1000000)::bigint AS micros, history::text AS step FROM history ORDER BY number";
         let (mut model, mut keyed_ids) = (Self::default(), BTreeSet::new());
-        for row in scene.connect().await.fetch_all(history).await.unwrap() {
+        for row in app.connect().await.fetch_all(history).await.unwrap() {
             let step: &str = row.get("step");
             let outcome = match row.get("action") {
                 "schedule" => {
@@ -302,15 +302,15 @@ impl Model {
 }
 
 /// The topic has each sent event with its content. Only a batch that the kill interrupted may have left a second record.
-async fn check_topic(scene: &Scene, sent: &BTreeMap<String, String>) {
+async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
     let interrupted = "SELECT event_id FROM countersign.outbox_event WHERE position IN (
                            SELECT unnest(countersign.numbers(positions)) FROM countersign.outbox_window
                             WHERE phase = 'OPENED' GROUP BY 1 HAVING count(*) > 1)";
-    let interrupted = texts(scene, interrupted).await;
-    let consumer = consumer(&scene.brokers, &scene.topic, PARTITIONS);
+    let interrupted = texts(app, interrupted).await;
+    let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let end = |partition| {
         consumer
-            .fetch_watermarks(&scene.topic, partition, LIMIT)
+            .fetch_watermarks(&app.topic, partition, LIMIT)
             .unwrap()
             .1
     };

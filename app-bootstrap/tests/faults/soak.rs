@@ -3,8 +3,8 @@
 //! Invariant checked: what it takes late in the run is what it took early on: memory, files, connections, and room
 //! in the database. Only `outbox_window` grows, since it is kept: the record of who was told what.
 
+use crate::app::{TestApp, leaders, seen_by, within};
 use crate::evidence::number;
-use crate::scene::{Scene, leaders, seen_by, within};
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
 use crate::{Bounds, Choices, pass};
@@ -40,12 +40,12 @@ async fn a_relay_takes_no_more_late_than_early() {
     for (_, other) in &mut others {
         brokers.push(other.url().await);
     }
-    let scene = Scene::on(database.url().await, brokers.join(",")).await;
-    let admin = scene.admin();
-    scene.prepare();
-    prepare(&scene).await;
-    let relay = scene.serve();
-    let writers = Writers::start(&scene, &mut choices, BEAT);
+    let app = TestApp::on(database.url().await, brokers.join(",")).await;
+    let admin = app.admin();
+    app.prepare();
+    prepare(&app).await;
+    let relay = app.serve();
+    let writers = Writers::start(&app, &mut choices, BEAT);
 
     // Starting a broker keeps a processor busy, so a long run does it some sixty times and no more.
     let between = (bounds.faults.as_secs() / 60).max(20);
@@ -54,24 +54,24 @@ async fn a_relay_takes_no_more_late_than_early() {
     while samples.is_empty() || moved == 0 || begun.elapsed() < bounds.faults {
         for _ in 0..between {
             pass(Duration::from_secs(1)).await;
-            number(&scene, REMOVE).await;
-            samples.push(Sample::of(&scene, relay.id()).await);
+            number(&app, REMOVE).await;
+            samples.push(Sample::of(&app, relay.id()).await);
         }
         seen_by([&relay], "secrets reloaded", || relay.signal("-HUP")).await;
         others.rotate_left(1);
         let (id, broker) = &mut others[0];
         let led = |leaders: Vec<i32>| leaders.iter().filter(|leader| *leader == id).count();
-        moved += led(leaders(&admin, &scene.topic).unwrap());
+        moved += led(leaders(&admin, &app.topic).unwrap());
         broker.stop().await;
         within(PATIENCE, "others lead", async || {
-            (led(leaders(&admin, &scene.topic)?) == 0).then_some(())
+            (led(leaders(&admin, &app.topic)?) == 0).then_some(())
         })
         .await;
         broker.start_again().await;
     }
     let told = writers.stop().await;
     within(PATIENCE, "nothing waits", async || {
-        (number(&scene, WAITING).await == 0).then_some(())
+        (number(&app, WAITING).await == 0).then_some(())
     })
     .await;
     assert_eq!(relay.stop().await, Some(0));
@@ -104,7 +104,7 @@ struct Sample {
 }
 
 impl Sample {
-    async fn of(scene: &Scene, pid: u32) -> Self {
+    async fn of(app: &TestApp, pid: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
         let memory = status
             .lines()
@@ -116,8 +116,8 @@ impl Sample {
         Self {
             memory: memory.trim_end_matches("kB").trim().parse().unwrap(),
             files: files.try_into().unwrap(),
-            connections: number(scene, CONNECTIONS).await,
-            room: number(scene, ROOM).await,
+            connections: number(app, CONNECTIONS).await,
+            room: number(app, ROOM).await,
         }
     }
 }

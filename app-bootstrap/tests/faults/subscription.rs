@@ -6,7 +6,7 @@
 
 mod records;
 
-use crate::scene::{LIMIT, Scene, Serving, consumer, eventually};
+use crate::app::{LIMIT, Serving, TestApp, consumer, eventually};
 use crate::{Bounds, Choices};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::{BorrowedMessage, Header, Headers as _, Message as _, OwnedHeaders};
@@ -42,9 +42,9 @@ enum Setup {
 }
 
 struct SubscriptionFaultRun {
-    /// Dropped before the scene, which owns its log.
+    /// Dropped before the app, which owns its log.
     serving: Option<Serving>,
-    scene: Scene,
+    app: TestApp,
     billing: Billing,
     choices: Choices,
     partitions: i32,
@@ -111,24 +111,24 @@ async fn run(seed: u64, setup: Setup) {
 impl SubscriptionFaultRun {
     /// The topic is created and written after the subscription has missed it, while no process runs.
     async fn with_late_topic(seed: u64, setup: Setup) -> Self {
-        let scene = Scene::migrated().await;
-        let billing = Billing::subscribe(&scene, SETTINGS).await;
-        scene.edit("[destinations.shop-events]", "");
-        scene.edit("destination = \"shop-events\"\n", "");
-        scene.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
+        let app = TestApp::migrated().await;
+        let billing = Billing::subscribe(&app, SETTINGS).await;
+        app.edit("[destinations.shop-events]", "");
+        app.edit("destination = \"shop-events\"\n", "");
+        app.edit(r#"contracts = ["shop.order.placed"]"#, CONTRACTS);
         // A killed process's partitions are reassigned after this time.
-        scene.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
-        let registry = use_mock_with(&scene, records::schema).await;
-        let dead_letters = format!("{}.dead", scene.topic);
-        scene.create_topic(&dead_letters, 1).await;
+        app.edit("[kafka]", "[kafka]\nsession-timeout = \"6s\"");
+        let registry = use_mock_with(&app, records::schema).await;
+        let dead_letters = format!("{}.dead", app.topic);
+        app.create_topic(&dead_letters, 1).await;
         if setup == Setup::SmallBudget {
-            scene.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
-            scene.edit(
+            app.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
+            app.edit(
                 SETTINGS,
                 &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"),
             );
         }
-        std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+        std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let log = Arc::clone(&requests);
         let mut failed = BTreeSet::new();
@@ -143,14 +143,14 @@ impl SubscriptionFaultRun {
                 _ => 200,
             }
         });
-        scene.kafka().delete().await;
-        let serving = scene.serve_fast();
+        app.kafka().delete().await;
+        let serving = app.serve_fast();
         serving.logged("CONSUMER_WAITS").await;
-        rows(&scene, "inbox_awaited_topic", 1).await;
+        rows(&app, "inbox_awaited_topic", 1).await;
         assert_eq!(serving.stop().await, Some(0));
-        scene.create_topic(&scene.topic, 2).await;
+        app.create_topic(&app.topic, 2).await;
         let mut fault_run = Self {
-            scene,
+            app,
             billing,
             _registry: registry,
             choices: Choices(seed),
@@ -168,8 +168,8 @@ impl SubscriptionFaultRun {
     fn serve(&mut self) {
         let log = ("RUST_LOG", "info,inbound_messaging_kafka::memory=debug");
         self.serving = Some(
-            self.scene
-                .serve_with("countersign.toml", &[Scene::SHORT_INTERVALS, log]),
+            self.app
+                .serve_with("countersign.toml", &[TestApp::SHORT_INTERVALS, log]),
         );
     }
 
@@ -224,7 +224,7 @@ impl SubscriptionFaultRun {
             Apicurio,
         ];
         let mut config = rdkafka::ClientConfig::new();
-        config.set("bootstrap.servers", &self.scene.brokers);
+        config.set("bootstrap.servers", &self.app.brokers);
         let producer: FutureProducer = config.set("linger.ms", "0").create().unwrap();
         for _ in 0..count {
             let shape = SHAPES[self.choices.below(SHAPES.len())];
@@ -284,7 +284,7 @@ impl SubscriptionFaultRun {
                     value: Some(value),
                 })
             });
-        let record = FutureRecord::to(&self.scene.topic).partition(written.partition);
+        let record = FutureRecord::to(&self.app.topic).partition(written.partition);
         let mut record = record.key(&written.key).headers(headers);
         record.payload = value.as_ref();
         written.offset = producer.send(record, LIMIT).await.unwrap().offset;
@@ -299,8 +299,8 @@ impl SubscriptionFaultRun {
         self.write(5, None).await;
         let age = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
                    UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
-        texts(&self.scene, age).await;
-        let status = self.scene.output(&["status"]);
+        texts(&self.app, age).await;
+        let status = self.app.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);
         assert!(
             report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(),
@@ -315,23 +315,23 @@ impl SubscriptionFaultRun {
         assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
         let partition = self.partitions;
         self.partitions += 1;
-        self.scene
+        self.app
             .kafka()
             .grow(self.partitions.try_into().unwrap())
             .await;
         self.write(5, Some(partition)).await;
         let first = 1 + i64::try_from(self.choices.below(4)).unwrap();
-        self.scene.kafka().delete_before(partition, first).await;
+        self.app.kafka().delete_before(partition, first).await;
         self.serve();
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
-        rows(&self.scene, &known, 1).await;
+        rows(&self.app, &known, 1).await;
         let truncated = "SELECT partition::text FROM countersign.inbox_partition WHERE truncated";
-        for partition in texts(&self.scene, truncated).await {
-            listed(&self.scene, json!({ "state": "LOG_TRUNCATED" })).await;
+        for partition in texts(&self.app, truncated).await {
+            listed(&self.app, json!({ "state": "LOG_TRUNCATED" })).await;
             self.truncated.insert(partition.parse().unwrap());
-            operate(&self.scene, "subscriptions reset billing");
+            operate(&self.app, "subscriptions reset billing");
         }
     }
 
@@ -340,28 +340,28 @@ impl SubscriptionFaultRun {
         let record = self.draw(Shape::Rejected, 0);
         let mut config = rdkafka::ClientConfig::new();
         let producer = config
-            .set("bootstrap.servers", &self.scene.brokers)
+            .set("bootstrap.servers", &self.app.brokers)
             .create()
             .unwrap();
         self.send(&producer, record).await;
         let Written { number, offset, .. } = *self.written.last().unwrap();
         let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
-        rows(&self.scene, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
+        rows(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
         let requests = self.requests.lock().unwrap().clone();
         let shown = requests.iter().find(|body| body["payload"]["n"] == number);
         let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
         let kind = ["", " --aggregate-type external"][self.choices.below(2)];
         let preview = operate(
-            &self.scene,
+            &self.app,
             &format!("--json events erase --aggregate {aggregate}{kind}"),
         );
         let preview: Value = preview.lines().last().unwrap().parse().unwrap();
         let id = preview["erasureId"].as_str().unwrap();
-        approve_erasure(&self.scene, id).await;
-        operate(&self.scene, &format!("erasures apply {id}"));
+        approve_erasure(&self.app, id).await;
+        operate(&self.app, &format!("erasures apply {id}"));
         let left = format!("SELECT topic FROM countersign.{stored}");
         assert_eq!(
-            texts(&self.scene, &left).await,
+            texts(&self.app, &left).await,
             [""; 0],
             "record {number} was not erased"
         );
@@ -378,7 +378,7 @@ impl SubscriptionFaultRun {
                         SELECT FROM countersign.inbox_hold WHERE scope = h.scope AND came <= h.came AND trouble IS NOT NULL))"
         );
         eventually("the subscription has passed every record", async || {
-            texts(&self.scene, &settled).await.pop()
+            texts(&self.app, &settled).await.pop()
         })
         .await;
     }
@@ -390,7 +390,7 @@ impl SubscriptionFaultRun {
         partitions: i32,
         fact: fn(&BorrowedMessage<'_>) -> T,
     ) -> BTreeSet<T> {
-        let consumer = consumer(&self.scene.brokers, topic, partitions);
+        let consumer = consumer(&self.app.brokers, topic, partitions);
         let bounds = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
         let count: i64 = (0..partitions)
             .map(bounds)
@@ -402,7 +402,7 @@ impl SubscriptionFaultRun {
     }
 
     async fn check(&self, seed: u64) {
-        let topic = &self.scene.topic;
+        let topic = &self.app.topic;
         let surviving = self.read(topic, self.partitions, |record| {
             (record.partition(), record.offset())
         });
@@ -415,8 +415,8 @@ impl SubscriptionFaultRun {
             source.unwrap().value.unwrap().to_vec()
         });
         let position = "SELECT partition || '/' || record_offset FROM countersign";
-        let held = texts(&self.scene, &format!("{position}.inbox_hold")).await;
-        let erased = texts(&self.scene, &format!("{position}.outbox_erased_offset")).await;
+        let held = texts(&self.app, &format!("{position}.inbox_hold")).await;
+        let erased = texts(&self.app, &format!("{position}.outbox_erased_offset")).await;
         let requests = self.requests.lock().unwrap().clone();
         let (mut first_request, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
         let mut blocked_keys = BTreeSet::new();

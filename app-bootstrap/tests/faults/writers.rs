@@ -4,7 +4,7 @@
 //! the topic is what committed there, whatever a writer was told.
 
 use crate::Choices;
-use crate::scene::Scene;
+use crate::app::TestApp;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -43,7 +43,7 @@ pub(crate) struct Writers {
 }
 
 /// Makes the tables of the business, and one that keeps what the outbox made of each event, since retention goes on.
-pub(crate) async fn prepare(scene: &Scene) {
+pub(crate) async fn prepare(app: &TestApp) {
     let tables = "
         CREATE TABLE aggregate (id text PRIMARY KEY, sequence bigint NOT NULL DEFAULT 0);
         CREATE TABLE written (event_id text PRIMARY KEY, aggregate text, sequence bigint, payload text);
@@ -55,7 +55,7 @@ pub(crate) async fn prepare(scene: &Scene) {
             RETURN NULL;
         END $$;
         CREATE TRIGGER keep AFTER INSERT ON countersign.outbox_event FOR EACH ROW EXECUTE FUNCTION keep()";
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     connection.execute(tables).await.unwrap();
     let names: Vec<_> = (0..AGGREGATES).map(name).collect();
     let aggregates = sqlx::query("INSERT INTO aggregate SELECT unnest($1)").bind(names);
@@ -76,12 +76,12 @@ fn name(aggregate: usize) -> String {
 
 impl Writers {
     /// Each begins a transaction at every beat, or later.
-    pub(crate) fn start(scene: &Scene, choices: &mut Choices, beat: Duration) -> Self {
+    pub(crate) fn start(app: &TestApp, choices: &mut Choices, beat: Duration) -> Self {
         let stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
         for number in 0..QUICK + SLOW {
             let writer = Writer {
-                url: scene.url.clone(),
+                url: app.url.clone(),
                 slow: number >= QUICK,
                 beat,
                 choices: choices.branch(),

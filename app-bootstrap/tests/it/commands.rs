@@ -1,16 +1,16 @@
 //! What commands say, and how they end.
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use serde_json::Value;
 use std::io::Read as _;
 use std::process::Stdio;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_wrong_with_a_profile_is_one_answer() {
-    let scene = Scene::new().await;
-    scene.edit("brokers = [", "broker = [");
-    scene.edit("development", "test");
-    let output = scene.output(&["config", "check"]);
+    let app = TestApp::new().await;
+    app.edit("brokers = [", "broker = [");
+    app.edit("development", "test");
+    let output = app.output(&["config", "check"]);
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     for part in [
@@ -24,9 +24,9 @@ async fn everything_wrong_with_a_profile_is_one_answer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn production_refuses_plaintext() {
-    let scene = Scene::new().await;
-    scene.edit("\"development\"", "\"production\"");
-    let output = scene.output(&["serve"]);
+    let app = TestApp::new().await;
+    app.edit("\"development\"", "\"production\"");
+    let output = app.output(&["serve"]);
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success());
     assert!(
@@ -37,15 +37,15 @@ async fn production_refuses_plaintext() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn production_admits_a_build_whose_cards_have_evidence() {
-    let scene = Scene::new().await;
-    scene.edit("\"development\"", "\"production\"");
+    let app = TestApp::new().await;
+    app.edit("\"development\"", "\"production\"");
     for key in ["username", "password", "ca"] {
-        scene.edit(&format!("# {key} ="), &format!("{key} ="));
+        app.edit(&format!("# {key} ="), &format!("{key} ="));
     }
-    let output = scene.output(&["serve"]);
+    let output = app.output(&["serve"]);
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let cards: Value = serde_json::from_str(&scene.run(&["cards", "--json"])).unwrap();
+    let cards: Value = serde_json::from_str(&app.run(&["cards", "--json"])).unwrap();
     assert_eq!(cards["evidenceStatus"], "PASS");
     assert_eq!(cards["evidence"], cards["evidenceFingerprint"]);
     assert_eq!(cards["stamped"], false);
@@ -57,23 +57,23 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
 /// An append has to know how many partitions there are.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_published_while_its_topic_cannot_be_seen() {
-    let scene = Scene::new().await;
-    scene.run(&["migrate"]);
+    let app = TestApp::new().await;
+    app.run(&["migrate"]);
     let refused = |part: &str| {
-        let output = scene.output(&["contracts", "publish"]);
+        let output = app.output(&["contracts", "publish"]);
         let said = String::from_utf8(output.stderr).unwrap();
         assert!(!output.status.success() && said.contains(part), "{said}");
     };
-    let topic = format!("topic = \"{}\"", scene.topic);
-    scene.edit(&topic, "topic = \"not.there\"");
+    let topic = format!("topic = \"{}\"", app.topic);
+    app.edit(&topic, "topic = \"not.there\"");
     refused("not.there");
-    scene.edit("topic = \"not.there\"", &topic);
-    scene.edit(&scene.brokers, "127.0.0.1:1");
+    app.edit("topic = \"not.there\"", &topic);
+    app.edit(&app.brokers, "127.0.0.1:1");
     refused("BROKER_UNAVAILABLE");
 
     let published = "SELECT count(*) FROM countersign.outbox_contract";
     let published: i64 = sqlx::query_scalar(published)
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await
         .unwrap();
     assert_eq!(published, 0);
@@ -81,11 +81,11 @@ async fn nothing_is_published_while_its_topic_cannot_be_seen() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn preflight_tells_everything_that_serve_would_meet() {
-    let scene = Scene::new().await;
-    let missing = format!("{}-missing", scene.topic);
-    let topic = format!("topic = \"{}\"", scene.topic);
-    scene.edit(&topic, &format!("topic = \"{missing}\""));
-    let output = scene.output(&["preflight"]);
+    let app = TestApp::new().await;
+    let missing = format!("{}-missing", app.topic);
+    let topic = format!("topic = \"{}\"", app.topic);
+    app.edit(&topic, &format!("topic = \"{missing}\""));
+    let output = app.output(&["preflight"]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(7), "{said}");
     for part in [
@@ -95,21 +95,21 @@ async fn preflight_tells_everything_that_serve_would_meet() {
         assert!(said.contains(&part), "{part}\n{said}");
     }
 
-    scene.edit(&missing, &scene.topic);
-    scene.prepare();
-    let said = scene.run(&["preflight"]);
+    app.edit(&missing, &app.topic);
+    app.prepare();
+    let said = app.run(&["preflight"]);
     assert!(!said.contains('!'), "{said}");
 
     // What was published is what counts, not what lies in a folder or a profile.
-    let schema = scene
+    let schema = app
         .path()
         .join("messaging/contracts/shop.order.placed.v1.schema.json");
     let published = std::fs::read_to_string(&schema).unwrap();
     testkit::replace_file(&schema, format!("{published}\n"));
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
                     url = \"http://localhost/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[kafka]";
-    scene.edit("[kafka]", misspelt);
-    let said = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    app.edit("[kafka]", misspelt);
+    let said = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     for part in [
         "! shop.order.placed.v1: the schema file differs from the published schema",
         "! subscriptions: contracts not published for shop-events: shop.order.plced",
@@ -117,39 +117,37 @@ async fn preflight_tells_everything_that_serve_would_meet() {
         assert!(said.contains(part), "{part}\n{said}");
     }
     testkit::replace_file(&schema, published);
-    scene.edit(misspelt, "[kafka]");
+    app.edit(misspelt, "[kafka]");
 
     // Whether events name their tenants is for the database to know.
-    scene.edit(
+    app.edit(
         "environment = \"development\"",
         "environment = \"development\"\ntenants = \"required\"",
     );
-    let said = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    let said = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     let differs = "! tenants: required in the profile, published as optional for shop-events";
     assert!(said.contains(differs), "{said}");
-    scene.run(&["contracts", "publish"]);
-    let said = scene.run(&["preflight"]);
+    app.run(&["contracts", "publish"]);
+    let said = app.run(&["preflight"]);
     assert!(!said.contains('!'), "{said}");
     let nobodys = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
-    let refused = sqlx::query(nobodys)
-        .execute(&mut scene.connect().await)
-        .await;
+    let refused = sqlx::query(nobodys).execute(&mut app.connect().await).await;
     let refused = refused.unwrap_err().into_database_error().unwrap();
     let refused = refused.downcast::<sqlx::postgres::PgDatabaseError>();
     let detail = refused.detail().unwrap();
     assert!(detail.starts_with("tenant_id: missing"), "{detail}");
 
     // Secrets and roles of all who are at work, each under its key.
-    let user = format!("relay_of_{}", scene.topic);
+    let user = format!("relay_of_{}", app.topic);
     let grant = format!("CREATE ROLE {user} LOGIN PASSWORD 'x'; GRANT countersign_relay TO {user}");
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
-    grant.execute(&mut scene.connect().await).await.unwrap();
-    let (_, place) = scene.url.split_once('@').unwrap();
-    scene.edit(
+    grant.execute(&mut app.connect().await).await.unwrap();
+    let (_, place) = app.url.split_once('@').unwrap();
+    app.edit(
         "secret://env/DATABASE_URL",
         &format!("postgres://{user}:x@{place}"),
     );
-    let output = scene.output(&["events", "show", "e-1"]);
+    let output = app.output(&["events", "show", "e-1"]);
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(10), "{said}");
     assert!(
@@ -160,8 +158,8 @@ async fn preflight_tells_everything_that_serve_would_meet() {
                   destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
                   url = \"http://localhost/events\"\nsecret = \"secret://env/NOT_SET_EITHER\"\n\
                   dead-letter-topic = \"nobody-made-it\"\n\n[kafka]";
-    scene.edit("[kafka]", others);
-    let output = scene.output(&["preflight"]);
+    app.edit("[kafka]", others);
+    let output = app.output(&["preflight"]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(7), "{said}");
     for part in [
@@ -174,33 +172,33 @@ async fn preflight_tells_everything_that_serve_would_meet() {
     }
 
     // The relay's user needs no right to publish.
-    scene.edit("env/NOT_SET\"", "env/DATABASE_URL\"");
-    scene.run(&["contracts", "publish"]);
-    let output = scene.output(&["events", "list", "--aggregate", "a"]);
+    app.edit("env/NOT_SET\"", "env/DATABASE_URL\"");
+    app.run(&["contracts", "publish"]);
+    let output = app.output(&["events", "list", "--aggregate", "a"]);
     let said = String::from_utf8(output.stderr).unwrap();
     assert!(said.contains("never failed"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shell_and_man_know_every_command() {
-    let scene = Scene::new().await;
-    let script = scene.run(&["completions", "bash"]);
+    let app = TestApp::new().await;
+    let script = app.run(&["completions", "bash"]);
     assert!(script.contains("--canary"), "{script}");
-    scene.run(&["manual", "man1"]);
-    let page = scene.path().join("man1/countersign-events-requeue.1");
+    app.run(&["manual", "man1"]);
+    let page = app.path().join("man1/countersign-events-requeue.1");
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains("Send failed events again"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_has_seen_enough_is_no_failure() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     for arguments in [
         ["cards"].as_slice(),
         &["config", "show"],
         &["cards", "--json"],
     ] {
-        let mut command = scene.command(arguments);
+        let mut command = app.command(arguments);
         let mut child = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -220,26 +218,25 @@ async fn a_reader_that_has_seen_enough_is_no_failure() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_writes_over_nothing_and_what_it_writes_is_right() {
-    let scene = Scene::new().await;
-    let again = scene.output(&["init"]);
+    let app = TestApp::new().await;
+    let again = app.output(&["init"]);
     let said = String::from_utf8(again.stderr).unwrap();
     assert_eq!(again.status.code(), Some(1));
     assert!(said.contains("countersign.toml, append.sql"), "{said}");
     assert!(
-        scene
-            .run(&["config", "check"])
+        app.run(&["config", "check"])
             .contains("shop.order.placed.v1")
     );
-    let nobody = scene.output(&["describe"]);
+    let nobody = app.output(&["describe"]);
     assert_eq!(nobody.status.code(), Some(8));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_names_an_ignored_url_parameter() {
-    let mut scene = Scene::new().await;
-    let separator = if scene.url.contains('?') { '&' } else { '?' };
-    scene.url = format!("{}{separator}passfile=/nowhere", scene.url);
-    let output = scene.output(&["migrate"]);
+    let mut app = TestApp::new().await;
+    let separator = if app.url.contains('?') { '&' } else { '?' };
+    app.url = format!("{}{separator}passfile=/nowhere", app.url);
+    let output = app.output(&["migrate"]);
     assert!(output.status.success(), "{output:?}");
     assert!(
         String::from_utf8_lossy(&output.stderr).contains("passfile"),
@@ -248,16 +245,16 @@ async fn migrate_names_an_ignored_url_parameter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scene_removes_its_database_and_topic() {
-    let scene = Scene::new().await;
-    let (admin, topic, url) = (scene.admin(), scene.topic.clone(), scene.url.clone());
-    drop(scene);
+async fn app_removes_its_database_and_topic() {
+    let app = TestApp::new().await;
+    let (admin, topic, url) = (app.admin(), app.topic.clone(), app.url.clone());
+    drop(app);
     let refusal = <sqlx::PgConnection as sqlx::Connection>::connect(&url)
         .await
         .unwrap_err();
     assert!(refusal.to_string().contains("does not exist"), "{refusal}");
-    crate::scene::eventually("the topic is gone", async || {
-        crate::scene::leaders(&admin, &topic)?
+    crate::app::eventually("the topic is gone", async || {
+        crate::app::leaders(&admin, &topic)?
             .is_empty()
             .then_some(())
     })
@@ -267,24 +264,24 @@ async fn scene_removes_its_database_and_topic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;
-    let scene = Scene::without_broker().await;
-    let mut long = scene.connect().await;
+    let app = TestApp::without_broker().await;
+    let mut long = app.connect().await;
     long.execute("DELETE FROM countersign.migration WHERE description = 'append_times'")
         .await
         .unwrap();
     long.execute("SET application_name = report; BEGIN; SELECT FROM countersign.outbox_delivery")
         .await
         .unwrap();
-    let log = scene.path().join("migrate.log");
+    let log = app.path().join("migrate.log");
     let output = std::fs::File::create(&log).unwrap();
-    let mut migrate = scene.command(&["migrate"]).stdout(output).spawn().unwrap();
+    let mut migrate = app.command(&["migrate"]).stdout(output).spawn().unwrap();
     testkit::wait::until("it names the transaction", || {
         std::fs::read_to_string(&log)
             .unwrap()
             .find("application 'report'")
     });
     // NOWAIT fails if another request is queued.
-    let mut writer = scene.connect().await;
+    let mut writer = app.connect().await;
     for _ in 0..30 {
         let write = "BEGIN; LOCK countersign.outbox_delivery IN ROW EXCLUSIVE MODE NOWAIT; COMMIT; SELECT pg_sleep(0.1)";
         writer.execute(write).await.unwrap();

@@ -19,4 +19,4 @@ mod status;
 mod wire;
 
 use testkit::line;
-use testkit::service::{receiver, scene, second_operator};
+use testkit::service::{app, receiver, second_operator};

@@ -158,16 +158,16 @@ impl Comparison<'_> {
         };
         let connect = self.worker.map(|worker| worker.pid);
         let thorough = case.name == LOCAL.name && self.length != Length::Short;
-        let mut scenes = vec![BenchOutbox::with_topology(topology).await];
+        let mut outboxes = vec![BenchOutbox::with_topology(topology).await];
         if prefix.is_empty() {
-            scenes.push(BenchOutbox::adopted().await);
+            outboxes.push(BenchOutbox::adopted().await);
         }
         let pipeline = match self.worker {
             Some(worker) => Some(Pipeline::start(worker, topology).await),
             None => None,
         };
         let mut subjects = Vec::new();
-        for (bench, statement) in scenes.iter().zip([APPEND, INSERT]) {
+        for (bench, statement) in outboxes.iter().zip([APPEND, INSERT]) {
             subjects.push(Subject::countersign(bench, statement, 1, second, connect).await);
         }
         if let Some((pipeline, connect)) = pipeline.as_ref().zip(connect) {
@@ -189,7 +189,7 @@ impl Comparison<'_> {
             figures.insert("memory_mib".to_owned(), subject.memory_mib);
             show(self.report, &format!("{prefix}{}", subject.name()), figures);
         }
-        if let (ours, [debezium]) = figures.split_at(scenes.len()) {
+        if let (ours, [debezium]) = figures.split_at(outboxes.len()) {
             for (ours, kind) in ours.iter().zip(["", "adopted_"]) {
                 for name in COMPARED
                     .into_iter()
@@ -214,7 +214,7 @@ impl Comparison<'_> {
         if let Some(pipeline) = pipeline {
             pipeline.remove().await;
         }
-        for bench in scenes {
+        for bench in outboxes {
             bench.remove().await;
         }
     }
@@ -222,11 +222,11 @@ impl Comparison<'_> {
 
 /// Compares a build with its baseline in five alternating turns: idle, at the steady rate and saturated.
 pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mut Report) {
-    let (mut scenes, mut subjects) = (Vec::new(), Vec::new());
+    let (mut outboxes, mut subjects) = (Vec::new(), Vec::new());
     for binary in binaries {
-        scenes.push(BenchOutbox::with_binary(binary, topology).await);
+        outboxes.push(BenchOutbox::with_binary(binary, topology).await);
     }
-    for bench in &scenes {
+    for bench in &outboxes {
         let mut subject = Subject::countersign(bench, APPEND, 1, SECOND, None).await;
         warm_up(&mut subject, true).await;
         subjects.push(subject);
@@ -251,7 +251,7 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
         subjects[0].memory_mib / subjects[1].memory_mib,
     );
     subjects.into_iter().for_each(Subject::close);
-    for bench in scenes {
+    for bench in outboxes {
         bench.remove().await;
     }
 }

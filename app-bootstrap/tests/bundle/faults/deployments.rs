@@ -8,7 +8,7 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use testkit::service::scene::get;
+use testkit::service::app::get;
 
 /// The pipeline `approveSite` ends with a request, and `planTwice` is two requests.
 const REQUESTS: [[&str; 3]; 5] = [

@@ -4,7 +4,7 @@ use super::{INPUT, REQUEST, Site, get};
 use crate::server::{Nats, VERSIONS, until};
 use crate::{bundle, ended};
 use serde_json::json;
-use testkit::service::scene::Scene;
+use testkit::service::app::TestApp;
 
 #[test]
 fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
@@ -75,13 +75,13 @@ fn a_server_below_the_minimum_version_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_is_not_ready_without_its_result_consumer() {
-    let (site, scene, [port]) = (
+    let (site, app, [port]) = (
         Site::new(&[]),
-        Scene::ready().await,
+        TestApp::ready().await,
         testkit::ports::reserve(),
     );
     site.provision();
-    let file = scene.path().join("countersign.toml");
+    let file = app.path().join("countersign.toml");
     let profile = format!(
         "{}\n[metrics]\nlisten = '127.0.0.1:{port}'\n[nats]\nbundle = {:?}\nservers = ['{}']\n",
         std::fs::read_to_string(&file).unwrap(),
@@ -89,7 +89,7 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
         site.nats.url()
     );
     std::fs::write(file, profile).unwrap();
-    let _serve = scene.serve_fast();
+    let _serve = app.serve_fast();
     until("serve is ready", || get(port, "/readyz"));
     site.nats.answer("CONSUMER.DELETE.CREW.planner", &json!({}));
     until("serve is not ready", || {

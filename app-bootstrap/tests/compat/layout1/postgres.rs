@@ -1,8 +1,8 @@
 //! `countersign migrate` on a database with layout 1.
 
 use super::{Event, PAYLOAD, SCHEMA_HASH, fixture, statement};
+use crate::app::{TestApp, eventually};
 use crate::release::read;
-use crate::scene::{Scene, eventually};
 use crate::service::{act, query};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
@@ -19,26 +19,23 @@ const CHANGED_EVENTS: &str = "
 
 /// A database with layout 1, and the old release's way of writing to it.
 struct Old {
-    scene: Scene,
+    app: TestApp,
     connection: PgConnection,
 }
 
 impl Old {
     async fn new() -> Self {
-        let scene = Scene::new().await;
-        std::fs::remove_file(scene.path().join("countersign.toml")).unwrap();
-        std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+        let app = TestApp::new().await;
+        std::fs::remove_file(app.path().join("countersign.toml")).unwrap();
+        std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let profile = fixture("config/profiles/local-kafka-window.toml");
-        scene.run(&["config", "convert", profile.to_str().unwrap()]);
-        let converted = read(scene.path().join("countersign.toml"));
+        app.run(&["config", "convert", profile.to_str().unwrap()]);
+        let converted = read(app.path().join("countersign.toml"));
         let brokers = converted.lines().find(|line| line.starts_with("brokers"));
-        scene.edit(
-            brokers.unwrap(),
-            &format!("brokers = [{:?}]", scene.brokers),
-        );
-        scene.edit("portfolio.domain-events.v1", &scene.topic);
-        let connection = scene.connect().await;
-        let mut old = Self { scene, connection };
+        app.edit(brokers.unwrap(), &format!("brokers = [{:?}]", app.brokers));
+        app.edit("portfolio.domain-events.v1", &app.topic);
+        let connection = app.connect().await;
+        let mut old = Self { app, connection };
         old.install(r#""Old outbox""#).await;
         old
     }
@@ -94,18 +91,18 @@ impl Old {
     }
 
     fn show(&self, id: &str) -> Value {
-        query(&self.scene, &format!("events show {id}")).remove(0)
+        query(&self.app, &format!("events show {id}")).remove(0)
     }
 
     fn failure(&self, arguments: &[&str]) -> String {
-        let output = self.scene.output(arguments);
+        let output = self.app.output(arguments);
         assert!(!output.status.success(), "{arguments:?} succeeded");
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 
     /// The ids in the topic, in order within each aggregate.
     async fn delivered(&self, count: usize) -> Vec<String> {
-        let mut records = self.scene.records(count).await;
+        let mut records = self.app.records(count).await;
         records.sort_by_key(|record| record["aggregate"]["id"].to_string());
         let id = |record: &Value| record["eventId"].as_str().unwrap().to_owned();
         records.iter().map(id).collect()
@@ -180,7 +177,7 @@ async fn fill(old: &mut Old) {
             "SELECT countersign.partition_of('{key}', 6)::text"
         ))
         .await;
-    let place = format!("{}/{}@4711", old.scene.topic, partition[0]);
+    let place = format!("{}/{}@4711", old.app.topic, partition[0]);
     old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&place))
         .await;
     old.attempt(
@@ -250,9 +247,9 @@ async fn fill(old: &mut Old) {
 #[tokio::test(flavor = "multi_thread")]
 async fn imports_every_state_and_resumes_delivery() {
     let mut old = Old::new().await;
-    old.scene.run(&["migrate", "--skip-import"]);
+    old.app.run(&["migrate", "--skip-import"]);
     fill(&mut old).await;
-    let report = old.scene.run(&["migrate", "--import-from", "Old outbox"]);
+    let report = old.app.run(&["migrate", "--import-from", "Old outbox"]);
     assert!(
         report.contains("15 events, 1 inbox rows, 7 audit rows"),
         "{report}"
@@ -302,16 +299,16 @@ async fn imports_every_state_and_resumes_delivery() {
             .await,
         ["3"]
     );
-    let audit = old.scene.run(&["audit", "export"]);
+    let audit = old.app.run(&["audit", "export"]);
     assert!(
         audit.contains("skip_with_gap") && audit.contains("CHG-2"),
         "{audit}"
     );
-    std::fs::write(old.scene.path().join("audit.jsonl"), audit).unwrap();
-    old.scene
+    std::fs::write(old.app.path().join("audit.jsonl"), audit).unwrap();
+    old.app
         .run(&["audit", "verify", "audit.jsonl", "audit.jsonl"]);
-    assert!(!old.scene.run(&["migrate"]).contains("import"));
-    old.scene.run(&["preflight"]);
+    assert!(!old.app.run(&["migrate"]).contains("import"));
+    old.app.run(&["preflight"]);
 
     // The old relay is fenced, while old producers and consumers keep working.
     assert!(
@@ -332,7 +329,7 @@ async fn imports_every_state_and_resumes_delivery() {
             .contains("already applied")
     );
 
-    let _relay = old.scene.serve();
+    let _relay = old.app.serve();
     let first = [
         "lapsed-1",
         "pending-1",
@@ -343,9 +340,9 @@ async fn imports_every_state_and_resumes_delivery() {
     ];
     assert_eq!(old.delivered(6).await, first);
     assert_eq!(old.show("failed-2")["state"], "READY");
-    act(&old.scene, "events requeue failed-1");
+    act(&old.app, "events requeue failed-1");
     act(
-        &old.scene,
+        &old.app,
         &format!("aggregates release {}", Event::named("paused-1").key()),
     );
     let mut later = old.delivered(9).await;
@@ -360,8 +357,8 @@ async fn imports_every_state_and_resumes_delivery() {
 #[tokio::test(flavor = "multi_thread")]
 async fn merges_with_existing_events_and_resumes_after_sigkill() {
     let mut old = Old::new().await;
-    old.scene.run(&["migrate", "--skip-import"]);
-    old.scene.run(&["contracts", "publish"]);
+    old.app.run(&["migrate", "--skip-import"]);
+    old.app.run(&["contracts", "publish"]);
     // Its sequence is its position, 1, which `shared-1` has too.
     let own = |id: &str| {
         format!(
@@ -381,14 +378,12 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     old.run(history).await;
 
     // The lock keeps the import from finishing before the signal arrives.
-    let mut blocker = old.scene.connect().await;
+    let mut blocker = old.app.connect().await;
     blocker
         .execute("BEGIN; LOCK countersign.outbox_audit_turn")
         .await
         .unwrap();
-    let mut migrate = old
-        .scene
-        .command(&["migrate", "--import-from", "Old outbox"]);
+    let mut migrate = old.app.command(&["migrate", "--import-from", "Old outbox"]);
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap() == "imported 5000 of 11002 events"));
@@ -403,7 +398,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
         [""; 0]
     );
     old.append("shared-6").await;
-    let report = old.scene.run(&["migrate"]);
+    let report = old.app.run(&["migrate"]);
     assert!(
         !report.contains("imported 5000 of") && report.contains(": 11002 events"),
         "{report}"
@@ -413,7 +408,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
             .await,
         [""; 0]
     );
-    let _relay = old.scene.serve();
+    let _relay = old.app.serve();
     assert_eq!(
         old.delivered(4).await,
         ["shared-1", "own-1", "shared-5", "shared-6"]
@@ -425,7 +420,7 @@ async fn waits_for_the_old_relay_to_finish_its_claims() {
     let mut old = Old::new().await;
     old.append("sent-1").await;
     old.run(&claim("sent-1", 200_000_000)).await;
-    let mut migrate = old.scene.command(&["migrate"]);
+    let mut migrate = old.app.command(&["migrate"]);
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("waiting for the old relay")));
@@ -486,15 +481,15 @@ async fn refuses_to_guess_and_changes_nothing() {
         old.failure(&["migrate", "--import-from", "public"])
             .contains("does not hold")
     );
-    old.scene.run(&["migrate", "--skip-import"]);
-    old.scene.run(&["migrate"]);
-    old.scene.run(&["preflight"]);
+    old.app.run(&["migrate", "--skip-import"]);
+    old.app.run(&["migrate"]);
+    old.app.run(&["preflight"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_the_golden_envelopes_byte_for_byte() {
     let mut old = Old::new().await;
-    old.scene.run(&["migrate"]);
+    old.app.run(&["migrate"]);
     let envelopes = read(fixture("envelopes.jsonl"));
     assert_eq!(envelopes.lines().count(), 20);
     for envelope in envelopes.lines() {
@@ -528,10 +523,10 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
 async fn an_erasure_clears_the_old_tables_too() {
     let mut old = Old::new().await;
     old.append("gone-1 gone-2 kept-1").await;
-    old.scene.run(&["migrate"]);
+    old.app.run(&["migrate"]);
     let run = |command: &str| {
         let arguments = format!("{command} --reference INC-1 --reason test");
-        old.scene.run(&arguments.split(' ').collect::<Vec<_>>());
+        old.app.run(&arguments.split(' ').collect::<Vec<_>>());
     };
     run("events erase --aggregate gone --key e");
     // The rows that a second operator's approval writes.

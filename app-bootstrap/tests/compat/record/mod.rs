@@ -18,11 +18,11 @@ async fn released_interface_still_exists() {
     let mut interface = Interface::default();
     declared::record(&mut interface);
     sqlite::record(&scratch.path().join("sqlite"), &mut interface).await;
-    let scene = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
+    let app = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
     if let Some(release) = recording {
         std::fs::write(
             scratch.path().join("postgres/dump.sql"),
-            postgres::dump(&scene),
+            postgres::dump(&app),
         )
         .unwrap();
         std::fs::write(scratch.path().join("interface.txt"), interface.to_string()).unwrap();

@@ -3,10 +3,10 @@
 //! An event's ID is its aggregate, named after the intended state, and a sequence number: `failed-2` is parked
 //! behind `failed-1`.
 
+use crate::app::{PARTITIONS, Serving, TestApp, consumer, eventually};
 use crate::interface::Interface;
 use crate::postgres::{append, append_payload};
 use crate::release::{copy_directory, run};
-use crate::scene::{PARTITIONS, Scene, Serving, consumer, eventually};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, act, operator_api, parse, query};
 use inbound_operator_http::api::BASE;
 use rdkafka::message::{Headers as _, Message as _};
@@ -19,22 +19,22 @@ use std::time::Duration;
 
 const PROFILE: &str = "runtime-directory = \"run\"\n\n[operators]\nlisten = \"127.0.0.1:0\"\n";
 
-pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
-    let scene = Scene::ready().await;
-    scene.edit("[kafka]", &format!("{PROFILE}\n{SUBSCRIPTION}\n[kafka]"));
-    copy_directory(scene.path(), output);
+pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp {
+    let app = TestApp::ready().await;
+    app.edit("[kafka]", &format!("{PROFILE}\n{SUBSCRIPTION}\n[kafka]"));
+    copy_directory(app.path(), output);
     let profile = crate::release::read(output.join("countersign.toml"));
     let profile = profile
-        .replace(&scene.brokers, "localhost:9092")
-        .replace(&scene.topic, "shop.events");
+        .replace(&app.brokers, "localhost:9092")
+        .replace(&app.topic, "shop.events");
     fs::write(output.join("countersign.toml"), profile).unwrap();
     let receiver = Receiver::start(Some("rejected-1"));
-    scene.edit(WEBHOOK_URL, &receiver.url);
-    interface.add_json("preflight", &query(&scene, "preflight"));
+    app.edit(WEBHOOK_URL, &receiver.url);
+    interface.add_json("preflight", &query(&app, "preflight"));
     let mut action = |command: &str, arguments: &str| {
         interface.add_json(
             command,
-            &act(&scene, format!("{command} {arguments}").trim_end()),
+            &act(&app, format!("{command} {arguments}").trim_end()),
         );
     };
 
@@ -45,7 +45,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
         action("outbox freeze", "");
         action("outbox epoch", &format!("{epoch} --approval CHG-1"));
         action("outbox resume", "");
-        append(&scene, id).await;
+        append(&app, id).await;
     }
     for id in [
         "rejected-1",
@@ -56,26 +56,26 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
         "held-2",
         "paused-1",
     ] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
     for id in ["invalid-1", "skipped-1"] {
-        append_payload(&scene, id, "{}").await;
+        append_payload(&app, id, "{}").await;
     }
     // The relay gives up on an event after three quarters of its requeue horizon.
     let age = "UPDATE countersign.outbox_event SET created_at = created_at - requeue_horizon * 0.8 \
                FROM countersign.outbox_contract WHERE event_id = 'failed-1'";
-    let mut database = scene.connect().await;
+    let mut database = app.connect().await;
     sqlx::query(age).execute(&mut database).await.unwrap();
     action("events hold", "held-1");
     action("events keep", "delivered-1");
     action(
         "scopes hold",
-        query(&scene, "events show paused-1")[0]["recordKey"]
+        query(&app, "events show paused-1")[0]["recordKey"]
             .as_str()
             .unwrap(),
     );
 
-    let relay = scene.serve();
+    let relay = app.serve();
     eventually("every event reaches its state", async || {
         let counts = "SELECT (SELECT count(*) FROM countersign.outbox_waiting), \
                       (SELECT count(*) FROM countersign.inbox_hold), (SELECT count(*) \
@@ -89,34 +89,31 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> Scene {
     .await;
     action("events skip", "skipped-1 --approval CHG-1");
     action("events requeue --all", "--state EXHAUSTED --dry-run");
-    act(
-        &scene,
-        &format!("replay count billing --topic {}", scene.topic),
-    );
+    act(&app, &format!("replay count billing --topic {}", app.topic));
     eventually("the consumer counts the replay", async || {
-        query(&scene, "replay list")[0]["matched"].as_u64()
+        query(&app, "replay list")[0]["matched"].as_u64()
     })
     .await;
-    inspect(&scene, &relay, interface).await;
+    inspect(&app, &relay, interface).await;
     assert_eq!(relay.stop().await, Some(0));
 
     for id in ["pending-1", "pending-2"] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
     let catalog = sqlx::query_as::<_, (String, String)>(include_str!("catalog.sql"));
     for (subject, fact) in catalog.fetch_all(&mut database).await.unwrap() {
         interface.add(&subject, fact);
     }
-    let store = outbound_persistence_postgres::PostgresStore::new(scene.url.parse().unwrap(), 1);
+    let store = outbound_persistence_postgres::PostgresStore::new(app.url.parse().unwrap(), 1);
     crate::commands::admit(&store).await;
-    fs::write(output.join("audit.jsonl"), scene.run(&["audit", "export"])).unwrap();
-    fs::write(output.join("topic.jsonl"), topic(&scene, interface).await).unwrap();
-    scene
+    fs::write(output.join("audit.jsonl"), app.run(&["audit", "export"])).unwrap();
+    fs::write(output.join("topic.jsonl"), topic(&app, interface).await).unwrap();
+    app
 }
 
 /// Plain SQL that any client can load: no `COPY`, no psql commands and no owner.
-pub(crate) fn dump(scene: &Scene) -> String {
-    let dump = run(Command::new("pg_dump").args(["--inserts", "--no-owner", &scene.url]));
+pub(crate) fn dump(app: &TestApp) -> String {
+    let dump = run(Command::new("pg_dump").args(["--inserts", "--no-owner", &app.url]));
     let noise = |line: &str| {
         line == "--"
             || ["\\restrict", "\\unrestrict", "-- Name: ", "-- Data for "]
@@ -131,11 +128,11 @@ pub(crate) fn dump(scene: &Scene) -> String {
 }
 
 /// Captures the output of commands and routes while the relay runs.
-async fn inspect(scene: &Scene, relay: &Serving, interface: &mut Interface) {
+async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
     let described = eventually(
         "the relay reports failed events and held records",
         async || {
-            let described = scene.described();
+            let described = app.described();
             let reasons = described.first()?["reasons"].to_string();
             (reasons.contains("TROUBLE") && reasons.contains("RECORDS_HELD")).then_some(described)
         },
@@ -156,10 +153,10 @@ async fn inspect(scene: &Scene, relay: &Serving, interface: &mut Interface) {
         "replay list",
         "scopes list",
     ] {
-        interface.add_json(command, &query(scene, command));
+        interface.add_json(command, &query(app, command));
     }
 
-    let socket = scene.path().join(format!("run/{}.sock", relay.id()));
+    let socket = app.path().join(format!("run/{}.sock", relay.id()));
     for page in [
         "/livez",
         "/readyz",
@@ -214,8 +211,8 @@ async fn inspect(scene: &Scene, relay: &Serving, interface: &mut Interface) {
 }
 
 /// The three records that reached Kafka, one JSON document per line.
-async fn topic(scene: &Scene, interface: &mut Interface) -> String {
-    let consumer = consumer(&scene.brokers, &scene.topic, PARTITIONS);
+async fn topic(app: &TestApp, interface: &mut Interface) -> String {
+    let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let text = |bytes: Option<&[u8]>| str::from_utf8(bytes.unwrap()).unwrap().to_owned();
     let mut lines = String::new();
     for _ in 0..3 {

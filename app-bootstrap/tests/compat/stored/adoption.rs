@@ -2,8 +2,8 @@
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{PARTITIONS, TestApp};
 use crate::postgres::{execute, until};
-use crate::scene::{PARTITIONS, Scene};
 use crate::service::{act, words};
 use std::path::Path;
 
@@ -30,57 +30,51 @@ async fn adopted_tables_resume() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    execute(&scene, TABLES).await;
-    let topic = format!("{}{ROWS}", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
+    let app = TestApp::ready().await;
+    execute(&app, TABLES).await;
+    let topic = format!("{}{ROWS}", app.topic);
+    app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
+    words(&app, &format!("adopt plan routed {route} --topic {topic}"));
     words(
-        &scene,
-        &format!("adopt plan routed {route} --topic {topic}"),
-    );
-    words(
-        &scene,
+        &app,
         "adopt plan polled --view polled_records --quiet-seconds 0",
     );
-    let relay = scene.serve();
+    let relay = app.serve();
     for table in ["routed", "polled"] {
-        act(&scene, &format!("adopt apply {table} --approval CHG-1"));
+        act(&app, &format!("adopt apply {table} --approval CHG-1"));
     }
-    execute(&scene, &row(ROWS, "routed", 1)).await;
-    execute(&scene, &row(NEW, "blocked", 1)).await;
-    execute(&scene, &row(NEW, "blocked", 2)).await;
-    until(&scene, QUEUE, "QUARANTINED BLOCKED").await;
-    until(&scene, DELIVERED, "2").await;
+    execute(&app, &row(ROWS, "routed", 1)).await;
+    execute(&app, &row(NEW, "blocked", 1)).await;
+    execute(&app, &row(NEW, "blocked", 2)).await;
+    until(&app, QUEUE, "QUARANTINED BLOCKED").await;
+    until(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
 
     // Under this isolation level, rows wait in the queue for a relay.
     let rows =
         row(ROWS, "routed", 2) + "; INSERT INTO polled (aggregate, body) VALUES ('polled', '2')";
     execute(
-        &scene,
+        &app,
         &format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {rows}; COMMIT"),
     )
     .await;
-    until(&scene, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[ROWS], output).await;
+    until(&app, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[ROWS], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    execute(&scene, &row(ROWS, "routed", 3)).await;
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    execute(&app, &row(ROWS, "routed", 3)).await;
     execute(
-        &scene,
+        &app,
         "INSERT INTO polled (aggregate, body) VALUES ('polled', '3')",
     )
     .await;
     let update = sqlx::query("UPDATE polled SET state = 'PUBLISHED'");
-    let fenced = update
-        .execute(&mut scene.connect().await)
-        .await
-        .unwrap_err();
+    let fenced = update.execute(&mut app.connect().await).await.unwrap_err();
     assert!(
         fenced
             .to_string()
@@ -89,21 +83,21 @@ async fn resume(fixture: &Path) {
     );
 
     // Only the released plan file has the routing rule and the first topic.
-    let new_topic = format!("{}{NEW}", scene.topic);
-    scene.create_topic(&new_topic, PARTITIONS).await;
-    words(&scene, &format!("adopt plan routed --topic {new_topic}"));
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "6").await;
-    until(&scene, QUEUE, "QUARANTINED BLOCKED").await;
+    let new_topic = format!("{}{NEW}", app.topic);
+    app.create_topic(&new_topic, PARTITIONS).await;
+    words(&app, &format!("adopt plan routed --topic {new_topic}"));
+    let relay = app.serve();
+    until(&app, DELIVERED, "6").await;
+    until(&app, QUEUE, "QUARANTINED BLOCKED").await;
     for table in ["routed", "polled"] {
-        act(&scene, &format!("adopt apply {table} --approval CHG-2"));
+        act(&app, &format!("adopt apply {table} --approval CHG-2"));
     }
-    until(&scene, DELIVERED, "8").await;
-    words(&scene, "adopt status");
+    until(&app, DELIVERED, "8").await;
+    words(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
     // Up to 0.1.2 a row blocked its key on every topic, so those fixtures have the blocked row on the first topic.
     assert_eq!(
-        [by_key(&scene, NEW).await, by_key(&scene, ROWS).await].concat(),
+        [by_key(&app, NEW).await, by_key(&app, ROWS).await].concat(),
         [
             "blocked 1",
             "blocked 2",
@@ -115,10 +109,10 @@ async fn resume(fixture: &Path) {
             "routed 3"
         ]
     );
-    assert_eq!(by_key(&scene, NEW).await[0], "blocked 1");
+    assert_eq!(by_key(&app, NEW).await[0], "blocked 1");
 }
 
-/// An insert for the scene's topic with this suffix.
+/// An insert for the app's topic with this suffix.
 pub(super) fn row(suffix: &str, key: &str, value: u32) -> String {
     format!(
         "INSERT INTO routed VALUES (gen_random_uuid(), current_database() || '{suffix}', '{key}', '{value}')"
@@ -126,8 +120,8 @@ pub(super) fn row(suffix: &str, key: &str, value: u32) -> String {
 }
 
 /// `KEY VALUE` of each record, in topic order within a key.
-pub(super) async fn by_key(scene: &Scene, suffix: &str) -> Vec<String> {
-    let mut records = records(scene, suffix).await;
+pub(super) async fn by_key(app: &TestApp, suffix: &str) -> Vec<String> {
+    let mut records = records(app, suffix).await;
     records.sort_by_key(|record| record.key.clone());
     let lines = records
         .into_iter()

@@ -4,8 +4,8 @@
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{PARTITIONS, TestApp, environment};
 use crate::postgres::{append, column, execute, until};
-use crate::scene::{PARTITIONS, Scene, environment};
 use crate::service::{Receiver, act, parse};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use outbound_kafka_connect::ConnectClient;
@@ -26,14 +26,13 @@ async fn cdc_state_resumes() {
 }
 
 async fn record(output: &Path) {
-    let (scene, connect) = (
-        Scene::new().await,
+    let (app, connect) = (
+        TestApp::new().await,
         environment("COUNTERSIGN_TEST_CONNECT_URL"),
     );
-    let name = &scene.topic;
+    let name = &app.topic;
     for suffix in [SENTINELS, ".heartbeat"] {
-        scene
-            .create_topic(&format!("{name}{suffix}"), PARTITIONS)
+        app.create_topic(&format!("{name}{suffix}"), PARTITIONS)
             .await;
     }
     let tables = format!(
@@ -41,23 +40,23 @@ async fn record(output: &Path) {
          ordered-contracts = \"allow\"\nunvalidated-payloads = \"allow\"\n\n\
          [destinations.countersign-cutover]\ntopic = \"{name}{SENTINELS}\"\n\n[kafka]"
     );
-    scene.edit("[kafka]", &tables);
-    scene.prepare();
-    let relay = scene.serve();
-    cut_over(&scene, "--to cdc").await;
-    append(&scene, "confirmed-1").await;
-    until(&scene, STATES, "confirmed-1 DELIVERY_RECORDED").await;
+    app.edit("[kafka]", &tables);
+    app.prepare();
+    let relay = app.serve();
+    cut_over(&app, "--to cdc").await;
+    append(&app, "confirmed-1").await;
+    until(&app, STATES, "confirmed-1 DELIVERY_RECORDED").await;
     until(
-        &scene,
+        &app,
         "SELECT bool_and(proved_at IS NOT NULL)::text FROM countersign.outbox_cdc_proof",
         "true",
     )
     .await;
     assert_eq!(relay.stop().await, Some(0));
 
-    append(&scene, "published-1").await;
-    scene.records(2).await;
-    let connector = column(&scene, "SELECT name FROM countersign.outbox_cdc_connector")
+    append(&app, "published-1").await;
+    app.records(2).await;
+    let connector = column(&app, "SELECT name FROM countersign.outbox_cdc_connector")
         .await
         .remove(0);
     let client = ConnectClient::new(&connect).unwrap();
@@ -66,41 +65,41 @@ async fn record(output: &Path) {
         .await
         .unwrap();
     let slot = "FROM pg_replication_slots WHERE database = current_database()";
-    until(&scene, &format!("SELECT active::text {slot}"), "false").await;
+    until(&app, &format!("SELECT active::text {slot}"), "false").await;
     execute(
-        &scene,
+        &app,
         &format!("SELECT pg_drop_replication_slot(slot_name) {slot}"),
     )
     .await;
     for id in ["missed-1", "missed-2"] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
-    until(&scene, STATES, RECORDED).await;
-    save_fields(&reports(&scene, &REPORTS), output);
-    scene.edit(&connect, CONNECT_URL);
-    save(&scene, &[SENTINELS], output).await;
+    until(&app, STATES, RECORDED).await;
+    save_fields(&reports(&app, &REPORTS), output);
+    app.edit(&connect, CONNECT_URL);
+    save(&app, &[SENTINELS], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
+    let app = restore(fixture).await;
     let unavailable = Receiver::answering(|_| 503);
-    scene.edit(CONNECT_URL, &unavailable.url);
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    until(&scene, STATES, RECORDED).await;
+    app.edit(CONNECT_URL, &unavailable.url);
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    until(&app, STATES, RECORDED).await;
     // The released trigger still assigns new events to the connector.
-    append(&scene, "missed-3").await;
-    let verified = command(&scene, "cdc verify --json").output().unwrap();
+    append(&app, "missed-3").await;
+    let verified = command(&app, "cdc verify --json").output().unwrap();
     assert_eq!(verified.status.code(), Some(7), "{verified:?}");
     assert!(parse(str::from_utf8(&verified.stdout).unwrap())[0]["gap"].is_string());
 
-    let relay = scene.serve();
-    cut_over(&scene, "--to polling --recover").await;
-    append(&scene, "missed-4").await;
+    let relay = app.serve();
+    cut_over(&app, "--to polling --recover").await;
+    append(&app, "missed-4").await;
     let pending =
         "SELECT count(*)::text FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
-    until(&scene, pending, "0").await;
+    until(&app, pending, "0").await;
     assert_eq!(relay.stop().await, Some(0));
-    let envelopes = records(&scene, "").await.into_iter();
+    let envelopes = records(&app, "").await.into_iter();
     let envelopes =
         envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
     let mut ids: Vec<_> = envelopes
@@ -120,16 +119,16 @@ async fn resume(fixture: &Path) {
     );
 }
 
-async fn cut_over(scene: &Scene, flags: &str) {
+async fn cut_over(app: &TestApp, flags: &str) {
     until(
-        scene,
+        app,
         "SELECT (count(*) > 0)::text FROM countersign.outbox_worker \
          WHERE lease_until > now() AND NOT leaving",
         "true",
     )
     .await;
     let audited = |line: &str| {
-        crate::release::run(command(scene, line).args([
+        crate::release::run(command(app, line).args([
             "--reference",
             "CHG-1",
             "--reason",
@@ -137,25 +136,25 @@ async fn cut_over(scene: &Scene, flags: &str) {
         ]))
     };
     audited(&format!("cutover plan {flags} --freeze-limit 120"));
-    let id = column(scene, "SELECT max(id)::text FROM countersign.cutover")
+    let id = column(app, "SELECT max(id)::text FROM countersign.cutover")
         .await
         .remove(0);
-    act(scene, &format!("cutover approve {id} --approval CHG-1"));
+    act(app, &format!("cutover approve {id} --approval CHG-1"));
     audited("cutover run");
 }
 
 /// A command that can read the connector's properties.
-fn command(scene: &Scene, line: &str) -> std::process::Command {
-    let url = url::Url::parse(&scene.url).unwrap();
+fn command(app: &TestApp, line: &str) -> std::process::Command {
+    let url = url::Url::parse(&app.url).unwrap();
     let properties = format!(
         "database.hostname={}\ndatabase.port={}\ndatabase.dbname={}\ndatabase.user={}\ndatabase.password={}",
         url.host_str().unwrap(),
         url.port().unwrap_or(5432),
-        scene.topic,
+        app.topic,
         url.username(),
         url.password().unwrap_or_default()
     );
-    let mut command = scene.command(&Vec::from_iter(line.split(' ')));
+    let mut command = app.command(&Vec::from_iter(line.split(' ')));
     command.env("CDC_PROPERTIES", properties);
     command
 }

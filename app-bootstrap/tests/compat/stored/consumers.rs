@@ -4,8 +4,8 @@
 
 use super::snapshot::{commits, committed, identity, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{TestApp, eventually};
 use crate::postgres::{append, column, execute, until};
-use crate::scene::{Scene, eventually};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL};
 use countersign::{Contract, Event};
 use countersign_consumer::{
@@ -37,40 +37,36 @@ async fn stored_retries_and_committed_offsets_resume() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    execute(
-        &scene,
-        "CREATE TABLE applied (number serial, event_id text)",
-    )
-    .await;
-    scene.edit(
+    let app = TestApp::ready().await;
+    execute(&app, "CREATE TABLE applied (number serial, event_id text)").await;
+    app.edit(
         "[kafka]",
         &format!("{SUBSCRIPTION}retry-schedule = [\"1h\"]\n\n[kafka]"),
     );
     let fails = |id: &str| !id.starts_with("applied");
     let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
-    scene.edit(WEBHOOK_URL, &receiver.url);
+    app.edit(WEBHOOK_URL, &receiver.url);
     for id in ["applied-1", "retried-1", "retried-2", "exhausted-1"] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
-    let relay = scene.serve();
+    let relay = app.serve();
     let stored = ["billing", "revenue"]
         .map(|name| format!("{name} exhausted-1 1, {name} retried-1 1, {name} retried-2 0"));
     let settled = async {
-        until(&scene, STORED, &stored.join(", ")).await;
-        all_committed(&scene, 4).await;
+        until(&app, STORED, &stored.join(", ")).await;
+        all_committed(&app, 4).await;
     };
-    keyed(&scene, fails).await.run(settled).await.unwrap();
+    keyed(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
-    scene.edit(&receiver.url, WEBHOOK_URL);
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    app.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    let (commits, topic) = (commits(&scene).await, identity(&scene, "").await);
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    let (commits, topic) = (commits(&app).await, identity(&app, "").await);
     assert!(!commits.is_empty());
     for commit in commits {
         assert_eq!(
@@ -80,52 +76,52 @@ async fn resume(fixture: &Path) {
     }
     // Without the inbox rows, only the committed offsets prevent a second `applied-1`.
     execute(
-        &scene,
+        &app,
         "DELETE FROM countersign.inbox_consumption; DELETE FROM applied",
     )
     .await;
     execute(
-        &scene,
+        &app,
         "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'",
     )
     .await;
 
     let fails = |id: &str| id.starts_with("exhausted");
     let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
-    scene.edit(WEBHOOK_URL, &receiver.url);
+    app.edit(WEBHOOK_URL, &receiver.url);
     for id in ["applied-2", "retried-3"] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
-    let relay = scene.serve();
+    let relay = app.serve();
     let settled = async {
-        all_committed(&scene, 6).await;
+        all_committed(&app, 6).await;
         // A consumer that had lost the first attempt would schedule another one instead.
         let held = "SELECT string_agg(concat_ws(' ', consumer_id, event_id, trouble IS NOT NULL), ', ' ORDER BY consumer_id) \
                     FROM countersign.inbox_hold";
-        until(&scene, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
+        until(&app, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
     };
-    keyed(&scene, fails).await.run(settled).await.unwrap();
+    keyed(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));
     let expected = ["applied-2", "retried-1", "retried-2", "retried-3"];
-    let applied = column(&scene, "SELECT event_id FROM applied ORDER BY number").await;
+    let applied = column(&app, "SELECT event_id FROM applied ORDER BY number").await;
     for mut ids in [applied, receiver.wait_for(&expected).await] {
         ids.sort_by_key(|id| id.starts_with("retried"));
         assert_eq!(ids, expected);
     }
 }
 
-async fn all_committed(scene: &Scene, records: i64) {
+async fn all_committed(app: &TestApp, records: i64) {
     eventually("both consumers commit every record", async || {
-        (committed(scene).await == 2 * records).then_some(())
+        (committed(app).await == 2 * records).then_some(())
     })
     .await;
 }
 
-async fn keyed(scene: &Scene, fails: fn(&str) -> bool) -> KafkaConsumer {
-    let pool = sqlx::PgPool::connect(&scene.url).await.unwrap();
+async fn keyed(app: &TestApp, fails: fn(&str) -> bool) -> KafkaConsumer {
+    let pool = sqlx::PgPool::connect(&app.url).await.unwrap();
     let mut policy = Policy::default();
     policy.retry_schedule = vec![Duration::from_hours(1)];
-    let brokers: Vec<_> = scene.brokers.split(',').collect();
+    let brokers: Vec<_> = app.brokers.split(',').collect();
     Consumer::new("revenue", &pool)
         .on(move |mut tx, order: Received<OrderPlaced>| async move {
             let id = order.event.event_id.to_string();
@@ -139,7 +135,7 @@ async fn keyed(scene: &Scene, fails: fn(&str) -> bool) -> KafkaConsumer {
         .by_key(policy)
         .subscribe(Configuration::new(
             Connection::plaintext(&brokers),
-            &scene.topic,
+            &app.topic,
         ))
         .unwrap()
 }

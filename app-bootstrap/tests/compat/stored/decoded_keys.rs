@@ -5,8 +5,8 @@
 use super::erasure::{apply, approve};
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::TestApp;
 use crate::postgres::{column, produce, until};
-use crate::scene::Scene;
 use crate::service::{REGISTRY_URL, Receiver, WEBHOOK_URL, act, query, read_request, respond};
 use serde_json::{Value, json};
 use std::fs;
@@ -22,7 +22,7 @@ async fn held_records_keep_their_decoded_keys_and_responses() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let (receiver, registry) = (Receiver::answering(|_| 503), start_registry());
     let profile = format!(
         r#"environment = "development"
@@ -45,43 +45,43 @@ url = "{}"
 secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 retry-schedule = ["10ms"]
 "#,
-        scene.brokers, scene.topic, receiver.url
+        app.brokers, app.topic, receiver.url
     );
-    fs::write(scene.path().join("countersign.toml"), profile).unwrap();
-    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+    fs::write(app.path().join("countersign.toml"), profile).unwrap();
+    fs::remove_dir_all(app.path().join("messaging")).unwrap();
     let records = [message("retried", 1), message("erased", 1)];
-    produce(&scene, &scene.topic, &records).await;
-    let serving = scene.serve();
-    until(&scene, HELD, "erased-1 retried-1").await;
+    produce(&app, &app.topic, &records).await;
+    let serving = app.serve();
+    until(&app, HELD, "erased-1 retried-1").await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.edit(&receiver.url, WEBHOOK_URL);
-    scene.edit(&registry, REGISTRY_URL);
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    app.edit(&receiver.url, WEBHOOK_URL);
+    app.edit(&registry, REGISTRY_URL);
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let receiver = Receiver::start(None);
-    scene.edit(WEBHOOK_URL, &receiver.url);
-    scene.edit(REGISTRY_URL, &start_registry());
-    let held = query(&scene, "inbox list");
+    app.edit(WEBHOOK_URL, &receiver.url);
+    app.edit(REGISTRY_URL, &start_registry());
+    let held = query(&app, "inbox list");
     let retried = held.iter().find(|it| it["eventId"] == "retried-1");
     let retried = retried.unwrap()["record"].as_str().unwrap();
-    let attempts = act(&scene, &format!("inbox attempts {retried}"));
+    let attempts = act(&app, &format!("inbox attempts {retried}"));
     let responses = attempts.iter().map(|it| (&it["status"], &it["excerpt"]));
     let response = (&json!(503), &json!("cannot process retried-1"));
     assert_eq!(Vec::from_iter(responses), [response; 2]);
 
-    produce(&scene, &scene.topic, &[message("retried", 2)]).await;
-    let serving = scene.serve();
-    act(&scene, "events erase --aggregate erased");
-    approve(&scene, &serving, "erased").await;
-    apply(&scene, "erased");
-    assert_eq!(column(&scene, HELD).await, ["retried-1"]);
+    produce(&app, &app.topic, &[message("retried", 2)]).await;
+    let serving = app.serve();
+    act(&app, "events erase --aggregate erased");
+    approve(&app, &serving, "erased").await;
+    apply(&app, "erased");
+    assert_eq!(column(&app, HELD).await, ["retried-1"]);
 
-    act(&scene, &format!("inbox retry {retried}"));
+    act(&app, &format!("inbox retry {retried}"));
     let accepted = receiver.wait_for(&["retried-2"]).await;
     assert_eq!(accepted, ["retried-1", "retried-2"]);
     let envelope = receiver.envelope("retried-1").await;

@@ -2,9 +2,9 @@
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{Serving, TestApp};
 use crate::postgres::{append, column, until};
 use crate::release::{read, run};
-use crate::scene::{Scene, Serving};
 use crate::service::{act, operator_api, query};
 use std::fs;
 use std::path::Path;
@@ -17,41 +17,41 @@ async fn erasures_resume() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    scene.edit(
+    let app = TestApp::ready().await;
+    app.edit(
         "[kafka]",
         "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]",
     );
     for id in ["done-1", "done-2", "approved-1", "previewed-1", "kept-1"] {
-        append(&scene, id).await;
+        append(&app, id).await;
     }
-    let relay = scene.serve();
+    let relay = app.serve();
     until(
-        &scene,
+        &app,
         "SELECT count(*)::text FROM countersign.outbox_waiting",
         "0",
     )
     .await;
     for aggregate in ["done", "approved", "previewed"] {
-        act(&scene, &format!("events erase --aggregate {aggregate}"));
+        act(&app, &format!("events erase --aggregate {aggregate}"));
     }
     for aggregate in ["done", "approved"] {
-        approve(&scene, &relay, aggregate).await;
+        approve(&app, &relay, aggregate).await;
     }
-    apply(&scene, "done");
+    apply(&app, "done");
     assert_eq!(relay.stop().await, Some(0));
     let offsets = serde_json::to_string(&query(
-        &scene,
-        &format!("erasures offsets {}", id(&scene, "done")),
+        &app,
+        &format!("erasures offsets {}", id(&app, "done")),
     ));
     fs::write(output.join("offsets.json"), offsets.unwrap() + "\n").unwrap();
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let offsets = |documents: Vec<serde_json::Value>| {
         let places = documents
             .iter()
@@ -61,24 +61,24 @@ async fn resume(fixture: &Path) {
     let released = offsets(serde_json::from_str(&read(fixture.join("offsets.json"))).unwrap());
     assert_eq!(released.len(), 2);
     // Only the hash of the aggregate's ID is left to find this erasure by.
-    let done = id(&scene, "done");
+    let done = id(&app, "done");
     assert_eq!(
-        offsets(query(&scene, &format!("erasures offsets {done}"))),
+        offsets(query(&app, &format!("erasures offsets {done}"))),
         released
     );
 
-    let relay = scene.serve();
-    apply(&scene, "approved");
-    approve(&scene, &relay, "previewed").await;
-    apply(&scene, "previewed");
+    let relay = app.serve();
+    apply(&app, "approved");
+    approve(&app, &relay, "previewed").await;
+    apply(&app, "previewed");
     assert_eq!(relay.stop().await, Some(0));
     assert_eq!(
-        column(&scene, "SELECT event_id FROM countersign.outbox_event").await,
+        column(&app, "SELECT event_id FROM countersign.outbox_event").await,
         ["kept-1"]
     );
     assert_eq!(
         column(
-            &scene,
+            &app,
             "SELECT event_id FROM countersign.outbox_erased_event ORDER BY position"
         )
         .await,
@@ -86,25 +86,25 @@ async fn resume(fixture: &Path) {
     );
 }
 
-fn id(scene: &Scene, aggregate: &str) -> String {
+fn id(app: &TestApp, aggregate: &str) -> String {
     crate::postgres::field(
-        scene,
+        app,
         &format!("erasures list --aggregate {aggregate}"),
         "erasureId",
     )
 }
 
 /// Approves as the relay's development operator, who is not the local user.
-pub(super) async fn approve(scene: &Scene, relay: &Serving, aggregate: &str) {
+pub(super) async fn approve(app: &TestApp, relay: &Serving, aggregate: &str) {
     let (address, token) = operator_api(relay).await;
-    run(scene
-        .command(&["erasures", "approve", &id(scene, aggregate)])
+    run(app
+        .command(&["erasures", "approve", &id(app, aggregate)])
         .args(["--reference", "INC-1", "--reason", "compatibility"])
         .env("COUNTERSIGN_SERVER", format!("http://{address}"))
         .env("COUNTERSIGN_TOKEN", token));
 }
 
-pub(super) fn apply(scene: &Scene, aggregate: &str) {
-    let result = act(scene, &format!("erasures apply {}", id(scene, aggregate)));
+pub(super) fn apply(app: &TestApp, aggregate: &str) {
+    let result = act(app, &format!("erasures apply {}", id(app, aggregate)));
     assert_eq!(result.last().unwrap()["state"], "DONE");
 }

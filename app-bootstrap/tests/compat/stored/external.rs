@@ -5,8 +5,8 @@
 
 use super::snapshot::{committed, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{TestApp, eventually};
 use crate::postgres::{column, execute, produce, until};
-use crate::scene::{Scene, eventually};
 use crate::service::{Receiver, WEBHOOK_URL, act, query};
 use rdkafka::admin::AdminOptions;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ async fn a_topic_subscription_keeps_its_start_ids_and_held_records() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let receiver = Receiver::start(Some("rejected-1"));
     let profile = format!(
         r#"environment = "development"
@@ -39,14 +39,14 @@ url = "{}"
 secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 retry-schedule = ["10ms"]
 "#,
-        scene.brokers, scene.topic, receiver.url
+        app.brokers, app.topic, receiver.url
     );
-    fs::write(scene.path().join("countersign.toml"), profile).unwrap();
-    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
-    produce(&scene, &scene.topic, &[message("early", "early-1")]).await;
-    let serving = scene.serve();
+    fs::write(app.path().join("countersign.toml"), profile).unwrap();
+    fs::remove_dir_all(app.path().join("messaging")).unwrap();
+    produce(&app, &app.topic, &[message("early", "early-1")]).await;
+    let serving = app.serve();
     let started = "SELECT count(start_offsets)::text FROM countersign.inbox_subscription";
-    until(&scene, started, "1").await;
+    until(&app, started, "1").await;
 
     let binary = json!({ "base64": "AAD/Bw==" });
     let records = [
@@ -57,45 +57,45 @@ retry-schedule = ["10ms"]
         json!({ "partition": 0, "key": binary, "headers": {}, "value": null }),
         json!({ "partition": 0, "key": "unidentified", "headers": {}, "value": "{}" }),
     ];
-    produce(&scene, &scene.topic, &records).await;
-    until(&scene, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
-    await_commits(&scene, 7).await;
+    produce(&app, &app.topic, &records).await;
+    until(&app, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
+    await_commits(&app, 7).await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.edit(&receiver.url, WEBHOOK_URL);
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    app.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
     // Everything is read again from the stored start, so each record must get the id that the release gave it.
     let group = "SELECT group_id FROM countersign.inbox_subscription";
-    let group = column(&scene, group).await.remove(0);
-    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let group = column(&app, group).await.remove(0);
+    let (admin, options) = (app.admin(), AdminOptions::new());
     let deleted = admin.delete_groups(&[&group], &options).await;
     deleted.unwrap().remove(0).unwrap();
     let rewind = "UPDATE countersign.inbox_partition SET next_offset = start_offsets[partition + 1]
                     FROM countersign.inbox_subscription";
-    execute(&scene, rewind).await;
+    execute(&app, rewind).await;
 
     let receiver = Receiver::start(None);
-    scene.edit(WEBHOOK_URL, &receiver.url);
+    app.edit(WEBHOOK_URL, &receiver.url);
     let records = [
         message("applied", "applied-1"),
         cloud_event(),
         message("applied", "applied-2"),
     ];
-    produce(&scene, &scene.topic, &records).await;
-    let serving = scene.serve();
-    await_commits(&scene, 10).await;
+    produce(&app, &app.topic, &records).await;
+    let serving = app.serve();
+    await_commits(&app, 10).await;
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
 
-    let held = query(&scene, "inbox list");
+    let held = query(&app, "inbox list");
     let rejected = held.iter().find(|it| it["eventId"] == "rejected-1");
     let rejected = rejected.unwrap()["record"].as_str().unwrap();
-    act(&scene, &format!("inbox retry {rejected}"));
-    until(&scene, HELD, "UNREADABLE").await;
+    act(&app, &format!("inbox retry {rejected}"));
+    until(&app, HELD, "UNREADABLE").await;
     let accepted = receiver.wait_for(&["rejected-2"]).await;
     assert_eq!(accepted[..3], ["applied-2", "rejected-1", "rejected-2"]);
     let envelope = receiver.envelope("rejected-1").await;
@@ -105,8 +105,8 @@ async fn resume(fixture: &Path) {
     assert_eq!(tombstone["aggregate"]["id"], envelope["aggregate"]["id"]);
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("json:/messageId", "offset");
-    scene.serve().logged("`id` cannot change from").await;
+    app.edit("json:/messageId", "offset");
+    app.serve().logged("`id` cannot change from").await;
 }
 
 fn message(key: impl Into<Value>, id: &str) -> Value {
@@ -120,9 +120,9 @@ fn cloud_event() -> Value {
     json!({ "partition": 0, "key": "cloud", "headers": headers, "value": r#"{"paid": true}"# })
 }
 
-async fn await_commits(scene: &Scene, records: i64) {
+async fn await_commits(app: &TestApp, records: i64) {
     eventually("the subscription commits every record", async || {
-        (committed(scene).await == records).then_some(())
+        (committed(app).await == records).then_some(())
     })
     .await;
 }

@@ -6,9 +6,9 @@
 use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{records, restore, save};
+use crate::app::{PARTITIONS, TestApp};
 use crate::postgres::{execute, until};
 use crate::release::read;
-use crate::scene::{PARTITIONS, Scene};
 use crate::service::{REGISTRY_URL, words};
 use std::collections::BTreeMap;
 use std::fs;
@@ -80,47 +80,47 @@ async fn pinned_schemas_and_header_sets_give_the_released_records() {
 
 async fn record(output: &Path) {
     let mut registry = Server::start("registry", &[]);
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let url = registry.url().await;
-    scene.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n\n[kafka]"));
+    app.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n\n[kafka]"));
     for format in &FORMATS {
-        add(&scene, format).await;
+        add(&app, format).await;
     }
-    scene.edit(
+    app.edit(
         "format = 'avro'",
         "format = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\n\
          headers = { source = 'old', item = '{/item}' }",
     );
-    words(&scene, "contracts lock");
-    words(&scene, "contracts publish --register");
-    append_each(&scene, "delivered").await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "3").await;
+    words(&app, "contracts lock");
+    words(&app, "contracts publish --register");
+    append_each(&app, "delivered").await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
 
-    append_each(&scene, "pending").await;
-    scene.edit("source = 'old'", "source = 'new'");
-    words(&scene, "contracts publish");
-    scene.edit(&url, REGISTRY_URL);
-    save(&scene, &[".avro", ".protobuf", ".json-schema"], output).await;
+    append_each(&app, "pending").await;
+    app.edit("source = 'old'", "source = 'new'");
+    words(&app, "contracts publish");
+    app.edit(&url, REGISTRY_URL);
+    save(&app, &[".avro", ".protobuf", ".json-schema"], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
+    let app = restore(fixture).await;
     let [closed] = testkit::ports::reserve();
-    scene.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
-    let lock = scene.path().join("messaging/contracts/contracts.lock");
+    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
+    let lock = app.path().join("messaging/contracts/contracts.lock");
     let released_lock = read(&lock);
-    assert_adding_again_changes_nothing(&scene);
-    words(&scene, "contracts lock");
+    assert_adding_again_changes_nothing(&app);
+    words(&app, "contracts lock");
     assert_eq!(read(&lock), released_lock);
-    words(&scene, "contracts publish");
-    append_each(&scene, "new").await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "9").await;
+    words(&app, "contracts publish");
+    append_each(&app, "new").await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "9").await;
 
     for Format { name, .. } in FORMATS {
-        let sent = records(&scene, &format!(".{name}")).await;
+        let sent = records(&app, &format!(".{name}")).await;
         assert_eq!(sent.len(), 3, "{name}");
         let released = (sent[0].partition, &sent[0].key, &sent[0].value);
         for record in &sent[1..] {
@@ -135,25 +135,25 @@ async fn resume(fixture: &Path) {
             assert_eq!(header("source"), ["old", "old", "new"]);
             assert_eq!(header("item"), ["café"; 3]);
         }
-        let verified = words(&scene, &format!("outbox verify --destination {name}"));
+        let verified = words(&app, &format!("outbox verify --destination {name}"));
         assert!(verified.contains(" 3  found"), "{verified}");
     }
     assert_eq!(relay.stop().await, Some(0));
 }
 
 /// Adds the format's topic, destination and contract.
-async fn add(scene: &Scene, format: &Format) {
+async fn add(app: &TestApp, format: &Format) {
     let name = format.name;
-    let topic = format!("{}.{name}", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
+    let topic = format!("{}.{name}", app.topic);
+    app.create_topic(&topic, PARTITIONS).await;
     let destination = format!("[destinations.{name}]\ntopic = '{topic}'\nformat = '{name}'");
-    scene.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
-    add_contract(scene, format);
+    app.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
+    add_contract(app, format);
 }
 
-fn assert_adding_again_changes_nothing(scene: &Scene) {
+fn assert_adding_again_changes_nothing(app: &TestApp) {
     let files = || {
-        let entries = fs::read_dir(scene.path().join("messaging/contracts")).unwrap();
+        let entries = fs::read_dir(app.path().join("messaging/contracts")).unwrap();
         BTreeMap::from_iter(
             entries
                 .map(|entry| entry.unwrap().path())
@@ -162,12 +162,12 @@ fn assert_adding_again_changes_nothing(scene: &Scene) {
     };
     let released = files();
     for format in &FORMATS {
-        add_contract(scene, format);
+        add_contract(app, format);
     }
     assert_eq!(files(), released);
 }
 
-fn add_contract(scene: &Scene, format: &Format) {
+fn add_contract(app: &TestApp, format: &Format) {
     let Format {
         name,
         contract,
@@ -175,18 +175,18 @@ fn add_contract(scene: &Scene, format: &Format) {
         ..
     } = format;
     let (_, file) = source.rsplit_once(' ').unwrap();
-    fs::write(scene.path().join(file), format.schema).unwrap();
+    fs::write(app.path().join(file), format.schema).unwrap();
     let add = format!("contracts add --name {contract} --to {name} --aggregate order {source}");
-    words(scene, &add);
+    words(app, &add);
 }
 
-async fn append_each(scene: &Scene, prefix: &str) {
+async fn append_each(app: &TestApp, prefix: &str) {
     for format in FORMATS {
         let (contract, payload) = (format.contract, format.payload);
         let id = format!("{prefix}-{}", format.name);
         let append = format!(
             "SELECT countersign.append('{contract}', 'a', '{payload}', event_id => '{id}')"
         );
-        execute(scene, &append).await;
+        execute(app, &append).await;
     }
 }

@@ -2,10 +2,10 @@
 
 use super::scenario;
 use super::snapshot::{restore, save};
+use crate::app::{Serving, TestApp};
 use crate::jwt::{SigningKey, server_url};
 use crate::postgres::{append, field, until};
 use crate::release::run;
-use crate::scene::{Scene, Serving};
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
@@ -28,12 +28,12 @@ async fn a_stored_identity_prevents_self_approval() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    scene.edit("[kafka]", PROFILE);
-    append(&scene, "order-1").await;
-    let api = Api::start(&scene);
+    let app = TestApp::ready().await;
+    app.edit("[kafka]", PROFILE);
+    append(&app, "order-1").await;
+    let api = Api::start(&app);
     until(
-        &scene,
+        &app,
         "SELECT count(*)::text FROM countersign.outbox_waiting",
         "0",
     )
@@ -46,16 +46,16 @@ async fn record(output: &Path) {
         )
         .await);
     assert_eq!(api.relay.stop().await, Some(0));
-    save(&scene, &[], output).await;
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    let api = Api::start(&scene);
+    let app = restore(fixture).await;
+    let api = Api::start(&app);
     let approve = [
         "erasures",
         "approve",
-        &field(&scene, "erasures list", "erasureId"),
+        &field(&app, "erasures list", "erasureId"),
     ];
     let refused = api.command("ada", "cli", &approve).await.output().unwrap();
     assert_eq!(refused.status.code(), Some(10), "{refused:?}");
@@ -65,19 +65,19 @@ async fn resume(fixture: &Path) {
 }
 
 struct Api<'a> {
-    scene: &'a Scene,
+    app: &'a TestApp,
     key: SigningKey,
     relay: Serving,
 }
 
 impl<'a> Api<'a> {
-    fn start(scene: &'a Scene) -> Self {
+    fn start(app: &'a TestApp) -> Self {
         let key = SigningKey::generate();
-        std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
+        std::fs::write(app.path().join("jwks.json"), key.jwks().to_string()).unwrap();
         Self {
-            scene,
+            app,
             key,
-            relay: scene.serve(),
+            relay: app.serve(),
         }
     }
 
@@ -87,7 +87,7 @@ impl<'a> Api<'a> {
             "iss": "https://login.test/", "aud": "countersign", "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600,
             "sub": format!("{person}-{client}"), "oid": person, "tid": "shop", "azp": client, "roles": ["privacy"],
         }));
-        let mut command = self.scene.command(arguments);
+        let mut command = self.app.command(arguments);
         command
             .args(["--reference", "INC-1", "--reason", "compatibility"])
             .env("COUNTERSIGN_SERVER", server_url(&self.relay).await)

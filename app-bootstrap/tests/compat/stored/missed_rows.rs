@@ -3,8 +3,8 @@
 use super::adoption::{DELIVERED, QUEUE, ROWS, TABLES, by_key, row};
 use super::scenario;
 use super::snapshot::{restore, save};
+use crate::app::{PARTITIONS, TestApp};
 use crate::postgres::{column, execute, until};
-use crate::scene::{PARTITIONS, Scene};
 use crate::service::{act, words};
 use std::path::Path;
 
@@ -16,51 +16,40 @@ async fn missed_rows_are_reported_until_acknowledged() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    execute(&scene, TABLES).await;
-    let topic = format!("{}{ROWS}", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
+    let app = TestApp::ready().await;
+    execute(&app, TABLES).await;
+    let topic = format!("{}{ROWS}", app.topic);
+    app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
-    words(
-        &scene,
-        &format!("adopt plan routed {route} --topic {topic}"),
-    );
-    let relay = scene.serve_fast();
-    act(&scene, "adopt apply routed --approval CHG-1");
-    execute(&scene, &row(ROWS, "key", 1)).await;
-    until(&scene, DELIVERED, "1").await;
-    execute(
-        &scene,
-        "ALTER TABLE routed DISABLE TRIGGER countersign_adopt",
-    )
-    .await;
-    execute(&scene, &row(ROWS, "missed", 1)).await;
-    until(&scene, STATE, "queue true").await;
+    words(&app, &format!("adopt plan routed {route} --topic {topic}"));
+    let relay = app.serve_fast();
+    act(&app, "adopt apply routed --approval CHG-1");
+    execute(&app, &row(ROWS, "key", 1)).await;
+    until(&app, DELIVERED, "1").await;
+    execute(&app, "ALTER TABLE routed DISABLE TRIGGER countersign_adopt").await;
+    execute(&app, &row(ROWS, "missed", 1)).await;
+    until(&app, STATE, "queue true").await;
     assert_eq!(relay.stop().await, Some(0));
-    execute(
-        &scene,
-        "ALTER TABLE routed ENABLE TRIGGER countersign_adopt",
-    )
-    .await;
-    execute(&scene, &row(ROWS, "key", 2)).await;
-    save(&scene, &[ROWS], output).await;
+    execute(&app, "ALTER TABLE routed ENABLE TRIGGER countersign_adopt").await;
+    execute(&app, &row(ROWS, "key", 2)).await;
+    save(&app, &[ROWS], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    execute(&scene, &row(ROWS, "key", 3)).await;
-    assert_eq!(column(&scene, QUEUE).await, ["WAITING WAITING"]);
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "3").await;
-    assert_eq!(by_key(&scene, ROWS).await, ["key 1", "key 2", "key 3"]);
+    let app = restore(fixture).await;
+    execute(&app, &row(ROWS, "key", 3)).await;
+    assert_eq!(column(&app, QUEUE).await, ["WAITING WAITING"]);
+    let relay = app.serve();
+    until(&app, DELIVERED, "3").await;
+    assert_eq!(by_key(&app, ROWS).await, ["key 1", "key 2", "key 3"]);
 
-    assert_eq!(column(&scene, STATE).await, ["queue true"]);
-    assert_eq!(scene.output(&["adopt", "status"]).status.code(), Some(7));
+    assert_eq!(column(&app, STATE).await, ["queue true"]);
+    assert_eq!(app.output(&["adopt", "status"]).status.code(), Some(7));
     execute(
-        &scene,
+        &app,
         "SELECT countersign.acknowledge_missed_rows('public.routed', 'INC-1')",
     )
     .await;
-    words(&scene, "adopt status");
+    words(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
 }

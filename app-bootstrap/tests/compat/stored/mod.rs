@@ -20,9 +20,9 @@ mod scheduling;
 mod snapshot;
 mod unions;
 
+use crate::app::TestApp;
 use crate::interface::Interface;
 use crate::release::{oldest_and_newest, read, recording, releases};
-use crate::scene::Scene;
 use crate::service::parse;
 use std::fs;
 use std::path::Path;
@@ -46,13 +46,13 @@ async fn scenario(name: &str, record: impl AsyncFn(&Path), resume: impl AsyncFn(
 }
 
 /// The JSON fields that commands print, whatever their exit codes.
-fn reports(scene: &Scene, commands: &[&str]) -> Interface {
+fn reports(app: &TestApp, commands: &[&str]) -> Interface {
     let mut interface = Interface::default();
     for command in commands {
         let arguments: Vec<_> = command.split(' ').chain(["--json"]).collect();
-        let output = String::from_utf8(scene.output(&arguments).stdout).unwrap();
+        let output = String::from_utf8(app.output(&arguments).stdout).unwrap();
         // Some objects are keyed by topic.
-        let output = output.replace(&scene.topic, "TOPIC");
+        let output = output.replace(&app.topic, "TOPIC");
         interface.add_json(command, &parse(&output));
     }
     interface

@@ -5,9 +5,9 @@
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, save_fields, scenario};
+use crate::app::{TestApp, eventually};
 use crate::interface::Interface;
 use crate::release::{copy_directory, read, root};
-use crate::scene::{Scene, eventually};
 use crate::service::words;
 use crate::{postgres, sqlite};
 use countersign_operations::{Attestation, Config, Invocation, Operations, PostgresStore, Store};
@@ -32,12 +32,12 @@ async fn nats_operations_resume_in_both_stores() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
-    single_node_bundle(&scene);
-    copy_directory(&scene.path().join("plant"), &output.join("plant"));
+    let app = TestApp::ready().await;
+    single_node_bundle(&app);
+    copy_directory(&app.path().join("plant"), &output.join("plant"));
     let mut interface = Interface::default();
-    for store in stores(&scene) {
-        let executor = Executor::open(&scene, store).await;
+    for store in stores(&app) {
+        let executor = Executor::open(&app, store).await;
         let [succeeded, cancelled, pipeline] = executor.start_all().await;
         let work = async {
             executor.vote(&succeeded, "ada").await;
@@ -55,28 +55,28 @@ async fn record(output: &Path) {
             .await;
     }
     let copy = format!("VACUUM INTO '{}'", output.join(FILE).display());
-    sqlite::column(&mut sqlite::connect(&scene.path().join(FILE)).await, &copy).await;
+    sqlite::column(&mut sqlite::connect(&app.path().join(FILE)).await, &copy).await;
     save_fields(&interface, output);
-    save(&scene, &[], output).await;
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
+    let app = restore(fixture).await;
     let now = "SELECT (extract(epoch FROM now()) * 1000)::bigint::text";
-    let now = postgres::column(&scene, now).await[0].parse().unwrap();
-    let entries = postgres::column(&scene, "SELECT entry FROM countersign.interaction_entry").await;
+    let now = postgres::column(&app, now).await[0].parse().unwrap();
+    let entries = postgres::column(&app, "SELECT entry FROM countersign.interaction_entry").await;
     postgres::execute(
-        &scene,
+        &app,
         &format!("SET search_path = countersign; {}", redate(&entries, now)),
     )
     .await;
-    let mut file = sqlite::connect(&scene.path().join(FILE)).await;
+    let mut file = sqlite::connect(&app.path().join(FILE)).await;
     let entries = sqlite::column(&mut file, "SELECT entry FROM interaction_entry").await;
     sqlite::column(&mut file, &redate(&entries, now)).await;
 
     let mut interface = Interface::default();
-    for store in stores(&scene) {
-        let executor = Executor::open(&scene, store).await;
+    for store in stores(&app) {
+        let executor = Executor::open(&app, store).await;
         // New operations would be running, so the released keys have returned the released ones.
         let [succeeded, cancelled, pipeline] = executor.start_all().await;
         for (id, state) in [
@@ -105,24 +105,24 @@ async fn resume(fixture: &Path) {
     assert_fields_remain(&interface, fixture);
 }
 
-fn stores(scene: &Scene) -> [Store; 2] {
+fn stores(app: &TestApp) -> [Store; 2] {
     [
-        Store::Sqlite(scene.path().join(FILE)),
-        Store::Postgres(PostgresStore::new(scene.url.parse().unwrap(), 4)),
+        Store::Sqlite(app.path().join(FILE)),
+        Store::Postgres(PostgresStore::new(app.url.parse().unwrap(), 4)),
     ]
 }
 
 impl Executor {
-    async fn open(scene: &Scene, store: Store) -> Self {
+    async fn open(app: &TestApp, store: Store) -> Self {
         let nats = Nats::start(VERSIONS[1], 1);
         words(
-            scene,
+            app,
             &format!(
                 "bundle provision plant --apply --value peer=ada --server {}",
                 nats.url()
             ),
         );
-        let mut config = Config::new(scene.path().join("plant"), store);
+        let mut config = Config::new(app.path().join("plant"), store);
         config.nats.servers = vec![nats.url()];
         config.policy.attestation = Attestation::TrustSubjects;
         let peers = ["ada", "bob", "cyd"].map(str::to_owned);
@@ -193,8 +193,8 @@ impl Executor {
 }
 
 /// Copies the example bundle with one replica per stream. Each edit changes a hash in the next file.
-fn single_node_bundle(scene: &Scene) {
-    let bundle = scene.path().join("plant");
+fn single_node_bundle(app: &TestApp) {
+    let bundle = app.path().join("plant");
     copy_directory(&root().join("examples/plant"), &bundle);
     let mut edits = vec![(" 3,".to_owned(), " 1,".to_owned())];
     for file in [
@@ -213,7 +213,7 @@ fn single_node_bundle(scene: &Scene) {
                 .into(),
         );
     }
-    words(scene, "bundle lock plant");
+    words(app, "bundle lock plant");
 }
 
 /// Statements that move all times forward by the age of the first admission, so that no deadline has passed.

@@ -2,8 +2,8 @@
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{TestApp, eventually};
 use crate::postgres::{column, field, produce, until};
-use crate::scene::{Scene, eventually};
 use crate::service::{Receiver, WEBHOOK_URL, act};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -17,7 +17,7 @@ async fn a_subscription_stays_paused_and_its_stored_record_keeps_its_metadata() 
 }
 
 async fn record(output: &Path) {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Some("held")));
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Some("held")));
     let subscription = format!(
         r#"[subscriptions.billing]
 topic = "{}"
@@ -27,50 +27,48 @@ url = "{}"
 secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 [kafka]"#,
-        topic(&scene),
+        topic(&app),
         receiver.url
     );
-    scene.edit("[kafka]", &subscription);
-    scene
-        .create_topic(&topic(&scene), crate::scene::PARTITIONS)
-        .await;
-    produce(&scene, &topic(&scene), &["held", "applied"].map(message)).await;
-    let serving = scene.serve();
-    until(&scene, HELD, "held").await;
+    app.edit("[kafka]", &subscription);
+    app.create_topic(&topic(&app), crate::app::PARTITIONS).await;
+    produce(&app, &topic(&app), &["held", "applied"].map(message)).await;
+    let serving = app.serve();
+    until(&app, HELD, "held").await;
     receiver.wait_for(&["applied"]).await;
-    act(&scene, "subscriptions pause billing");
+    act(&app, "subscriptions pause billing");
     assert_eq!(serving.stop().await, Some(0));
-    produce(&scene, &topic(&scene), &[message("unread")]).await;
-    scene.edit(&receiver.url, WEBHOOK_URL);
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[".partner"], output).await;
+    produce(&app, &topic(&app), &[message("unread")]).await;
+    app.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[".partner"], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let (scene, receiver) = (restore(fixture).await, Receiver::start(None));
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    scene.edit(WEBHOOK_URL, &receiver.url);
+    let (app, receiver) = (restore(fixture).await, Receiver::start(None));
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    app.edit(WEBHOOK_URL, &receiver.url);
     let started = column(
-        &scene,
+        &app,
         "SELECT greatest(now(), max(reported_at))::text FROM countersign.inbox_partition",
     )
     .await
     .remove(0);
-    let serving = scene.serve();
+    let serving = app.serve();
     let reported =
         format!("SELECT (min(reported_at) > '{started}')::text FROM countersign.inbox_partition");
-    until(&scene, &reported, "true").await;
+    until(&app, &reported, "true").await;
     eventually("the subscription is paused", async || {
-        (field(&scene, "subscriptions list", "state") == "PAUSED").then_some(())
+        (field(&app, "subscriptions list", "state") == "PAUSED").then_some(())
     })
     .await;
     assert_eq!(receiver.wait_for(&[]).await, [""; 0]);
 
-    act(&scene, "subscriptions unpause billing");
+    act(&app, "subscriptions unpause billing");
     receiver.wait_for(&["unread"]).await;
     act(
-        &scene,
-        &format!("inbox retry {}", field(&scene, "inbox list", "record")),
+        &app,
+        &format!("inbox retry {}", field(&app, "inbox list", "record")),
     );
     assert_eq!(receiver.wait_for(&["held"]).await, ["unread", "held"]);
     for (name, value) in [
@@ -83,8 +81,8 @@ async fn resume(fixture: &Path) {
     assert_eq!(serving.stop().await, Some(0));
 }
 
-fn topic(scene: &Scene) -> String {
-    format!("{}.partner", scene.topic)
+fn topic(app: &TestApp) -> String {
+    format!("{}.partner", app.topic)
 }
 
 fn message(id: &str) -> Value {

@@ -1,9 +1,9 @@
 //! A database from `migrate --only receipts`, with one receipt.
 
 use super::scenario;
+use crate::app::TestApp;
 use crate::postgres::{ROLES, column, execute};
 use crate::release::read;
-use crate::scene::Scene;
 use crate::service::words;
 use std::path::Path;
 
@@ -17,26 +17,26 @@ async fn receipts_survive_an_upgrade_and_a_full_migration() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::new().await;
-    words(&scene, INSTALL);
-    assert!(is_new(&scene, "released").await);
-    std::fs::write(output.join(DUMP), crate::record::dump(&scene)).unwrap();
+    let app = TestApp::new().await;
+    words(&app, INSTALL);
+    assert!(is_new(&app, "released").await);
+    std::fs::write(output.join(DUMP), crate::record::dump(&app)).unwrap();
 }
 
 async fn resume(fixture: &Path) {
     for commands in [[INSTALL, "migrate"], ["migrate", INSTALL]] {
-        let scene = Scene::new().await;
-        execute(&scene, ROLES).await;
-        execute(&scene, &read(fixture.join(DUMP))).await;
+        let app = TestApp::new().await;
+        execute(&app, ROLES).await;
+        execute(&app, &read(fixture.join(DUMP))).await;
         for (number, command) in commands.into_iter().enumerate() {
-            words(&scene, command);
-            assert!(!is_new(&scene, "released").await, "{command}");
-            assert!(is_new(&scene, &format!("new-{number}")).await, "{command}");
+            words(&app, command);
+            assert!(!is_new(&app, "released").await, "{command}");
+            assert!(is_new(&app, &format!("new-{number}")).await, "{command}");
         }
     }
 }
 
-async fn is_new(scene: &Scene, id: &str) -> bool {
+async fn is_new(app: &TestApp, id: &str) -> bool {
     let receive = format!("SELECT countersign.receive('billing', '{id}', 'body')::text");
-    column(scene, &receive).await == ["true"]
+    column(app, &receive).await == ["true"]
 }

@@ -4,8 +4,8 @@
 
 use super::snapshot::{committed, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::{TestApp, eventually};
 use crate::postgres::{append, column, execute, field, until};
-use crate::scene::{Scene, eventually};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, act};
 use rdkafka::admin::AdminOptions;
 use std::path::Path;
@@ -23,49 +23,49 @@ async fn checkpoints_and_open_discrepancies_resume() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let receiver = Receiver::start(None);
-    scene.edit("[kafka]", &format!("{SUBSCRIPTION}\n[kafka]"));
-    scene.edit(WEBHOOK_URL, &receiver.url);
-    append(&scene, "lost-1").await;
-    execute(&scene, "DELETE FROM countersign.outbox_waiting").await;
-    append(&scene, "applied-1").await;
-    let relay = scene.serve_fast();
+    app.edit("[kafka]", &format!("{SUBSCRIPTION}\n[kafka]"));
+    app.edit(WEBHOOK_URL, &receiver.url);
+    append(&app, "lost-1").await;
+    execute(&app, "DELETE FROM countersign.outbox_waiting").await;
+    append(&app, "applied-1").await;
+    let relay = app.serve_fast();
     eventually("the subscription commits its record", async || {
-        (committed(&scene).await == 1).then_some(())
+        (committed(&app).await == 1).then_some(())
     })
     .await;
-    until(&scene, DISCREPANCIES, "NOT_PUBLISHED lost-1").await;
-    until(&scene, CHECKED_ACCOUNTS, "2").await;
+    until(&app, DISCREPANCIES, "NOT_PUBLISHED lost-1").await;
+    until(&app, CHECKED_ACCOUNTS, "2").await;
     assert_eq!(relay.stop().await, Some(0));
-    scene.edit(&receiver.url, WEBHOOK_URL);
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    app.edit(&receiver.url, WEBHOOK_URL);
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    assert_eq!(field(&scene, "reconciliation list", "eventId"), "lost-1");
-    let status = scene.output(&["reconciliation", "status"]).status;
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    assert_eq!(field(&app, "reconciliation list", "eventId"), "lost-1");
+    let status = app.output(&["reconciliation", "status"]).status;
     assert_eq!(status.code(), Some(7));
 
     // Without the inbox rows and the group's offsets, only the checkpoint prevents a second `applied-1`.
-    execute(&scene, "DELETE FROM countersign.inbox_consumption").await;
+    execute(&app, "DELETE FROM countersign.inbox_consumption").await;
     let group = "SELECT group_id FROM countersign.inbox_subscription";
-    let group = column(&scene, group).await.remove(0);
-    let (admin, options) = (scene.admin(), AdminOptions::new());
+    let group = column(&app, group).await.remove(0);
+    let (admin, options) = (app.admin(), AdminOptions::new());
     let deleted = admin.delete_groups(&[&group], &options).await;
     deleted.unwrap().remove(0).unwrap();
 
     let receiver = Receiver::start(None);
-    scene.edit(WEBHOOK_URL, &receiver.url);
-    append(&scene, "applied-2").await;
-    let relay = scene.serve_fast();
+    app.edit(WEBHOOK_URL, &receiver.url);
+    append(&app, "applied-2").await;
+    let relay = app.serve_fast();
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
-    act(&scene, "reconciliation repair");
+    act(&app, "reconciliation repair");
     let received = receiver.wait_for(&["lost-1"]).await;
     assert_eq!(received, ["applied-2", "lost-1"]);
-    until(&scene, DISCREPANCIES, "").await;
+    until(&app, DISCREPANCIES, "").await;
     assert_eq!(relay.stop().await, Some(0));
 }

@@ -3,8 +3,8 @@
 use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{restore, save};
+use crate::app::TestApp;
 use crate::postgres::{column, execute, until};
-use crate::scene::Scene;
 use std::path::Path;
 
 const PENDING: &str = "SELECT schedule_key FROM countersign.outbox_scheduled ORDER BY 1";
@@ -15,43 +15,43 @@ async fn a_released_key_still_replaces_and_cancels_its_event() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     for (key, total) in [("sent é", 1), ("replaced", 2), ("cancelled", 3)] {
-        schedule(&scene, key, "1 day", total).await;
+        schedule(&app, key, "1 day", total).await;
     }
-    schedule(&scene, "pending", "1 year", 4).await;
+    schedule(&app, "pending", "1 year", 4).await;
     // The fixture's age is that of its latest event.
-    crate::postgres::append(&scene, "appended-1").await;
-    save(&scene, &[], output).await;
+    crate::postgres::append(&app, "appended-1").await;
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
+    let app = restore(fixture).await;
     let cancel = "SELECT countersign.cancel_by_key(key)::text FROM unnest('{cancelled, unknown}'::text[]) key";
-    assert_eq!(column(&scene, cancel).await, ["true", "false"]);
-    schedule(&scene, "replaced", "36 hours", 5).await;
+    assert_eq!(column(&app, cancel).await, ["true", "false"]);
+    schedule(&app, "replaced", "36 hours", 5).await;
     assert_eq!(
-        column(&scene, PENDING).await,
+        column(&app, PENDING).await,
         ["pending", "replaced", "sent é"]
     );
 
     let two_days_pass = "UPDATE countersign.outbox_scheduled
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
-    execute(&scene, two_days_pass).await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "3").await;
+    execute(&app, two_days_pass).await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
-    let mut records = scene.records(3).await;
+    let mut records = app.records(3).await;
     records.retain(|event| event["aggregate"]["id"] == "a");
     let totals = Vec::from_iter(records.iter().map(|event| &event["payload"]["total"]));
     assert_eq!(totals, ["1", "5"]);
-    assert_eq!(column(&scene, PENDING).await, ["pending"]);
+    assert_eq!(column(&app, PENDING).await, ["pending"]);
 }
 
-async fn schedule(scene: &Scene, key: &str, delay: &str, total: u32) {
+async fn schedule(app: &TestApp, key: &str, delay: &str, total: u32) {
     let call = format!(
         r#"SELECT countersign.schedule_by_key('{key}', now() + interval '{delay}', 'shop.order.placed', 'a',
                   '{{"customer": "Ada", "total": "{total}", "lines": []}}')"#
     );
-    execute(scene, &call).await;
+    execute(app, &call).await;
 }

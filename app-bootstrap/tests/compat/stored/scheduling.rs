@@ -5,8 +5,8 @@
 use super::adoption::DELIVERED;
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
+use crate::app::TestApp;
 use crate::postgres::{column, execute, until};
-use crate::scene::Scene;
 use crate::service::{act, words};
 use serde_json::Value;
 use sqlx::Executor as _;
@@ -22,13 +22,13 @@ async fn scheduled_events_fire_and_a_retired_version_stays_retired() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::migrated().await;
-    std::fs::write(scene.path().join("note.json"), r#"{"note": "x"}"#).unwrap();
+    let app = TestApp::migrated().await;
+    std::fs::write(app.path().join("note.json"), r#"{"note": "x"}"#).unwrap();
     let add = "contracts add --name shop.order.noted --to shop-events --aggregate order";
-    words(&scene, &format!("{add} --sample note.json"));
-    words(&scene, "contracts lock");
-    words(&scene, "contracts publish");
-    act(&scene, "contracts retire shop.order.noted.v1");
+    words(&app, &format!("{add} --sample note.json"));
+    words(&app, "contracts lock");
+    words(&app, "contracts publish");
+    act(&app, "contracts retire shop.order.noted.v1");
     for (id, delay) in [
         ("fired-1", "0"),
         ("due-2", "25 hours"),
@@ -40,43 +40,43 @@ async fn record(output: &Path) {
             r#"SELECT countersign.schedule(now() + interval '{delay}', 'shop.order.placed', 'a',
                    '{{"customer": "김하늘", "total": "19.90", "lines": []}}', event_id => '{id}')"#
         );
-        execute(&scene, &schedule).await;
+        execute(&app, &schedule).await;
     }
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "1").await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "1").await;
     assert_eq!(relay.stop().await, Some(0));
-    save_fields(&reports(&scene, &REPORTS), output);
-    save(&scene, &[], output).await;
+    save_fields(&reports(&app, &REPORTS), output);
+    save(&app, &[], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
-    assert_fields_remain(&reports(&scene, &REPORTS), fixture);
-    words(&scene, "contracts publish");
-    let refusal = scene.connect().await.execute(APPEND_RETIRED).await;
+    let app = restore(fixture).await;
+    assert_fields_remain(&reports(&app, &REPORTS), fixture);
+    words(&app, "contracts publish");
+    let refusal = app.connect().await.execute(APPEND_RETIRED).await;
     let refusal = format!("{:?}", refusal.unwrap_err());
     assert!(refusal.contains("retired by an operator"), "{refusal}");
 
     let cancel = "SELECT countersign.cancel_scheduled(id)::text FROM unnest('{cancelled-1, fired-1}'::text[]) id";
-    assert_eq!(column(&scene, cancel).await, ["true", "false"]);
+    assert_eq!(column(&app, cancel).await, ["true", "false"]);
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_scheduled
                    WHERE event_id LIKE 'due-%' ORDER BY event_id";
-    let stored = column(&scene, stored).await;
+    let stored = column(&app, stored).await;
     let two_days_pass = "UPDATE countersign.outbox_scheduled
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
-    execute(&scene, two_days_pass).await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "3").await;
+    execute(&app, two_days_pass).await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
-    let sent = records(&scene, "").await.into_iter();
+    let sent = records(&app, "").await.into_iter();
     let sent: Vec<_> = sent
         .map(|record| String::from_utf8(record.value.unwrap()).unwrap())
         .collect();
     assert_eq!(sent[0].parse::<Value>().unwrap()["eventId"], "fired-1");
     assert_eq!(sent[1..], stored);
     let pending = "SELECT event_id FROM countersign.outbox_scheduled";
-    assert_eq!(column(&scene, pending).await, ["later-1"]);
+    assert_eq!(column(&app, pending).await, ["later-1"]);
 
-    act(&scene, "contracts unretire shop.order.noted.v1");
-    execute(&scene, APPEND_RETIRED).await;
+    act(&app, "contracts unretire shop.order.noted.v1");
+    execute(&app, APPEND_RETIRED).await;
 }

@@ -1,11 +1,11 @@
-//! Saves and restores a scene: project files, database, topics and committed offsets.
+//! Saves and restores an app: project files, database, topics and committed offsets.
 //!
-//! Invariant: a restored scene differs from the saved one only in its age, its addresses, and the names and IDs that
+//! Invariant: a restored app differs from the saved one only in its age, its addresses, and the names and IDs that
 //! the servers gave it.
 
+use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use crate::postgres::{column, load, migrate_whole, produce};
 use crate::release::{copy_directory, read, run};
-use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
 use application_core::history::ports::topic_reader::{ReadFrom, TopicReader as _, TopicRecord};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use domain_core::topic::TopicIdentity;
@@ -26,7 +26,8 @@ const BASE_DUMP: &str = "postgres/dump.sql";
 #[derive(Serialize, Deserialize)]
 struct Kafka {
     /// The name of the database and of the first topic, and the start of all other names.
-    scene: String,
+    #[serde(rename = "scene")]
+    app_name: String,
     cluster_id: String,
     topics: Vec<Topic>,
     commits: Vec<Commit>,
@@ -34,7 +35,7 @@ struct Kafka {
 
 #[derive(Serialize, Deserialize)]
 struct Topic {
-    /// What follows the scene's name.
+    /// What follows the app's name.
     suffix: String,
     id: String,
     records: Vec<Value>,
@@ -49,30 +50,30 @@ pub(super) struct Commit {
     pub(super) metadata: String,
 }
 
-/// Saves the scene's topic and those with these suffixes. Each has [`PARTITIONS`] partitions.
-pub(super) async fn save(scene: &Scene, suffixes: &[&str], output: &Path) {
+/// Saves the app's topic and those with these suffixes. Each has [`PARTITIONS`] partitions.
+pub(super) async fn save(app: &TestApp, suffixes: &[&str], output: &Path) {
     for directory in ["messaging", "adoptions"] {
-        if scene.path().join(directory).exists() {
-            copy_directory(&scene.path().join(directory), &output.join(directory));
+        if app.path().join(directory).exists() {
+            copy_directory(&app.path().join(directory), &output.join(directory));
         }
     }
-    let profile = read(scene.path().join("countersign.toml")).replace(&scene.brokers, BROKERS);
+    let profile = read(app.path().join("countersign.toml")).replace(&app.brokers, BROKERS);
     fs::write(output.join("countersign.toml"), profile).unwrap();
-    fs::write(output.join("dump.sql"), crate::record::dump(scene)).unwrap();
+    fs::write(output.join("dump.sql"), crate::record::dump(app)).unwrap();
 
     let mut topics = Vec::new();
     for suffix in [""].iter().chain(suffixes) {
         topics.push(Topic {
             suffix: (*suffix).to_owned(),
-            id: identity(scene, suffix).await.topic_id.unwrap(),
-            records: records(scene, suffix).await.iter().map(document).collect(),
+            id: identity(app, suffix).await.topic_id.unwrap(),
+            records: records(app, suffix).await.iter().map(document).collect(),
         });
     }
     let kafka = Kafka {
-        scene: scene.topic.clone(),
-        cluster_id: identity(scene, "").await.cluster_id.unwrap(),
+        app_name: app.topic.clone(),
+        cluster_id: identity(app, "").await.cluster_id.unwrap(),
         topics,
-        commits: commits(scene).await,
+        commits: commits(app).await,
     };
     let kafka = serde_json::to_string_pretty(&kafka).unwrap();
     fs::write(output.join("kafka.json"), kafka + "\n").unwrap();
@@ -114,27 +115,27 @@ fn rebuild_dump(fixture: &Path, release: &Path) -> String {
 }
 
 /// Restores a fixture and migrates its database.
-pub(super) async fn restore(fixture: &Path) -> Scene {
-    let scene = Scene::new().await;
-    fs::remove_dir_all(scene.path().join("messaging")).unwrap();
-    copy_directory(fixture, scene.path());
+pub(super) async fn restore(fixture: &Path) -> TestApp {
+    let app = TestApp::new().await;
+    fs::remove_dir_all(app.path().join("messaging")).unwrap();
+    copy_directory(fixture, app.path());
     let dump = rebuild_dump(fixture, fixture.parent().unwrap());
-    fs::write(scene.path().join("dump.sql"), dump).unwrap();
+    fs::write(app.path().join("dump.sql"), dump).unwrap();
     let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
     let mut names = vec![
-        (kafka.scene, scene.topic.clone()),
+        (kafka.app_name, app.topic.clone()),
         (
             kafka.cluster_id,
-            identity(&scene, "").await.cluster_id.unwrap(),
+            identity(&app, "").await.cluster_id.unwrap(),
         ),
     ];
     for topic in kafka.topics {
-        let name = format!("{}{}", scene.topic, topic.suffix);
-        scene.create_topic(&name, PARTITIONS).await;
-        produce(&scene, &name, &topic.records).await;
+        let name = format!("{}{}", app.topic, topic.suffix);
+        app.create_topic(&name, PARTITIONS).await;
+        produce(&app, &name, &topic.records).await;
         names.push((
             topic.id,
-            identity(&scene, &topic.suffix).await.topic_id.unwrap(),
+            identity(&app, &topic.suffix).await.topic_id.unwrap(),
         ));
     }
     let rename = |text: String| {
@@ -142,44 +143,44 @@ pub(super) async fn restore(fixture: &Path) -> Scene {
             .iter()
             .fold(text, |text, (old, new)| text.replace(old, new))
     };
-    let plans = fs::read_dir(scene.path().join("adoptions"))
+    let plans = fs::read_dir(app.path().join("adoptions"))
         .into_iter()
         .flatten();
-    let files = ["countersign.toml", "dump.sql"].map(|name| scene.path().join(name));
+    let files = ["countersign.toml", "dump.sql"].map(|name| app.path().join(name));
     for file in plans.map(|plan| plan.unwrap().path()).chain(files) {
         fs::write(&file, rename(read(&file))).unwrap();
     }
-    scene.edit(BROKERS, &scene.brokers.replace(',', "\", \""));
+    app.edit(BROKERS, &app.brokers.replace(',', "\", \""));
 
     for commit in kafka.commits {
         let mut offsets = TopicPartitionList::new();
-        let mut entry = offsets.add_partition(&scene.topic, commit.partition);
+        let mut entry = offsets.add_partition(&app.topic, commit.partition);
         entry.set_offset(Offset::Offset(commit.offset)).unwrap();
         entry.set_metadata(rename(commit.metadata));
-        let member = member(&scene, &rename(commit.group));
+        let member = member(&app, &rename(commit.group));
         eventually("the group's coordinator accepts the offset", async || {
             member.commit(&offsets, CommitMode::Sync).ok()
         })
         .await;
     }
-    load(&scene).await;
-    migrate_whole(&scene).await;
-    scene
+    load(&app).await;
+    migrate_whole(&app).await;
+    app
 }
 
 /// The committed offsets of every consumer that the database knows.
-pub(super) async fn commits(scene: &Scene) -> Vec<Commit> {
+pub(super) async fn commits(app: &TestApp) -> Vec<Commit> {
     let mut commits = Vec::new();
     for group in column(
-        scene,
+        app,
         "SELECT group_id FROM countersign.inbox_subscription ORDER BY 1",
     )
     .await
     {
-        let member = member(scene, &group);
+        let member = member(app, &group);
         let committed = eventually("the group's coordinator answers", async || {
             let mut partitions = TopicPartitionList::new();
-            partitions.add_partition_range(&scene.topic, 0, PARTITIONS - 1);
+            partitions.add_partition_range(&app.topic, 0, PARTITIONS - 1);
             member.committed_offsets(partitions, LIMIT).ok()
         });
         for entry in committed.await.elements() {
@@ -197,19 +198,15 @@ pub(super) async fn commits(scene: &Scene) -> Vec<Commit> {
 }
 
 /// The number of records that all consumers together have committed.
-pub(super) async fn committed(scene: &Scene) -> i64 {
-    commits(scene)
-        .await
-        .iter()
-        .map(|commit| commit.offset)
-        .sum()
+pub(super) async fn committed(app: &TestApp) -> i64 {
+    commits(app).await.iter().map(|commit| commit.offset).sum()
 }
 
 /// The records that a topic has now, in the order of partition and offset.
-pub(super) async fn records(scene: &Scene, suffix: &str) -> Vec<TopicRecord> {
-    let brokers: Vec<_> = scene.brokers.split(',').collect();
+pub(super) async fn records(app: &TestApp, suffix: &str) -> Vec<TopicRecord> {
+    let brokers: Vec<_> = app.brokers.split(',').collect();
     let reader = KafkaTopicReader::new(Connection::plaintext(&brokers));
-    let topic = format!("{}{suffix}", scene.topic);
+    let topic = format!("{}{suffix}", app.topic);
     let mut cursor = reader.read(&topic, ReadFrom::Beginning).await.unwrap();
     let mut records = Vec::new();
     while let Some(batch) = cursor.next_batch().await.unwrap() {
@@ -219,8 +216,8 @@ pub(super) async fn records(scene: &Scene, suffix: &str) -> Vec<TopicRecord> {
     records
 }
 
-pub(super) async fn identity(scene: &Scene, suffix: &str) -> TopicIdentity {
-    let (admin, topic) = (scene.admin(), format!("{}{suffix}", scene.topic));
+pub(super) async fn identity(app: &TestApp, suffix: &str) -> TopicIdentity {
+    let (admin, topic) = (app.admin(), format!("{}{suffix}", app.topic));
     eventually("the broker describes the topic", async || {
         Some(
             library_kafka::identify(admin.inner(), &topic, LIMIT)
@@ -231,10 +228,10 @@ pub(super) async fn identity(scene: &Scene, suffix: &str) -> TopicIdentity {
     .await
 }
 
-fn member(scene: &Scene, group: &str) -> BaseConsumer {
+fn member(app: &TestApp, group: &str) -> BaseConsumer {
     let mut config = ClientConfig::new();
     config
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .set("group.id", group);
     config.create().unwrap()
 }

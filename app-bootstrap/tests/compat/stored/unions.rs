@@ -3,8 +3,8 @@
 use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{records, restore, save};
+use crate::app::{PARTITIONS, TestApp};
 use crate::postgres::{execute, until};
-use crate::scene::{PARTITIONS, Scene};
 use crate::service::{REGISTRY_URL, words};
 use serde_json::json;
 use std::path::Path;
@@ -19,53 +19,50 @@ async fn union_contracts_keep_their_branches() {
 }
 
 async fn record(output: &Path) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let schema = json!({ "id": 1, "schema": bank_union().to_string() });
-    let registry = use_mock_with(&scene, move |_, _| Some(schema.clone())).await;
-    let topic = format!("{}.bank", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
+    let registry = use_mock_with(&app, move |_, _| Some(schema.clone())).await;
+    let topic = format!("{}.bank", app.topic);
+    app.create_topic(&topic, PARTITIONS).await;
     let destination = format!("[destinations.bank]\ntopic = '{topic}'\nformat = 'avro'");
-    scene.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
+    app.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
     for (contract, record) in CONTRACTS {
         let add = "contracts add --to bank --aggregate account --subject bank";
-        words(
-            &scene,
-            &format!("{add} --name {contract} --message {record}"),
-        );
+        words(&app, &format!("{add} --name {contract} --message {record}"));
     }
-    words(&scene, "contracts lock");
-    words(&scene, "contracts publish --register");
-    append_each(&scene).await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "2").await;
+    words(&app, "contracts lock");
+    words(&app, "contracts publish --register");
+    append_each(&app).await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
-    append_each(&scene).await;
-    scene.edit(&format!("http://{}", registry.address), REGISTRY_URL);
-    save(&scene, &[".bank"], output).await;
+    append_each(&app).await;
+    app.edit(&format!("http://{}", registry.address), REGISTRY_URL);
+    save(&app, &[".bank"], output).await;
 }
 
 async fn resume(fixture: &Path) {
-    let scene = restore(fixture).await;
+    let app = restore(fixture).await;
     let [closed] = testkit::ports::reserve();
-    scene.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
-    words(&scene, "contracts publish");
-    append_each(&scene).await;
-    let relay = scene.serve();
-    until(&scene, DELIVERED, "6").await;
-    let sent = records(&scene, ".bank").await.into_iter();
+    app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
+    words(&app, "contracts publish");
+    append_each(&app).await;
+    let relay = app.serve();
+    until(&app, DELIVERED, "6").await;
+    let sent = records(&app, ".bank").await.into_iter();
     assert_eq!(
         Vec::from_iter(sent.filter_map(|record| record.value)),
         [0, 1, 0, 1, 0, 1].map(|branch| bank_value(branch, "a", 1))
     );
-    let verified = words(&scene, "outbox verify --destination bank");
+    let verified = words(&app, "outbox verify --destination bank");
     assert!(verified.contains(" 6  found"), "{verified}");
     assert_eq!(relay.stop().await, Some(0));
 }
 
-async fn append_each(scene: &Scene) {
+async fn append_each(app: &TestApp) {
     for (contract, _) in CONTRACTS {
         let payload = json!({ "id": "a", "n": 1 });
         let append = format!("SELECT countersign.append('{contract}', 'a', '{payload}')");
-        execute(scene, &append).await;
+        execute(app, &append).await;
     }
 }

@@ -1,7 +1,7 @@
 //! How a client finds out that a leader's address belongs to another cluster.
 
 use super::network::{Fault, Network};
-use crate::scene::{LIMIT, eventually};
+use crate::app::{LIMIT, eventually};
 use crate::server::Server;
 use library_kafka::{ClientWatch, Connection, WatchedConsumer};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};

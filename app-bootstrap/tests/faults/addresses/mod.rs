@@ -7,7 +7,7 @@
 mod confirmation;
 mod network;
 
-use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, consumer, eventually, leaders, within};
+use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually, leaders, within};
 use crate::server::Server;
 use crate::{Bounds, Choices, pass};
 use network::{Fault, LISTED, Network};
@@ -110,7 +110,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
     let mut fault_run = AddressFaultRun::start(true).await;
     fault_run.traffic(Duration::from_secs(2)).await;
     fault_run.delivers(LIMIT).await;
-    rows(&fault_run.scene, "inbox_hold", 0).await;
+    rows(&fault_run.app, "inbox_hold", 0).await;
     let threads = fault_run.threads();
     for &step in steps {
         println!("{step:?}");
@@ -138,9 +138,9 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
 }
 
 struct AddressFaultRun {
-    /// Dropped before the scene, which owns its log.
+    /// Dropped before the app, which owns its log.
     serving: Serving,
-    scene: Scene,
+    app: TestApp,
     network: Network,
     receiver: Option<Arc<Receiver>>,
     rounds: usize,
@@ -153,23 +153,23 @@ impl AddressFaultRun {
         let (brokers, turn) = Brokers::exclusive().await;
         let brokers = brokers.addresses(Door::Plain);
         let mut network = Network::new(brokers.clone(), other).await;
-        let mut scene = Scene::migrated().await;
-        scene.edit(&scene.brokers, &network.listed().to_string());
-        scene.brokers = brokers.join(",");
-        for topic in [scene.topic.clone(), dead_letters(&scene)] {
-            scene.create_topic(&topic, PARTITIONS).await;
+        let mut app = TestApp::migrated().await;
+        app.edit(&app.brokers, &network.listed().to_string());
+        app.brokers = brokers.join(",");
+        for topic in [app.topic.clone(), dead_letters(&app)] {
+            app.create_topic(&topic, PARTITIONS).await;
             Topic::new(&network.other.url().await, &topic)
                 .create(PARTITIONS, &[])
                 .await;
         }
-        scene.run(&["contracts", "publish"]);
+        app.run(&["contracts", "publish"]);
         let receiver = subscribes.then(|| Receiver::start(Duration::ZERO));
         if let Some(receiver) = &receiver {
             let settings = format!(
                 "dead-letter-topic = '{}'\nretry-schedule = ['10ms']",
-                dead_letters(&scene)
+                dead_letters(&app)
             );
-            receiver.subscribe(&scene, "billing", &settings);
+            receiver.subscribe(&app, "billing", &settings);
             receiver.answer(|aggregate, _| {
                 if is_rejected(aggregate) {
                     "400 Bad Request"
@@ -177,14 +177,14 @@ impl AddressFaultRun {
                     "200 OK"
                 }
             });
-            scene.edit(
+            app.edit(
                 "[kafka]",
                 &format!("[kafka]\nsession-timeout = '{SESSION_TIMEOUT:?}'"),
             );
         }
         Self {
-            serving: scene.serve(),
-            scene,
+            serving: app.serve(),
+            app,
             network,
             receiver,
             rounds: 0,
@@ -194,7 +194,7 @@ impl AddressFaultRun {
 
     async fn inject(&mut self, (fault, scope, seconds): Step) {
         let coordinator = || {
-            usize::try_from(leaders(&self.scene.admin(), "__consumer_offsets").unwrap()[0]).unwrap()
+            usize::try_from(leaders(&self.app.admin(), "__consumer_offsets").unwrap()[0]).unwrap()
         };
         let addresses = match scope {
             Scope::Listed => vec![LISTED],
@@ -221,17 +221,17 @@ impl AddressFaultRun {
         let start = Instant::now();
         while let Some(left) = duration.checked_sub(start.elapsed()) {
             self.rounds += 1;
-            append(&self.scene, "order", KEYS, KEYS).await;
-            append(&self.scene, &format!("rejected-{}", self.rounds), 1, 1).await;
+            append(&self.app, "order", KEYS, KEYS).await;
+            append(&self.app, &format!("rejected-{}", self.rounds), 1, 1).await;
             pass(left.min(Duration::from_secs(2))).await;
         }
     }
 
     /// Waits until the relay has left the other cluster, if it went there.
     async fn await_return(&self) {
-        let own = self.scene.admin().inner().fetch_cluster_id(LIMIT).unwrap();
+        let own = self.app.admin().inner().fetch_cluster_id(LIMIT).unwrap();
         rows(
-            &self.scene,
+            &self.app,
             &format!("outbox_cluster WHERE cluster_id = '{own}'"),
             1,
         )
@@ -242,9 +242,9 @@ impl AddressFaultRun {
     async fn delivers(&mut self, limit: Duration) {
         self.rounds += 1;
         let prefix = format!("round-{}-key", self.rounds);
-        append(&self.scene, &prefix, KEYS, KEYS).await;
+        append(&self.app, &prefix, KEYS, KEYS).await;
         let Some(receiver) = &self.receiver else {
-            return rows(&self.scene, "outbox_waiting", 0).await;
+            return rows(&self.app, "outbox_waiting", 0).await;
         };
         within(limit, "delivery resumes", async || {
             let requests = receiver.requests();
@@ -257,15 +257,15 @@ impl AddressFaultRun {
     }
 
     async fn check(&self, steps: &[Step]) {
-        let (scene, receiver) = (&self.scene, self.receiver.as_ref().unwrap());
-        rows(scene, "outbox_waiting", 0).await;
-        let published = read(scene, &scene.topic);
-        let mut missing = texts(scene, "SELECT event_id::text FROM countersign.outbox_event").await;
+        let (app, receiver) = (&self.app, self.receiver.as_ref().unwrap());
+        rows(app, "outbox_waiting", 0).await;
+        let published = read(app, &app.topic);
+        let mut missing = texts(app, "SELECT event_id::text FROM countersign.outbox_event").await;
         missing.retain(|id| published.iter().all(|(other, ..)| other != id));
         eventually("every record is accepted or dead-lettered", async || {
             // A run of rejections opens the circuit breaker, which only a success closes.
-            append(scene, "order", 1, 1).await;
-            let letters = read(scene, &dead_letters(scene));
+            append(app, "order", 1, 1).await;
+            let letters = read(app, &dead_letters(app));
             let requests = receiver.requests();
             let is_finished =
                 |event @ (_, aggregate, sequence): &Event| match is_rejected(aggregate) {
@@ -289,7 +289,7 @@ impl AddressFaultRun {
 
         let problems = || {
             let status: Value =
-                serde_json::from_slice(&scene.output(&["status", "--json"]).stdout).unwrap();
+                serde_json::from_slice(&app.output(&["status", "--json"]).stdout).unwrap();
             Vec::from_iter(
                 status["problems"]
                     .as_array()
@@ -312,7 +312,7 @@ impl AddressFaultRun {
             .await;
         } else if !missing.is_empty() {
             eventually("the missing events are named", async || {
-                let list = scene.output(&["reconciliation", "list", "--json", "--limit=100000"]);
+                let list = app.output(&["reconciliation", "list", "--json", "--limit=100000"]);
                 let list = String::from_utf8(list.stdout).unwrap();
                 (missing.iter().all(|id| list.contains(id))
                     && problems().contains(&"EVENTS_MISSING".into()))
@@ -332,8 +332,8 @@ impl AddressFaultRun {
     }
 }
 
-fn dead_letters(scene: &Scene) -> String {
-    format!("{}.dead", scene.topic)
+fn dead_letters(app: &TestApp) -> String {
+    format!("{}.dead", app.topic)
 }
 
 fn is_rejected(aggregate: &str) -> bool {
@@ -344,8 +344,8 @@ fn is_rejected(aggregate: &str) -> bool {
 type Event = (String, String, u64);
 
 /// The events in a topic of the right cluster.
-fn read(scene: &Scene, topic: &str) -> BTreeSet<Event> {
-    let consumer = consumer(&scene.brokers, topic, PARTITIONS);
+fn read(app: &TestApp, topic: &str) -> BTreeSet<Event> {
+    let consumer = consumer(&app.brokers, topic, PARTITIONS);
     let end = |partition| {
         consumer
             .fetch_watermarks(topic, partition, LIMIT)

@@ -5,7 +5,7 @@
 
 use super::database::Sql;
 use crate::Choices;
-use crate::scene::eventually;
+use crate::app::eventually;
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 //!
 //! Invariant: clients connect to one address, which each new primary takes over.
 
+use crate::app::eventually;
 use crate::postgres::tool;
-use crate::scene::eventually;
 use crate::server::{Server, new_folder, signal};
 use sqlx::postgres::{PgPoolOptions, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, PgPool};

@@ -3,12 +3,12 @@
 //! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused must not be reported.
 
 use crate::Choices;
-use crate::scene::{Serving, eventually};
+use crate::app::{Serving, eventually};
 use serde_json::Value;
 use sqlx::{Connection as _, Executor as _};
 use std::collections::BTreeSet;
 use testkit::postgres::{execute, server};
-use testkit::service::jetstream::StreamScene;
+use testkit::service::jetstream::JetStreamApp;
 
 const AGGREGATES: u32 = 7;
 const BURST: u32 = 40;
@@ -26,7 +26,7 @@ enum Action {
 
 struct JetStreamSystem {
     relay: Option<Serving>,
-    shop: StreamScene,
+    shop: JetStreamApp,
     appended: u32,
     /// The ids of the events whose commit has survived.
     committed: BTreeSet<String>,
@@ -38,10 +38,10 @@ async fn accounts_for_every_event_on_jetstream() {
         KillRelay, PurgeStream, RecreateStream, Republish, RestoreDatabase, RestoreStream,
         RestoreStreamUnderLoad,
     };
-    let shop = StreamScene::ready(1).await;
-    shop.scene.edit("[nats]", "relay.lease = '2s'\n[nats]");
+    let shop = JetStreamApp::ready(1).await;
+    shop.app.edit("[nats]", "relay.lease = '2s'\n[nats]");
     let mut system = JetStreamSystem {
-        relay: Some(shop.scene.serve_fast()),
+        relay: Some(shop.app.serve_fast()),
         shop,
         appended: 0,
         committed: BTreeSet::new(),
@@ -85,7 +85,7 @@ impl JetStreamSystem {
     async fn kill_relay(&mut self) {
         self.append().await;
         self.relay.take().unwrap().kill();
-        self.relay = Some(self.shop.scene.serve_fast());
+        self.relay = Some(self.shop.app.serve_fast());
     }
 
     async fn purge_stream(&mut self) {
@@ -107,7 +107,7 @@ impl JetStreamSystem {
         self.shop.nats.back_up();
         self.append().await;
         self.settle().await;
-        let mut blocker = self.shop.scene.connect().await;
+        let mut blocker = self.shop.app.connect().await;
         let block = "SELECT pg_advisory_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events'))";
         blocker.execute(block).await.unwrap();
         self.shop.nats.restore();
@@ -123,7 +123,7 @@ impl JetStreamSystem {
 
     /// The restore loses events that are already in the stream.
     async fn restore_database(&mut self) {
-        let (name, committed) = (self.shop.scene.topic.clone(), self.committed.clone());
+        let (name, committed) = (self.shop.app.topic.clone(), self.committed.clone());
         self.while_stopped(&[format!("CREATE DATABASE {name}_backup TEMPLATE {name}")])
             .await;
         self.append().await;
@@ -156,7 +156,7 @@ impl JetStreamSystem {
         for statement in statements {
             execute(&server(), statement).await;
         }
-        self.relay = Some(self.shop.scene.serve_fast());
+        self.relay = Some(self.shop.app.serve_fast());
     }
 
     fn account(&self) -> Value {

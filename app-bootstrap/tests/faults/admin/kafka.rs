@@ -1,6 +1,6 @@
 //! Reads and changes topics and groups as an administrator's tools do.
 
-use crate::scene::{LIMIT, Scene, eventually};
+use crate::app::{LIMIT, TestApp, eventually};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::message::Message as _;
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -84,9 +84,9 @@ pub(super) fn positions(topic: &str, offsets: impl Iterator<Item = i64>) -> Topi
 }
 
 /// Deletes topics, so that many seeds do not slow the shared broker down.
-pub(super) async fn delete_topics(scene: &Scene, topics: &[String]) {
+pub(super) async fn delete_topics(app: &TestApp, topics: &[String]) {
     for topic in topics {
-        scene.topic_named(topic).delete().await;
+        app.topic_named(topic).delete().await;
     }
 }
 

@@ -195,7 +195,7 @@ pub(super) async fn replay(system: &mut SystemUnderTest, selection: &str) -> Str
 /// Runs a command that the product may refuse, because the status has changed since it was read.
 fn attempt(system: &SystemUnderTest, command: &str) -> bool {
     let arguments: Vec<_> = command.split(' ').chain(REASON).collect();
-    let output = system.scene.output(&arguments);
+    let output = system.app.output(&arguments);
     let message = String::from_utf8_lossy(&output.stderr);
     let refusal = message.lines().last().filter(|_| !output.status.success());
     println!(

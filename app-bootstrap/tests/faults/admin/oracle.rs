@@ -44,10 +44,10 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         system.start_all(processes, true);
     }
     if system.needs_repair() {
-        system.scene.await_topic_check("shop-events").await;
+        system.app.await_topic_check("shop-events").await;
     }
     // In this order, a record without an event can only belong to a lost commit.
-    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+    let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
     let due = events(system).await;
     let lost_commits = &records - &due.iter().map(|event| event.id.clone()).collect();
 
@@ -64,7 +64,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         }
         if problems.is_empty() && !system.books.topic_has_changed {
             // A purge is noticed at the next reading of the offsets.
-            let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+            let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
             let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
             let absent = &(&ids - &records) - &system.books.erased;
             if !absent.is_empty() {
@@ -166,7 +166,7 @@ async fn check_for_false_alarms(system: &SystemUnderTest) {
 }
 
 async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
-    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
+    let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
     let dead_letters = system.kafka.event_ids(&dead_letter_topic(system)).await;
     let mut accounts = accounts(system).await;
     let submitted = system.writers.submitted();

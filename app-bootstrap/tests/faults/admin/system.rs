@@ -7,8 +7,8 @@ use super::database::{Backup, RestorableServer, Sql};
 use super::kafka::{Kafka, delete_topics};
 use super::webhook::{Behaviour, SECRET_FILE, Webhook};
 use crate::Choices;
+use crate::app::{Serving, TestApp, environment, eventually};
 use crate::evidence::KEEP_DISCREPANCIES;
-use crate::scene::{Scene, Serving, environment, eventually};
 use crate::server::Server;
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -39,7 +39,7 @@ pub(super) struct SystemUnderTest {
     pub(super) webhooks: Vec<Webhook>,
     /// Subscriptions that the profile no longer has, with the new name of those that were renamed.
     pub(super) former_names: BTreeMap<String, Option<String>>,
-    pub(super) scene: Scene,
+    pub(super) app: TestApp,
     pub(super) sql: Sql,
     pub(super) kafka: Kafka,
     pub(super) database: RestorableServer,
@@ -97,15 +97,15 @@ impl SystemUnderTest {
     pub(super) async fn start(choices: &mut Choices) -> Self {
         let database = RestorableServer::start().await;
         let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
-        let scene = Scene::on(database.server_url.clone(), brokers).await;
-        let contracts = scene.path().join("messaging/contracts");
+        let app = TestApp::on(database.server_url.clone(), brokers).await;
+        let contracts = app.path().join("messaging/contracts");
         for suffix in ["v1.toml", "v1.schema.json"] {
             let [from, to] = [PLACED, PAID].map(|name| contracts.join(format!("{name}.{suffix}")));
             std::fs::copy(from, to).unwrap();
         }
-        std::fs::write(scene.path().join(SECRET_FILE), "x-token: first").unwrap();
-        scene.run(&["migrate"]);
-        let sql = Sql::to(&scene.url);
+        std::fs::write(app.path().join(SECRET_FILE), "x-token: first").unwrap();
+        app.run(&["migrate"]);
+        let sql = Sql::to(&app.url);
         sql.execute(&format!("{USERS}; {TABLES}; {KEEP_DISCREPANCIES}"))
             .await;
 
@@ -119,9 +119,9 @@ impl SystemUnderTest {
             ],
             former_names: BTreeMap::new(),
             sql,
-            kafka: Kafka::at(&scene.brokers),
+            kafka: Kafka::at(&app.brokers),
             database,
-            database_name: scene.topic.clone(),
+            database_name: app.topic.clone(),
             other_cluster: None,
             backup: None,
             partitions: 3,
@@ -129,14 +129,14 @@ impl SystemUnderTest {
             losses: Losses::default(),
             books: Books::default(),
             disabled_rules: Vec::new(),
-            topics: vec![scene.topic.clone()],
+            topics: vec![app.topic.clone()],
             names: 0,
-            scene,
+            app,
         };
-        system.scene.topic = system.create_topic(system.partitions).await;
+        system.app.topic = system.create_topic(system.partitions).await;
         system.webhooks[1].dead_letter_topic = Some(system.create_topic(1).await);
         system.write_profiles();
-        system.scene.run(&["contracts", "publish"]);
+        system.app.run(&["contracts", "publish"]);
         system.writers.start(&system.sql, choices);
         system.start_all(1, true);
         system.await_delivery().await;
@@ -146,7 +146,7 @@ impl SystemUnderTest {
     /// Stops the product, which must exit cleanly, and deletes the topics.
     pub(super) async fn end(mut self) {
         self.stop_all().await;
-        delete_topics(&self.scene, &self.topics).await;
+        delete_topics(&self.app, &self.topics).await;
     }
 
     pub(super) fn is_consuming(&self) -> bool {
@@ -179,16 +179,16 @@ impl SystemUnderTest {
 
     pub(super) async fn create_topic(&mut self, partitions: u16) -> String {
         let topic = self.unique_name(&self.database_name.clone());
-        self.scene.create_topic(&topic, partitions.into()).await;
+        self.app.create_topic(&topic, partitions.into()).await;
         self.topics.push(topic.clone());
         topic
     }
 
     pub(super) fn site(&self) -> Site<'_> {
         Site {
-            database: &self.scene.url,
-            brokers: &self.scene.brokers,
-            topic: &self.scene.topic,
+            database: &self.app.url,
+            brokers: &self.app.brokers,
+            topic: &self.app.topic,
             has_subscriptions: true,
             receiver: None,
         }
@@ -218,9 +218,9 @@ consumer-groups = ["{}.{LEDGER}"]
         }
         for webhook in self.webhooks.iter().filter(|_| site.has_subscriptions) {
             let receiver = site.receiver.unwrap_or(&webhook.receiver);
-            text += &webhook.table(self.scene.path(), receiver);
+            text += &webhook.table(self.app.path(), receiver);
         }
-        testkit::replace_file(self.scene.path().join(file), text);
+        testkit::replace_file(self.app.path().join(file), text);
     }
 
     pub(super) fn write_profiles(&self) {
@@ -232,8 +232,8 @@ consumer-groups = ["{}.{LEDGER}"]
 
     pub(super) fn serve(&self, profile: &str) -> Serving {
         // Most of a run's CPU time goes into polling.
-        self.scene
-            .serve_with(profile, &[(Scene::SHORT_INTERVALS.0, "2000")])
+        self.app
+            .serve_with(profile, &[(TestApp::SHORT_INTERVALS.0, "2000")])
     }
 
     pub(super) fn start_process(&mut self) {
@@ -246,9 +246,8 @@ consumer-groups = ["{}.{LEDGER}"]
 
     pub(super) fn start_all(&mut self, processes: usize, with_consumers: bool) {
         self.write_profiles();
-        let (database, scene) = (as_user(&self.scene.url, LEDGER), &self.scene);
-        self.ledger =
-            with_consumers.then(|| Ledger::start(&database, &scene.brokers, &scene.topic));
+        let (database, app) = (as_user(&self.app.url, LEDGER), &self.app);
+        self.ledger = with_consumers.then(|| Ledger::start(&database, &app.brokers, &app.topic));
         for _ in 0..processes {
             self.start_process();
         }
@@ -324,14 +323,14 @@ consumer-groups = ["{}.{LEDGER}"]
 
     /// Runs an audited command, which must succeed.
     pub(super) fn operate(&self, command: &str) -> String {
-        operate(&self.scene, command)
+        operate(&self.app, command)
     }
 
     /// Publishes a new topic, which is refused until the leases of killed relays have expired.
     pub(super) async fn publish_move(&self, profile: &str) {
         eventually("the new topic is published", async || {
             let output = self
-                .scene
+                .app
                 .output(&["--profile", profile, "contracts", "publish"]);
             print!("{}", String::from_utf8_lossy(&output.stderr));
             output.status.success().then_some(())
@@ -342,14 +341,14 @@ consumer-groups = ["{}.{LEDGER}"]
     /// The lines that a command prints with `--json`, whatever its exit code.
     pub(super) fn query(&self, command: &str) -> Vec<Value> {
         let arguments: Vec<_> = ["--json"].into_iter().chain(command.split(' ')).collect();
-        let output = String::from_utf8(self.scene.output(&arguments).stdout).unwrap();
+        let output = String::from_utf8(self.app.output(&arguments).stdout).unwrap();
         let lines = output.lines().map(serde_json::from_str);
         lines.collect::<Result<_, _>>().unwrap()
     }
 
     /// A process's `/readyz` response. Asking its socket costs far less than running `describe`.
     pub(super) fn readiness(&self, process: &Serving) -> Option<Value> {
-        let socket = self.scene.path().join(format!("run/{}.sock", process.id()));
+        let socket = self.app.path().join(format!("run/{}.sock", process.id()));
         let mut stream = UnixStream::connect(socket).ok()?;
         write!(stream, "GET /readyz HTTP/1.0\r\nHost: relay\r\n\r\n").ok()?;
         let mut response = String::new();

@@ -4,7 +4,7 @@ use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,
     wait_until,
 };
-use crate::scene::Scene;
+use crate::app::TestApp;
 
 fn audited(command: &str) -> Vec<&str> {
     command
@@ -15,28 +15,28 @@ fn audited(command: &str) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     for command in [
         "outbox freeze",
         "outbox epoch --expected 1 CDC",
         "outbox resume",
     ] {
-        scene.run(&audited(command));
+        app.run(&audited(command));
     }
     // The first ten are stored as an earlier release left them: without delivery rows.
-    append_numbered(&scene.url, 1, 10).await;
+    append_numbered(&app.url, 1, 10).await;
     let downgrade = "DELETE FROM countersign.outbox_delivery; DELETE FROM countersign.migration WHERE version = 11";
-    execute(&scene.url, downgrade).await;
-    append_numbered(&scene.url, 11, 20).await;
+    execute(&app.url, downgrade).await;
+    append_numbered(&app.url, 11, 20).await;
     let retention = "countersign.remove_old('0', 100)";
-    assert_eq!(value(&scene.url, retention).await, "0");
-    scene.run(&["migrate"]);
+    assert_eq!(value(&app.url, retention).await, "0");
+    app.run(&["migrate"]);
 
-    let relay = scene.serve();
+    let relay = app.serve();
     relay.logged("UNVERIFIED_EVENTS").await;
-    let status = scene.run(&["outbox", "status"]);
+    let status = app.run(&["outbox", "status"]);
     assert!(status.contains("unresolved events: 20\n"), "{status}");
-    let listed = scene.run(&[
+    let listed = app.run(&[
         "events",
         "list",
         "--json",
@@ -49,29 +49,29 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         "{listed}"
     );
     let id = value(
-        &scene.url,
+        &app.url,
         "SELECT min(event_id) FROM countersign.outbox_event",
     )
     .await;
     assert_fails(
-        &scene,
+        &app,
         &audited(&format!("events requeue {id}")),
         "POLLING_V2",
     );
 
     let row_versions =
         "SELECT array_agg((ctid, xmin) ORDER BY position) FROM countersign.outbox_event";
-    let before = value(&scene.url, row_versions).await;
+    let before = value(&app.url, row_versions).await;
     for command in [
         "outbox freeze",
         "outbox epoch --expected 2 POLLING_V2",
         "events requeue --all --state LEGACY_RECORDED_UNVERIFIED --no-input",
         "outbox resume",
     ] {
-        scene.run(&audited(command));
+        app.run(&audited(command));
     }
-    assert_numbered_in_order(&scene, 20).await;
-    wait_until(&scene.url, NOTHING_PENDING).await;
-    assert_eq!(value(&scene.url, row_versions).await, before);
-    assert_eq!(value(&scene.url, retention).await, "20");
+    assert_numbered_in_order(&app, 20).await;
+    wait_until(&app.url, NOTHING_PENDING).await;
+    assert_eq!(value(&app.url, row_versions).await, before);
+    assert_eq!(value(&app.url, retention).await, "20");
 }

@@ -1,7 +1,7 @@
 //! A Citus coordinator with one worker. Only `cargo xtask matrix --postgres citus` runs these tests.
 
-use super::{assert_fails, assert_numbered_in_order, create_user, execute, scene_on, value};
-use crate::scene::{Scene, eventually};
+use super::{app_on, assert_fails, assert_numbered_in_order, create_user, execute, value};
+use crate::app::{TestApp, eventually};
 use crate::server::Server;
 use sqlx::{AssertSqlSafe, Executor as _};
 
@@ -9,7 +9,7 @@ const APPEND: &str = r#"SELECT countersign.append('shop.order.placed', 'o', '{"c
 const RECEIVE: &str = "SELECT countersign.receive('billing', 'e-1', 'body')";
 
 struct Cluster {
-    scene: Scene,
+    app: TestApp,
     worker_url: String,
     nodes: [Server; 2],
 }
@@ -23,11 +23,11 @@ impl Cluster {
             std::fs::write(folder.join("password"), "test").unwrap();
             Server::start_on(folder, "postgres@citus", &[])
         });
-        let (scene, worker) = (scene_on(&mut nodes[0]).await, nodes[1].url().await);
-        testkit::postgres::create(&worker, &scene.topic, "template1").await;
-        let worker_url = testkit::postgres::url(&worker, &scene.topic);
+        let (app, worker) = (app_on(&mut nodes[0]).await, nodes[1].url().await);
+        testkit::postgres::create(&worker, &app.topic, "template1").await;
+        let worker_url = testkit::postgres::url(&worker, &app.topic);
         Self {
-            scene,
+            app,
             worker_url,
             nodes,
         }
@@ -43,13 +43,13 @@ impl Cluster {
             "CREATE TABLE orders (id integer PRIMARY KEY); CREATE TABLE skew (id integer)",
             "SELECT create_distributed_table('orders', 'id', shard_count => 2)",
         ] {
-            execute(&self.scene.url, sql).await;
+            execute(&self.app.url, sql).await;
         }
     }
 
     /// Whether an order on the worker rolls back with `write`, if the coordinator's commit has a serialization failure.
     async fn is_atomic(&self, write: &str) -> bool {
-        let (url, mut session) = (&self.scene.url, self.scene.connect().await);
+        let (url, mut session) = (&self.app.url, self.app.connect().await);
         let conflict =
             "BEGIN ISOLATION LEVEL SERIALIZABLE; INSERT INTO skew SELECT count(*) FROM skew";
         execute(url, "DELETE FROM orders").await;
@@ -69,21 +69,21 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomic() {
     let cluster = Cluster::start().await;
-    let scene = &cluster.scene;
-    scene.prepare();
+    let app = &cluster.app;
+    app.prepare();
     assert_eq!(
-        value(&scene.url, "to_regclass('countersign.citus_guard') IS NULL").await,
+        value(&app.url, "to_regclass('countersign.citus_guard') IS NULL").await,
         "true"
     );
     cluster.add_citus().await;
-    execute(&scene.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
+    execute(&app.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
     let schedule = |key: &str| {
         APPEND.replace(
             "append(",
             &format!("schedule_by_key('{key}', now() + interval '1 day', "),
         )
     };
-    execute(&scene.url, &schedule("pending")).await;
+    execute(&app.url, &schedule("pending")).await;
     let writes = [
         APPEND,
         RECEIVE,
@@ -99,18 +99,18 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
             "Citus no longer needs the guard: {write}"
         );
     }
-    assert_fails(scene, &["status"], "CITUS_UNGUARDED");
-    assert_fails(scene, &["preflight"], "guard for Citus");
-    let relay = scene.serve_fast();
+    assert_fails(app, &["status"], "CITUS_UNGUARDED");
+    assert_fails(app, &["preflight"], "guard for Citus");
+    let relay = app.serve_fast();
     relay.logged("CITUS_UNGUARDED").await;
 
-    assert!(scene.run(&["migrate"]).contains("guard for Citus"));
+    assert!(app.run(&["migrate"]).contains("guard for Citus"));
     for write in writes {
         assert!(cluster.is_atomic(write).await, "{write}");
     }
-    let shop = create_user(&scene.url, "shop", "").await;
+    let shop = create_user(&app.url, "shop", "").await;
     execute(
-        &scene.url,
+        &app.url,
         "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop",
     )
     .await;
@@ -119,21 +119,21 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
         &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT"),
     )
     .await;
-    assert_numbered_in_order(scene, 1).await;
+    assert_numbered_in_order(app, 1).await;
     eventually("health", async || {
-        scene.output(&["status"]).status.success().then_some(())
+        app.output(&["status"]).status.success().then_some(())
     })
     .await;
-    assert!(!scene.run(&["preflight"]).contains("privileges differ"));
-    assert!(!scene.run(&["migrate"]).contains("installed"));
+    assert!(!app.run(&["preflight"]).contains("privileges differ"));
+    assert!(!app.run(&["migrate"]).contains("installed"));
 
     for damage in [
         "ALTER TABLE countersign.outbox_event DISABLE TRIGGER citus_guard",
         "SELECT undistribute_table('countersign.citus_guard')",
     ] {
-        execute(&scene.url, damage).await;
-        assert_fails(scene, &["status"], "CITUS_UNGUARDED");
-        scene.run(&["migrate"]);
+        execute(&app.url, damage).await;
+        assert_fails(app, &["status"], "CITUS_UNGUARDED");
+        app.run(&["migrate"]);
         assert!(cluster.is_atomic(APPEND).await, "{damage}");
     }
 }
@@ -142,42 +142,38 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
 async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_script() {
     let mut cluster = Cluster::start().await;
     cluster.add_citus().await;
-    let scene = &cluster.scene;
+    let app = &cluster.app;
     for setting in [
         "citus.enable_schema_based_sharding",
         "citus.use_citus_managed_tables",
     ] {
-        execute(
-            &scene.url,
-            &format!("ALTER ROLE postgres SET {setting} = on"),
-        )
-        .await;
+        execute(&app.url, &format!("ALTER ROLE postgres SET {setting} = on")).await;
         let remedy = format!("ALTER ROLE postgres SET {setting} = off");
-        assert_fails(scene, &["migrate"], &remedy);
-        execute(&scene.url, &remedy).await;
+        assert_fails(app, &["migrate"], &remedy);
+        execute(&app.url, &remedy).await;
     }
     execute(
-        &scene.url,
+        &app.url,
         "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA countersign",
     )
     .await;
     let remedy = "SELECT citus_schema_undistribute('countersign')";
-    assert_fails(scene, &["migrate"], remedy);
-    execute(&scene.url, remedy).await;
+    assert_fails(app, &["migrate"], remedy);
+    execute(&app.url, remedy).await;
 
-    scene.run(&["migrate", "--only", "receipts"]);
+    app.run(&["migrate", "--only", "receipts"]);
     assert!(cluster.is_atomic(RECEIVE).await);
     // The tool's next statement must still reach the workers.
-    let script = scene.run(&["migrate", "--sql"]);
+    let script = app.run(&["migrate", "--sql"]);
     execute(
-        &scene.url,
+        &app.url,
         &format!("BEGIN; {script}; ALTER TABLE orders ADD note text; COMMIT"),
     )
     .await;
-    execute(&scene.url, "INSERT INTO orders VALUES (1, 'note')").await;
-    scene.run(&["contracts", "publish"]);
+    execute(&app.url, "INSERT INTO orders VALUES (1, 'note')").await;
+    app.run(&["contracts", "publish"]);
     assert!(cluster.is_atomic(APPEND).await);
 
-    cluster.scene.url = cluster.worker_url.clone();
-    assert_fails(&cluster.scene, &["migrate"], "connect to the coordinator");
+    cluster.app.url = cluster.worker_url.clone();
+    assert_fails(&cluster.app, &["migrate"], "connect to the coordinator");
 }

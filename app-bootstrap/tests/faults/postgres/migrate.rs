@@ -1,10 +1,10 @@
 //! `migrate` converges from restored and partial states, whoever runs it and however often.
 
 use super::{
-    append_numbered, assert_fails, assert_numbered_in_order, create_database, create_user,
-    dump_and_restore, execute, scene_on, tool, value, wait_until,
+    app_on, append_numbered, assert_fails, assert_numbered_in_order, create_database, create_user,
+    dump_and_restore, execute, tool, value, wait_until,
 };
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::server::Server;
 use sqlx::Executor as _;
 use std::process::Stdio;
@@ -47,20 +47,19 @@ pub(super) async fn apply_files(url: &str, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_roles_and_privileges_after_a_restore_without_acls() {
     let mut server = Server::start("postgres", &[]);
-    let mut scene = Scene::ready().await;
-    append_numbered(&scene.url, 1, 5).await;
+    let mut app = TestApp::ready().await;
+    append_numbered(&app.url, 1, 5).await;
     let grants = |url: &str| {
         let mut lines = schema(url);
         lines.retain(|line| line.starts_with("GRANT") || line.starts_with("REVOKE"));
         lines
     };
-    let (original, target) = (grants(&scene.url), server.url().await);
-    dump_and_restore(&scene.url, &target, &["--no-acl", "--no-owner"]);
-    scene.url.clone_from(&target);
-    assert_fails(&scene, &["preflight"], "--no-acl");
+    let (original, target) = (grants(&app.url), server.url().await);
+    dump_and_restore(&app.url, &target, &["--no-acl", "--no-owner"]);
+    app.url.clone_from(&target);
+    assert_fails(&app, &["preflight"], "--no-acl");
     assert!(
-        scene
-            .run(&["migrate"])
+        app.run(&["migrate"])
             .contains("installed functions and privileges")
     );
     assert_eq!(grants(&target), original);
@@ -71,29 +70,25 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
         10,
     )
     .await;
-    scene.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
-    assert!(!scene.run(&["preflight"]).contains("? "));
-    let _relay = scene.serve();
-    assert_numbered_in_order(&scene, 10).await;
+    app.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
+    assert!(!app.run(&["preflight"]).contains("? "));
+    let _relay = app.serve();
+    assert_numbered_in_order(&app, 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn completes_a_schema_only_restore() {
-    let mut scene = Scene::ready().await;
-    let copy = create_database(&scene.url, "copy", "").await;
-    dump_and_restore(&scene.url, &copy, &["--schema-only", "--no-acl"]);
-    scene.url = copy;
-    assert_fails(&scene, &["preflight"], "run `countersign migrate`");
+    let mut app = TestApp::ready().await;
+    let copy = create_database(&app.url, "copy", "").await;
+    dump_and_restore(&app.url, &copy, &["--schema-only", "--no-acl"]);
+    app.url = copy;
+    assert_fails(&app, &["preflight"], "run `countersign migrate`");
     // Deployments do not always run these two in order.
-    scene.run(&["contracts", "publish"]);
-    assert!(
-        scene
-            .run(&["migrate"])
-            .contains("restored the initial rows")
-    );
-    scene.run(&["preflight"]);
-    append_numbered(&scene.url, 1, 5).await;
-    scene.run(&[
+    app.run(&["contracts", "publish"]);
+    assert!(app.run(&["migrate"]).contains("restored the initial rows"));
+    app.run(&["preflight"]);
+    append_numbered(&app.url, 1, 5).await;
+    app.run(&[
         "outbox",
         "freeze",
         "--reference",
@@ -101,35 +96,34 @@ async fn completes_a_schema_only_restore() {
         "--reason",
         "test",
     ]);
-    let _relay = scene.serve();
-    assert_numbered_in_order(&scene, 5).await;
+    let _relay = app.serve();
+    assert_numbered_in_order(&app, 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn converges_from_partial_schemas_without_history() {
-    let mut scene = Scene::ready().await;
-    let (url, expected) = (scene.url.clone(), schema(&scene.url));
+    let mut app = TestApp::ready().await;
+    let (url, expected) = (app.url.clone(), schema(&app.url));
     for count in [1, 5, 6, 7, 9, 10, 99] {
-        scene.url = create_database(&url, &count.to_string(), "").await;
-        apply_files(&scene.url, count).await;
-        scene.run(&["migrate"]);
-        assert!(schema(&scene.url) == expected, "after {count} files");
+        app.url = create_database(&url, &count.to_string(), "").await;
+        apply_files(&app.url, count).await;
+        app.run(&["migrate"]);
+        assert!(schema(&app.url) == expected, "after {count} files");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_runs_by_a_restricted_owner_apply_each_migration_once() {
     let mut server = Server::start("postgres", &[]);
-    let mut scene = scene_on(&mut server).await;
+    let mut app = app_on(&mut server).await;
     // It owns only the schema, and may not create objects elsewhere.
-    let owner = create_user(&scene.url, "deployer", "CREATEROLE").await;
+    let owner = create_user(&app.url, "deployer", "CREATEROLE").await;
     let restrict = "CREATE SCHEMA countersign AUTHORIZATION deployer; ALTER ROLE deployer SET search_path = ''; \
                     ALTER ROLE deployer SET default_transaction_isolation = serializable";
-    execute(&scene.url, restrict).await;
-    scene.url = owner;
+    execute(&app.url, restrict).await;
+    app.url = owner;
     let runs = [(); 6].map(|()| {
-        scene
-            .command(&["migrate"])
+        app.command(&["migrate"])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap()
@@ -137,7 +131,7 @@ async fn concurrent_runs_by_a_restricted_owner_apply_each_migration_once() {
     let outputs = runs.map(|run| run.wait_with_output().unwrap());
     assert!(outputs.iter().all(|output| output.status.success()));
     let printed = String::from_utf8(outputs.map(|output| output.stdout).concat()).unwrap();
-    let recorded = value(&scene.url, "SELECT count(*) FROM countersign.migration").await;
+    let recorded = value(&app.url, "SELECT count(*) FROM countersign.migration").await;
     assert_eq!(
         printed.matches("applied migration").count().to_string(),
         recorded
@@ -147,24 +141,20 @@ async fn concurrent_runs_by_a_restricted_owner_apply_each_migration_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transaction() {
-    let scene = Scene::new().await;
-    let name = &scene.topic;
-    let owner = create_user(&scene.url, name, "CREATEROLE").await;
-    execute(
-        &scene.url,
-        &format!("ALTER DATABASE {name} OWNER TO {name}"),
-    )
-    .await;
+    let app = TestApp::new().await;
+    let name = &app.topic;
+    let owner = create_user(&app.url, name, "CREATEROLE").await;
+    execute(&app.url, &format!("ALTER DATABASE {name} OWNER TO {name}")).await;
     apply_files(&owner, 9).await;
     // `contracts publish` needs the current schema, so the first release's functions are called directly.
     let publish = format!(
         "SELECT countersign.publish_destination('shop-events', '{name}', {}, 100000); \
          SELECT countersign.publish_contract('shop.order.placed', 1, 'shop-events', 'order', true, '7 days', \
                                              'internal', '{{}}')",
-        crate::scene::PARTITIONS
+        crate::app::PARTITIONS
     );
     execute(&owner, &publish).await;
-    let mut reader = scene.connect().await;
+    let mut reader = app.connect().await;
     reader
         .execute("BEGIN; SELECT FROM countersign.outbox_waiting")
         .await
@@ -173,20 +163,19 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     // `migrate` queues for the lock only briefly, and then sleeps until the transaction ends.
     let blocked = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event IN ('relation', 'PgSleep'))";
     let start = || {
-        scene
-            .command(&["migrate"])
+        app.command(&["migrate"])
             .stdout(Stdio::null())
             .spawn()
             .unwrap()
     };
     let mut killed = start();
-    wait_until(&scene.url, blocked).await;
+    wait_until(&app.url, blocked).await;
     killed.kill().unwrap();
     killed.wait().unwrap();
-    wait_until(&scene.url, &format!("NOT {blocked}")).await;
+    wait_until(&app.url, &format!("NOT {blocked}")).await;
     append_numbered(&owner, 1, 2).await;
     let mut migration = start();
-    wait_until(&scene.url, blocked).await;
+    wait_until(&app.url, blocked).await;
     // Appends get through between the migration's attempts.
     append_numbered(&owner, 3, 4).await;
     reader.execute("COMMIT").await.unwrap();
@@ -195,9 +184,9 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     let owners = "SELECT relowner::regrole FROM pg_class WHERE relnamespace = 'countersign'::regnamespace \
                   UNION SELECT proowner FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace";
     assert_eq!(
-        &value(&scene.url, &format!("({owners})::regrole")).await,
+        &value(&app.url, &format!("({owners})::regrole")).await,
         name
     );
-    let _relay = scene.serve();
-    assert_numbered_in_order(&scene, 4).await;
+    let _relay = app.serve();
+    assert_numbered_in_order(&app, 4).await;
 }

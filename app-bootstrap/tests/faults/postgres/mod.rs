@@ -11,7 +11,7 @@ mod session_role;
 mod single_user;
 mod switchover;
 
-use crate::scene::{Scene, environment, eventually};
+use crate::app::{TestApp, environment, eventually};
 use crate::server::Server;
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection};
 use std::io::Write as _;
@@ -19,8 +19,8 @@ use std::process::{Command, Stdio};
 
 const NOTHING_PENDING: &str = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
 
-async fn scene_on(server: &mut Server) -> Scene {
-    Scene::on(
+async fn app_on(server: &mut Server) -> TestApp {
+    TestApp::on(
         server.url().await,
         environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
     )
@@ -57,8 +57,8 @@ async fn append_numbered(url: &str, first: u32, last: u32) {
     execute(url, &append).await;
 }
 
-async fn assert_numbered_in_order(scene: &Scene, count: usize) {
-    let records = scene.records(count).await;
+async fn assert_numbered_in_order(app: &TestApp, count: usize) {
+    let records = app.records(count).await;
     let totals = records.iter().map(|record| {
         record["payload"]["total"]
             .as_str()
@@ -71,8 +71,8 @@ async fn assert_numbered_in_order(scene: &Scene, count: usize) {
 
 /// Runs a command that must fail, and checks its output.
 #[track_caller]
-fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
-    let output = scene.output(arguments);
+fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
+    let output = app.output(arguments);
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(
         !output.status.success() && text.contains(expected),

@@ -1,34 +1,34 @@
 //! Publications, upgrades by logical replication, and queries on a standby.
 
 use super::{
-    NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, create_user,
-    dump_and_restore, execute, scene_on, tool, value, wait_until,
+    NOTHING_PENDING, app_on, append_numbered, assert_fails, assert_numbered_in_order, create_user,
+    dump_and_restore, execute, tool, value, wait_until,
 };
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use crate::server::Server;
 use std::process::Stdio;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_everything_under_a_publication_for_all_tables() {
-    let scene = Scene::ready().await;
-    execute(&scene.url, "CREATE PUBLICATION p FOR ALL TABLES").await;
-    scene.run(&["preflight"]);
-    append_numbered(&scene.url, 1, 50).await;
-    let relay = scene.serve();
-    assert_numbered_in_order(&scene, 50).await;
-    wait_until(&scene.url, NOTHING_PENDING).await;
+    let app = TestApp::ready().await;
+    execute(&app.url, "CREATE PUBLICATION p FOR ALL TABLES").await;
+    app.run(&["preflight"]);
+    append_numbered(&app.url, 1, 50).await;
+    let relay = app.serve();
+    assert_numbered_in_order(&app, 50).await;
+    wait_until(&app.url, NOTHING_PENDING).await;
     let without_identity = "ARRAY(SELECT relname FROM pg_class c WHERE relnamespace = 'countersign'::regnamespace \
                                AND relkind IN ('r', 'p') AND relnatts > 0 AND relreplident <> 'f' \
                                AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary))";
-    assert_eq!(value(&scene.url, without_identity).await, "{}");
+    assert_eq!(value(&app.url, without_identity).await, "{}");
 
     // If the server does reject a statement, the log gives its reason and delivery resumes once it is fixed.
     execute(
-        &scene.url,
+        &app.url,
         "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY NOTHING",
     )
     .await;
-    append_numbered(&scene.url, 51, 51).await;
+    append_numbered(&app.url, 51, 51).await;
     relay.logged("does not have a replica identity").await;
     let log = relay.log();
     let mut about_the_database = log.lines().filter(|line| line.contains("STORE_"));
@@ -37,11 +37,11 @@ async fn sends_everything_under_a_publication_for_all_tables() {
         "{log}"
     );
     execute(
-        &scene.url,
+        &app.url,
         "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY FULL",
     )
     .await;
-    assert_numbered_in_order(&scene, 51).await;
+    assert_numbered_in_order(&app, 51).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,9 +50,9 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         Server::start("postgres", &[]),
         Server::start("postgres", &[]),
     );
-    let mut scene = scene_on(&mut old).await;
-    scene.prepare();
-    let (source, target) = (scene.url.clone(), new.url().await);
+    let mut app = app_on(&mut old).await;
+    app.prepare();
+    let (source, target) = (app.url.clone(), new.url().await);
     // As after long use. The new server's relay advances its clock every second, and would close a gap of a few ticks.
     execute(
         &source,
@@ -74,7 +74,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     .await;
     assert_eq!(value(&source, "countersign.has_standby()").await, "false");
 
-    let relay = scene.serve();
+    let relay = app.serve();
     append_numbered(&source, 1, 5).await;
     wait_until(&source, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -87,15 +87,15 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     execute(&target, "DROP SUBSCRIPTION upgrade").await;
 
     // Applications and the relay move over before anybody has run `migrate`.
-    scene.url.clone_from(&target);
+    app.url.clone_from(&target);
     append_numbered(&target, 11, 13).await;
     let lag = "outbox_position is at 3, behind the stored position 70010";
-    assert_fails(&scene, &["preflight"], lag);
-    let relay = scene.serve_fast();
+    assert_fails(&app, &["preflight"], lag);
+    let relay = app.serve_fast();
     relay.logged(lag).await;
     // Readiness follows a finding only after it has lasted five seconds.
     eventually("the relay is not ready", async || {
-        (scene.described().first()?["ready"] == false).then_some(())
+        (app.described().first()?["ready"] == false).then_some(())
     })
     .await;
     assert_eq!(
@@ -103,7 +103,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         "8"
     );
 
-    let repairs = scene.run(&["migrate"]);
+    let repairs = app.run(&["migrate"]);
     for repair in [
         "moved 3 pending events",
         "outbox_position past 70013",
@@ -113,10 +113,10 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         assert!(repairs.contains(repair), "{repairs}");
     }
     append_numbered(&target, 14, 15).await;
-    assert_numbered_in_order(&scene, 15).await;
-    scene.run(&["preflight"]);
+    assert_numbered_in_order(&app, 15).await;
+    app.run(&["preflight"]);
     eventually("the relay is ready", async || {
-        (scene.described().first()?["ready"] == true).then_some(())
+        (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
     wait_until(
@@ -125,46 +125,43 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     )
     .await;
     eventually("the deployment is healthy", async || {
-        scene.output(&["status"]).status.success().then_some(())
+        app.output(&["status"]).status.success().then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_every_sequence_and_tick_column_for_lag() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let file = testkit::root()
         .join("adapters/outbound/persistence-postgres/src/migrate/lagging_sequences.sql");
     let query = std::fs::read_to_string(file).unwrap();
     execute(
-        &scene.url,
-        &format!(
-            "ALTER DATABASE {} SET search_path = countersign",
-            scene.topic
-        ),
+        &app.url,
+        &format!("ALTER DATABASE {} SET search_path = countersign", app.topic),
     )
     .await;
     let (listed, _) = query.rsplit_once("WHERE").unwrap();
-    execute(&scene.url, &format!("CREATE VIEW listed AS {listed}")).await;
+    execute(&app.url, &format!("CREATE VIEW listed AS {listed}")).await;
     let sequences = "ARRAY(SELECT oid::regclass FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'S' \
                      EXCEPT SELECT sequence::regclass FROM listed)";
-    assert_eq!(value(&scene.url, sequences).await, "{}");
+    assert_eq!(value(&app.url, sequences).await, "{}");
     let columns = "ARRAY(SELECT table_name || '.' || column_name FROM information_schema.columns WHERE column_default LIKE '%logical_clock%' \
                    EXCEPT SELECT table_name || '.' || column_name FROM information_schema.view_column_usage WHERE view_name = 'listed')";
-    assert_eq!(value(&scene.url, columns).await, "{}");
+    assert_eq!(value(&app.url, columns).await, "{}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
-    let scene = Scene::ready().await;
-    append_numbered(&scene.url, 1, 20).await;
-    let relay = scene.serve();
-    wait_until(&scene.url, NOTHING_PENDING).await;
+    let app = TestApp::ready().await;
+    append_numbered(&app.url, 1, 20).await;
+    let relay = app.serve();
+    wait_until(&app.url, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
-    execute(&scene.url, "DELETE FROM countersign.outbox_event; SELECT setval('countersign.outbox_position', 1, false)").await;
-    append_numbered(&scene.url, 21, 21).await;
+    execute(&app.url, "DELETE FROM countersign.outbox_event; SELECT setval('countersign.outbox_position', 1, false)").await;
+    append_numbered(&app.url, 21, 21).await;
     assert_fails(
-        &scene,
+        &app,
         &["preflight"],
         "outbox_position is at 1, behind the stored position 20",
     );
@@ -173,16 +170,16 @@ async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
 #[tokio::test(flavor = "multi_thread")]
 async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let mut primary = Server::start("postgres", &[]);
-    let mut scene = scene_on(&mut primary).await;
-    let admin = scene.url.clone();
+    let mut app = app_on(&mut primary).await;
+    let admin = app.url.clone();
     // An ordinary owner sees few columns of the replication views.
-    scene.url = create_user(&admin, "shop", "CREATEROLE").await;
+    app.url = create_user(&admin, "shop", "CREATEROLE").await;
     execute(
         &admin,
-        &format!("ALTER DATABASE {} OWNER TO shop", scene.topic),
+        &format!("ALTER DATABASE {} OWNER TO shop", app.topic),
     )
     .await;
-    scene.prepare();
+    app.prepare();
     append_numbered(&admin, 1, 6_000).await;
     let folder = primary.copy().await;
     std::fs::write(folder.join("data/standby.signal"), "").unwrap();
@@ -216,7 +213,7 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     )
     .await;
 
-    let relay = scene.serve();
+    let relay = app.serve();
     append_numbered(&admin, 6_001, 7_000).await;
     wait_until(&admin, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -234,8 +231,8 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     .await;
 
     // The control: with truncation forced, replay waits for the same dump.
-    scene.edit("[kafka]", "[postgres]\ntruncate = \"always\"\n[kafka]");
-    let _relay = scene.serve();
+    app.edit("[kafka]", "[postgres]\ntruncate = \"always\"\n[kafka]");
+    let _relay = app.serve();
     wait_until(&replica, "EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'startup' AND wait_event = 'relation')").await;
     assert!(dump.wait_with_output().unwrap().status.success());
 }

@@ -1,21 +1,21 @@
 //! The optional roles on a server where an administrator creates the roles.
 
-use super::{create_user, execute, scene_on, value};
+use super::{app_on, create_user, execute, value};
 use crate::server::Server;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_without_createrole_can_migrate_and_add_the_role_later() {
     let mut server = Server::start("postgres", &[]);
-    let mut scene = scene_on(&mut server).await;
-    let admin = scene.url.clone();
+    let mut app = app_on(&mut server).await;
+    let admin = app.url.clone();
     for role in ["business", "relay", "consumer", "operator", "reader"] {
         execute(&admin, &format!("CREATE ROLE countersign_{role}")).await;
     }
-    scene.url = create_user(&admin, "deployer", "").await;
+    app.url = create_user(&admin, "deployer", "").await;
     execute(&admin, "CREATE SCHEMA countersign AUTHORIZATION deployer").await;
-    scene.run(&["migrate"]);
+    app.run(&["migrate"]);
     // The owner cannot grant itself the roles here, and does not need them.
-    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(
         preflight.contains("database") && !preflight.contains("lacks a role"),
         "{preflight}"
@@ -30,12 +30,11 @@ async fn an_owner_without_createrole_can_migrate_and_add_the_role_later() {
         );
         execute(&admin, &format!("CREATE ROLE {role}")).await;
         assert!(
-            scene
-                .run(&["migrate"])
+            app.run(&["migrate"])
                 .contains("installed functions and privileges")
         );
         let granted = format!("has_table_privilege('{role}', 'countersign.{table}', 'INSERT')");
         assert_eq!(value(&admin, &granted).await, "true");
     }
-    assert!(!scene.run(&["migrate"]).contains("installed"));
+    assert!(!app.run(&["migrate"]).contains("installed"));
 }

@@ -2,9 +2,9 @@
 
 use super::migrate::apply_files;
 use super::{
-    append_numbered, create_database, create_user, dump_and_restore, execute, scene_on, value,
+    app_on, append_numbered, create_database, create_user, dump_and_restore, execute, value,
 };
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::server::Server;
 use std::time::Duration;
 use testkit::service::billing::{operate, rows};
@@ -23,21 +23,21 @@ const PRIVILEGES: &str = "SELECT catalog_digest FROM countersign.installation";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let mut server = Server::start("postgres", &[]);
-    let usual = Scene::migrated().await;
+    let usual = TestApp::migrated().await;
     let definitions = value(&usual.url, DEFINITIONS).await;
-    let mut scene = scene_on(&mut server).await;
-    let admin = scene.url.clone();
+    let mut app = app_on(&mut server).await;
+    let admin = app.url.clone();
     let owner = create_user(&admin, "plain", "").await;
     execute(
         &admin,
-        &format!("ALTER DATABASE {} OWNER TO plain", scene.topic),
+        &format!("ALTER DATABASE {} OWNER TO plain", app.topic),
     )
     .await;
 
     // A script, and an upgrade of the first release's schema that was moved here without its privileges.
     create_database(&admin, "script", "OWNER plain").await;
     let scripted = format!("{owner}_script");
-    execute(&scripted, &scene.run(&["migrate", "--sql"])).await;
+    execute(&scripted, &app.run(&["migrate", "--sql"])).await;
     let released = create_database(&usual.url, "released", "").await;
     apply_files(&released, 9).await;
     create_database(&admin, "upgrade", "OWNER plain").await;
@@ -49,8 +49,8 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
         (&owner, true),
         (&owner, false),
     ] {
-        scene.url.clone_from(url);
-        let output = scene.run(&["migrate"]);
+        app.url.clone_from(url);
+        let output = app.run(&["migrate"]);
         assert!(
             output.contains("single-user") && !output.contains("Grant"),
             "{output}"
@@ -60,24 +60,24 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     }
 
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
-    scene.run(&["contracts", "publish"]);
+    receiver.subscribe(&app, "billing", "");
+    app.run(&["contracts", "publish"]);
     // The test's server may lack durable commits, so the exit code says nothing.
-    let preflight = |scene: &Scene| String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
-    let report = preflight(&scene);
+    let preflight = |app: &TestApp| String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
+    let report = preflight(&app);
     assert!(
         report.contains("? database roles: single-user installation")
             && report.contains("  schema: ok"),
         "{report}"
     );
     assert!(!report.contains("lacks a role"), "{report}");
-    let relay = scene.serve_fast();
+    let relay = app.serve_fast();
     append_numbered(&owner, 1, 5).await;
     receiver.accepts(5).await;
-    operate(&scene, "events erase --aggregate numbered --key erasure-1");
-    approve_erasure(&scene, "erasure-1").await;
-    operate(&scene, "erasures apply erasure-1");
-    rows(&scene, "outbox_event", 0).await;
+    operate(&app, "events erase --aggregate numbered --key erasure-1");
+    approve_erasure(&app, "erasure-1").await;
+    operate(&app, "erasures apply erasure-1");
+    rows(&app, "outbox_event", 0).await;
     assert_eq!(relay.complaints(), "");
 
     // Other users of the server get no access.
@@ -91,11 +91,11 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     ] {
         execute(&admin, &format!("CREATE ROLE countersign_{role}")).await;
     }
-    assert!(preflight(&scene).contains("? schema"));
-    assert!(scene.run(&["migrate"]).contains("Grant these roles"));
+    assert!(preflight(&app).contains("? schema"));
+    assert!(app.run(&["migrate"]).contains("Grant these roles"));
     assert_eq!(
         value(&owner, PRIVILEGES).await,
         value(&usual.url, PRIVILEGES).await
     );
-    assert!(!preflight(&scene).contains("single-user"));
+    assert!(!preflight(&app).contains("single-user"));
 }

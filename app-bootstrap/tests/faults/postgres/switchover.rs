@@ -1,25 +1,25 @@
 //! A blue/green switchover behind one address. Blue becomes read-only and keeps its connections.
 
 use super::{
-    NOTHING_PENDING, append_numbered, assert_numbered_in_order, execute, scene_on, wait_until,
+    NOTHING_PENDING, app_on, append_numbered, assert_numbered_in_order, execute, wait_until,
 };
-use crate::scene::eventually;
+use crate::app::eventually;
 use crate::server::Server;
 use testkit::line::Line;
 
 /// `scope` is what follows `ALTER`, with NAME for the database.
 async fn follows_the_address(scope: &str) {
     let mut blue = Server::start("postgres", &[]);
-    let mut scene = scene_on(&mut blue).await;
-    scene.prepare();
+    let mut app = app_on(&mut blue).await;
+    app.prepare();
     let mut green = Server::start_on(blue.copy().await, "postgres", &[]);
     green.url().await;
-    let (line, on_blue) = (Line::to(blue.address()).await, scene.url.clone());
-    scene.url = on_blue.replace(&blue.address().to_string(), &line.address.to_string());
-    let _relay = scene.serve_fast();
+    let (line, on_blue) = (Line::to(blue.address()).await, app.url.clone());
+    app.url = on_blue.replace(&blue.address().to_string(), &line.address.to_string());
+    let _relay = app.serve_fast();
     wait_until(&on_blue, "EXISTS (SELECT FROM countersign.outbox_worker)").await;
 
-    let scope = scope.replace("NAME", &scene.topic);
+    let scope = scope.replace("NAME", &app.topic);
     execute(
         &on_blue,
         &format!("ALTER {scope} SET default_transaction_read_only = on"),
@@ -27,16 +27,16 @@ async fn follows_the_address(scope: &str) {
     .await;
     execute(&on_blue, "SELECT pg_reload_conf()").await;
     eventually("the advice leaves blue read-only", async || {
-        let status = String::from_utf8(scene.output(&["status", "--json"]).stdout).unwrap();
+        let status = String::from_utf8(app.output(&["status", "--json"]).stdout).unwrap();
         status.contains("leave it read-only").then_some(())
     })
     .await;
     line.redirect(green.address());
-    append_numbered(&scene.url, 1, 20).await;
-    wait_until(&scene.url, NOTHING_PENDING).await;
-    assert_numbered_in_order(&scene, 20).await;
+    append_numbered(&app.url, 1, 20).await;
+    wait_until(&app.url, NOTHING_PENDING).await;
+    assert_numbered_in_order(&app, 20).await;
     eventually("green is healthy", async || {
-        scene.output(&["status"]).status.success().then_some(())
+        app.output(&["status"]).status.success().then_some(())
     })
     .await;
 }

@@ -3,7 +3,7 @@
 //! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order, or was deleted with
 //! its topic and is listed as missed. The runbook's resend delivers the rest.
 
-use crate::scene::{Scene, within};
+use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};
 use crate::{Bounds, Choices};
 use fixture::{Billing, grow, listed, recreate, resend_missed, rows, texts};
@@ -20,9 +20,9 @@ const DEADLINE: Duration = Duration::from_mins(4);
 async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes() {
     let bounds = Bounds::of_environment();
     let mut choices = Choices(bounds.seed);
-    let scene = Scene::ready().await;
-    prepare(&scene).await;
-    let billing = Billing::subscribe(&scene, &format!("retry-schedule = {:?}", ["1s"; 15])).await;
+    let app = TestApp::ready().await;
+    prepare(&app).await;
+    let billing = Billing::subscribe(&app, &format!("retry-schedule = {:?}", ["1s"; 15])).await;
     let (start, rejected, mut coin) = (
         Instant::now(),
         Arc::new(AtomicU32::new(0)),
@@ -36,8 +36,8 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         counter.fetch_add(fails.into(), Ordering::Relaxed);
         if fails { 503 } else { 200 }
     });
-    let mut processes = [(); 2].map(|()| scene.serve());
-    let writers = Writers::start(&scene, &mut choices, Duration::from_secs(1));
+    let mut processes = [(); 2].map(|()| app.serve());
+    let writers = Writers::start(&app, &mut choices, Duration::from_secs(1));
     let progress = async || {
         let before = billing.ids().len();
         within(DEADLINE, "more deliveries", async || {
@@ -47,7 +47,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     };
 
     let (mut partitions, mut recreations) = (6_u16, 0);
-    rows(&scene, "outbox_topic", 1).await;
+    rows(&app, "outbox_topic", 1).await;
     while recreations == 0
         || rejected.load(Ordering::Relaxed) == 0
         || start.elapsed() < bounds.faults
@@ -58,23 +58,23 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
             match fault {
                 Fault::Grow => {
                     partitions += 1;
-                    grow(&scene, partitions.into()).await;
+                    grow(&app, partitions.into()).await;
                 }
                 Fault::Recreate => {
-                    recreate(&scene, partitions.into()).await;
+                    recreate(&app, partitions.into()).await;
                     recreations += 1;
                     rows(
-                        &scene,
+                        &app,
                         "outbox_audit WHERE act = 'topic_recreated'",
                         recreations,
                     )
                     .await;
-                    rows(&scene, "outbox_topic", recreations + 1).await;
+                    rows(&app, "outbox_topic", recreations + 1).await;
                 }
                 Fault::Kill => {
                     let process = &mut processes[choices.below(2)];
                     process.kill();
-                    *process = scene.serve();
+                    *process = app.serve();
                 }
             }
         }
@@ -83,7 +83,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     billing.respond(|_| 200);
 
     let ids = async |from: &str| {
-        BTreeSet::from_iter(texts(&scene, &format!("SELECT event_id FROM {from}")).await)
+        BTreeSet::from_iter(texts(&app, &format!("SELECT event_id FROM {from}")).await)
     };
     let written = ids("written").await;
     let missed = within(
@@ -96,13 +96,13 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     )
     .await;
     billing.assert_order();
-    rows(&scene, "outbox_waiting", 0).await;
-    resend_missed(&scene).await;
+    rows(&app, "outbox_waiting", 0).await;
+    resend_missed(&app).await;
     within(DEADLINE, "every event is received", async || {
         (billing.ids() == written).then_some(())
     })
     .await;
-    listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
+    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     println!(
         "seed {}: {} events, {missed} resent, {rejected:?} rejections, {recreations} recreations",
         bounds.seed,

@@ -1,6 +1,6 @@
 //! `countersign adopt` on a table that a poller publishes, with an unprivileged owner and application.
 
-use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, consumer, eventually};
+use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually};
 use rdkafka::Message as _;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ const EVENTS: &str = "SELECT count(*)::text FROM countersign.outbox_event";
 struct Polled {
     /// Declared first, so that it ends before its log is deleted.
     _relay: Serving,
-    scene: Scene,
+    app: TestApp,
     admin: PgConnection,
     /// The role that owns the table, and with the suffix `_app` the one that may only insert.
     owner: String,
@@ -26,10 +26,10 @@ struct Polled {
 impl Polled {
     /// `rows` are the `(aggregate, body, state)` of the existing rows.
     async fn new(rows: &str) -> Self {
-        let scene = Scene::ready().await;
-        let (mut admin, owner) = (scene.connect().await, scene.topic.clone());
+        let app = TestApp::ready().await;
+        let (mut admin, owner) = (app.connect().await, app.topic.clone());
         let topic = format!("{owner}.polled");
-        scene.create_topic(&topic, PARTITIONS).await;
+        app.create_topic(&topic, PARTITIONS).await;
         let setup = format!(
             "CREATE ROLE {owner} LOGIN PASSWORD 'owner' IN ROLE countersign_operator; CREATE ROLE {owner}_app;
              GRANT CREATE ON SCHEMA public TO {owner}; SET ROLE {owner}; {}
@@ -38,11 +38,11 @@ impl Polled {
             include_str!("../poller/table.sql").replace("TOPIC", &topic)
         );
         admin.execute(AssertSqlSafe(setup)).await.unwrap();
-        plan(&scene, 0);
-        let _relay = scene.serve();
+        plan(&app, 0);
+        let _relay = app.serve();
         Self {
             _relay,
-            scene,
+            app,
             admin,
             owner,
         }
@@ -50,14 +50,12 @@ impl Polled {
 
     /// A command that runs as the table's owner.
     fn command(&self, arguments: &str) -> Command {
-        let mut url = url::Url::parse(&self.scene.url).unwrap();
+        let mut url = url::Url::parse(&self.app.url).unwrap();
         url.set_username(&self.owner).unwrap();
         url.set_password(Some("owner")).unwrap();
         let arguments = arguments.replacen(' ', " --database secret://env/OWNER_URL ", 1);
         let arguments = format!("{arguments} {WHY}");
-        let mut command = self
-            .scene
-            .command(&arguments.split(' ').collect::<Vec<_>>());
+        let mut command = self.app.command(&arguments.split(' ').collect::<Vec<_>>());
         command.env("OWNER_URL", url.as_str());
         command
     }
@@ -126,7 +124,7 @@ impl Polled {
         let acknowledged = "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
         self.until(acknowledged, &expected.len().to_string()).await;
         let reader = consumer(
-            &self.scene.brokers,
+            &self.app.brokers,
             &format!("{}.polled", self.owner),
             PARTITIONS,
         );
@@ -150,9 +148,9 @@ impl Polled {
     }
 }
 
-fn plan(scene: &Scene, quiet_seconds: u32) {
+fn plan(app: &TestApp, quiet_seconds: u32) {
     let plan = format!("adopt plan outbox --view outbox_records --quiet-seconds {quiet_seconds}");
-    scene.run(&plan.split(' ').collect::<Vec<_>>());
+    app.run(&plan.split(' ').collect::<Vec<_>>());
 }
 
 fn by_key(lines: &[String]) -> BTreeMap<&str, Vec<&str>> {
@@ -196,15 +194,12 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     )
     .await;
     let running = Arc::new(AtomicBool::new(true));
-    let (connection, role) = (
-        polled.scene.connect().await,
-        format!("{}_app", polled.owner),
-    );
+    let (connection, role) = (polled.app.connect().await, format!("{}_app", polled.owner));
     let writer = tokio::spawn(insert_continually(connection, role, Arc::clone(&running)));
 
     // An uncommitted row stops the import in the middle of a batch, where it is killed.
     let imported = "SELECT count(*)::text FROM countersign.outbox_polled_row";
-    let mut blocker = polled.scene.connect().await;
+    let mut blocker = polled.app.connect().await;
     for (row, before) in [(1200, "1000"), (2900, "2499")] {
         let block = format!(
             "BEGIN; INSERT INTO countersign.outbox_polled_row VALUES ('{row}', 0, '', '', '')"
@@ -271,7 +266,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
         .assert_delivered("state <> 'SENT' AND aggregate LIKE 'key-%'")
         .await;
     for id in ["outbox-3001", "outbox-3003"] {
-        polled.scene.run(&[
+        polled.app.run(&[
             "events",
             "requeue",
             id,
@@ -282,7 +277,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
         ]);
     }
     polled.assert_delivered("state <> 'SENT'").await;
-    polled.scene.run(&["adopt", "status"]);
+    polled.app.run(&["adopt", "status"]);
     assert!(
         polled
             .is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000")
@@ -356,7 +351,7 @@ async fn never_guesses_and_an_abort_restores_the_poller() {
     assert_eq!(polled.sql(left).await, ["0"]);
 
     // The poller is not fenced until it has been quiet for as long as the plan says.
-    plan(&polled.scene, 3600);
+    plan(&polled.app, 3600);
     let mut apply = polled.start_apply();
     let asked =
         "SELECT count(*)::text FROM countersign.cutover WHERE progress LIKE '%stop the poller%'";
@@ -367,7 +362,7 @@ async fn never_guesses_and_an_abort_restores_the_poller() {
     apply.kill().unwrap();
     apply.wait().unwrap();
     polled.succeeds("cutover abort");
-    plan(&polled.scene, 0);
+    plan(&polled.app, 0);
     polled.succeeds("adopt apply outbox");
     polled.assert_delivered("state <> 'SENT'").await;
 }
@@ -390,7 +385,7 @@ async fn no_insert_fails_after_the_adoption() {
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.until(quarantined, "3").await;
-    let status = String::from_utf8(polled.scene.output(&["adopt", "status"]).stdout).unwrap();
+    let status = String::from_utf8(polled.app.output(&["adopt", "status"]).stdout).unwrap();
     for reason in [
         r#"status "PUBLISHED""#,
         r#""invoice" is not in the plan"#,
@@ -420,10 +415,10 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.until(quarantined, "1").await;
-    let result = crate::history::erasure::erase(&polled.scene, "--aggregate a").await;
+    let result = crate::history::erasure::erase(&polled.app, "--aggregate a").await;
     assert_eq!(result["erased"]["sourceRows"], 4, "{result}");
     assert!(!crate::history::erasure::dump_contains(
-        &polled.scene,
+        &polled.app,
         "Secret Name"
     ));
     assert_eq!(polled.sql("SELECT body FROM outbox").await, ["Public Name"]);
@@ -444,7 +439,7 @@ async fn inserts_survive_a_renamed_id_column() {
         ["QUARANTINED"]
     );
     polled
-        .scene
+        .app
         .run(&["adopt", "plan", "outbox", "--rename-column", "id=number"]);
     polled.succeeds("adopt apply outbox");
     polled

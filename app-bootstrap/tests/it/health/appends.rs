@@ -1,14 +1,14 @@
 //! `/readyz/append` under conditions that fail appends and leave the relay working.
 
 use super::watch;
-use crate::scene::{Scene, eventually, get};
+use crate::app::{TestApp, eventually, get};
 use sqlx::{AssertSqlSafe, Executor as _};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn is_not_ready_without_contracts_or_while_read_only() {
-    let scene = Scene::migrated().await;
-    let address = watch(&scene);
-    let _relay = scene.serve_fast();
+    let app = TestApp::migrated().await;
+    let address = watch(&app);
+    let _relay = app.serve_fast();
     let answers = async |page: &str, status: &str, code: &str| {
         eventually(&format!("{page} answers {status} {code}"), async || {
             let answer = get(&address, page)?;
@@ -18,12 +18,12 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
         .await;
     };
     answers("/readyz/append", "503", "NOTHING_PUBLISHED").await;
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
     answers("/readyz/append", "200", "").await;
 
-    let mut session = scene.connect().await;
+    let mut session = app.connect().await;
     let set = |value: &str| {
-        let database = &scene.topic;
+        let database = &app.topic;
         AssertSqlSafe(format!(
             "ALTER DATABASE {database} SET default_transaction_read_only = {value}"
         ))
@@ -31,7 +31,7 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
     session.execute(set("on")).await.unwrap();
     answers("/readyz/append", "503", "DATABASE_READ_ONLY").await;
     answers("/readyz/relay", "200", "").await;
-    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(
         preflight.contains("! appends: default_transaction_read_only is on"),
         "{preflight}"

@@ -1,29 +1,29 @@
 //! A topic's retention and replication factor.
 
 use super::watch;
-use crate::scene::{Scene, eventually, get};
+use crate::app::{TestApp, eventually, get};
 use crate::wire::{alter_topic, configure};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn warns_of_short_retention_and_stalls_below_a_minimum() {
-    let scene = Scene::ready().await;
-    alter_topic(&scene, &[("retention.ms", "600000")]).await;
+    let app = TestApp::ready().await;
+    alter_topic(&app, &[("retention.ms", "600000")]).await;
     let preflight = |code: i32, expected: &str| {
-        let output = scene.output(&["preflight"]);
+        let output = app.output(&["preflight"]);
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(
             output.status.code() == Some(code) && text.contains(expected),
             "{text}"
         );
     };
-    let topic = &scene.topic;
+    let topic = &app.topic;
     preflight(
         0,
         &format!("? durability of topic {topic}: retention.ms is 600000,"),
     );
 
-    let address = watch(&scene);
-    let relay = scene.serve_fast();
+    let address = watch(&app);
+    let relay = app.serve_fast();
     let await_readiness = async |status: &str, codes: [bool; 2]| {
         eventually(
             &format!("/readyz answers {status} with {codes:?}"),
@@ -37,11 +37,11 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
         .await;
     };
     await_readiness("200", [true, false]).await;
-    scene.append(0..1).await;
-    scene.records(1).await;
+    app.append(0..1).await;
+    app.records(1).await;
 
     configure(
-        &scene,
+        &app,
         "minimum-retention = \"1h\"\nminimum-replication-factor = 2",
     );
     preflight(
@@ -50,14 +50,14 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
     );
     relay.signal("-HUP");
     await_readiness("503", [false, true]).await;
-    scene.append(1..2).await;
+    app.append(1..2).await;
 
-    alter_topic(&scene, &[("retention.ms", "3600000")]).await;
-    scene.edit(
+    alter_topic(&app, &[("retention.ms", "3600000")]).await;
+    app.edit(
         "minimum-replication-factor = 2",
         "minimum-replication-factor = 1",
     );
     relay.signal("-HUP");
     await_readiness("200", [false, false]).await;
-    scene.records(2).await;
+    app.records(2).await;
 }

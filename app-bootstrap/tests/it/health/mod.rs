@@ -3,7 +3,7 @@
 mod appends;
 mod durability;
 
-use crate::scene::{PARTITIONS, Scene, consumer, eventually, get};
+use crate::app::{PARTITIONS, TestApp, consumer, eventually, get};
 use rdkafka::message::{Headers as _, Message as _};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Has metrics shown; returns where.
-pub(crate) fn watch(scene: &Scene) -> String {
+pub(crate) fn watch(app: &TestApp) -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
-    scene.edit(
+    app.edit(
         "[kafka]",
         &format!("[metrics]\nlisten = \"{address}\"\n\n[kafka]"),
     );
@@ -23,10 +23,10 @@ pub(crate) fn watch(scene: &Scene) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_shows_metrics_and_readiness_and_nothing_else() {
-    let scene = Scene::ready().await;
-    let address = watch(&scene);
-    let _relay = scene.serve();
-    scene.append(0..7).await;
+    let app = TestApp::ready().await;
+    let address = watch(&app);
+    let _relay = app.serve();
+    app.append(0..7).await;
     let page = eventually("seven events are counted", async || {
         let page = get(&address, "/metrics")?;
         let sent = page
@@ -65,17 +65,17 @@ async fn an_address_shows_metrics_and_readiness_and_nothing_else() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_trace_of_the_append_goes_on_in_the_record() {
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let scene = Scene::ready().await;
-    let _relay = scene.serve();
+    let app = TestApp::ready().await;
+    let _relay = app.serve();
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', \
         '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', traceparent => $1, tracestate => 'shop=1')";
     sqlx::query(append)
         .bind(PARENT)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
-    scene.records(1).await;
-    let consumer = consumer(&scene.brokers, &scene.topic, PARTITIONS);
+    app.records(1).await;
+    let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let traces = eventually("the record", async || {
         let record = consumer.poll(Duration::from_millis(100))?.ok()?;
         let headers = record.headers()?.iter();
@@ -117,15 +117,15 @@ fn collect(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let subscription = format!(
         "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
          url = \"{address}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[destinations.shop-events]",
-        scene.topic.replace('_', "-"),
+        app.topic.replace('_', "-"),
     );
-    scene.edit("[destinations.shop-events]", &subscription);
+    app.edit("[destinations.shop-events]", &subscription);
     let spans = Arc::new(Mutex::new(Vec::new()));
     let kept = Arc::clone(&spans);
     std::thread::spawn(move || collect(&listener, &kept));
@@ -133,9 +133,9 @@ async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
         ("OTEL_EXPORTER_OTLP_ENDPOINT", &*address),
         ("OTEL_BSP_SCHEDULE_DELAY", "100"),
     ];
-    let serving = scene.serve_with("countersign.toml", &variables);
+    let serving = app.serve_with("countersign.toml", &variables);
 
-    let mut database = scene.connect().await;
+    let mut database = app.connect().await;
     for (trace, flags) in [("b", "00"), ("a", "01")] {
         let append = "SELECT countersign.append('shop.order.placed', 'order-1', \
             '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', traceparent => $1)";
@@ -151,7 +151,7 @@ async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
             .any(|part| part == what)
     };
     for operation in ["send", "process"] {
-        let name = format!("{operation} {}", scene.topic);
+        let name = format!("{operation} {}", app.topic);
         eventually(&name, async || has(name.as_bytes()).then_some(())).await;
     }
     assert!(

@@ -1,9 +1,9 @@
 //! Erasure, retention per contract and events deleted by hand, with the product's own database roles.
 
+use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
 use crate::operator::actions::door;
-use crate::scene::Scene;
 use crate::second_operator::{approve_erasure, operators, why};
 use crate::wire::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
 use application_core::history::ports::erasure::ErasureSubject;
@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// Runs an audited command with `--json`. Returns its exit code, and its last line of output or else its message.
-fn run(scene: &Scene, environment: &[(String, String)], command: &str) -> (i32, Value) {
+fn run(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, Value) {
     let arguments: Vec<_> = ["--json"]
         .into_iter()
         .chain(command.split(' '))
         .chain(REASON)
         .collect();
-    let output = scene
+    let output = app
         .command(&arguments)
         .envs(environment.iter().cloned())
         .output()
@@ -37,28 +37,28 @@ fn run(scene: &Scene, environment: &[(String, String)], command: &str) -> (i32, 
 }
 
 /// Requests an erasure as the local user, and approves it as another operator.
-async fn approved(scene: &Scene, subject: &str) -> String {
-    let (_, preview) = run(scene, &[], &format!("events erase {subject}"));
+async fn approved(app: &TestApp, subject: &str) -> String {
+    let (_, preview) = run(app, &[], &format!("events erase {subject}"));
     let id = preview["erasureId"].as_str().expect("a preview").to_owned();
-    approve_erasure(scene, &id).await;
+    approve_erasure(app, &id).await;
     id
 }
 
 /// Runs a whole erasure and returns its result.
-pub(crate) async fn erase(scene: &Scene, subject: &str) -> Value {
-    let id = approved(scene, subject).await;
-    let (_, result) = run(scene, &[], &format!("erasures apply {id}"));
+pub(crate) async fn erase(app: &TestApp, subject: &str) -> Value {
+    let id = approved(app, subject).await;
+    let (_, result) = run(app, &[], &format!("erasures apply {id}"));
     assert_eq!(result["state"], "DONE", "{result}");
     result
 }
 
 /// Whether a dump of the database has the text, as text or in a `bytea` value.
-pub(crate) fn dump_contains(scene: &Scene, text: &str) -> bool {
+pub(crate) fn dump_contains(app: &TestApp, text: &str) -> bool {
     // `pg_dump` must be as new as the server under test.
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let script = r#"source "$0"; exec "$(postgres_home)/bin/pg_dump" "$1""#;
     let dump = Command::new("bash")
-        .args(["-ec", script, fetch, &scene.url])
+        .args(["-ec", script, fetch, &app.url])
         .output()
         .unwrap();
     assert!(
@@ -71,10 +71,10 @@ pub(crate) fn dump_contains(scene: &Scene, text: &str) -> bool {
     dump.contains(text) || dump.contains(&hex)
 }
 
-async fn order(scene: &Scene, id: &str, aggregate: &str, customer: &str) {
+async fn order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
     let payload = json!({ "customer": customer, "total": "1", "lines": [] });
     append(
-        scene,
+        app,
         "shop.order.placed",
         id,
         aggregate,
@@ -85,85 +85,84 @@ async fn order(scene: &Scene, id: &str, aggregate: &str, customer: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_an_aggregate_from_every_table_with_two_operators() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "format = \"cloudevents\"");
-    scene.prepare();
-    use_least_privilege(&scene).await;
-    let billing = Billing::subscribe(&scene, "retry-schedule = [\"1h\"]").await;
+    let app = TestApp::migrated().await;
+    configure(&app, "format = \"cloudevents\"");
+    app.prepare();
+    use_least_privilege(&app).await;
+    let billing = Billing::subscribe(&app, "retry-schedule = [\"1h\"]").await;
     billing.respond(|event| match event["aggregate"]["id"].as_str() {
         Some("person-4711") => 422,
         Some("other") => 200,
         _ => 500,
     });
-    let relay = scene.serve();
+    let relay = app.serve();
     let server = door(&relay).await;
     // Two events are delivered and held by the subscription, one has failed and one is parked behind it.
-    order(&scene, "held", "person-4711", "Secret Name").await;
-    order(&scene, "behind", "person-4711", "Secret Name").await;
-    order(&scene, "kept", "other", "Public Name").await;
-    listed(&scene, json!({ "held": 1, "stored": 2 })).await;
+    order(&app, "held", "person-4711", "Secret Name").await;
+    order(&app, "behind", "person-4711", "Secret Name").await;
+    order(&app, "kept", "other", "Public Name").await;
+    listed(&app, json!({ "held": 1, "stored": 2 })).await;
     append(
-        &scene,
+        &app,
         "shop.order.placed",
         "failed",
         "person-4711",
         r#"{"wrong": "Secret Name"}"#,
     )
     .await;
-    order(&scene, "parked", "person-4711", "Secret Name").await;
-    rows(&scene, "outbox_parked", 2).await;
-    operate(&scene, "events payload held");
-    operate(&scene, "outbox pause --all");
+    order(&app, "parked", "person-4711", "Secret Name").await;
+    rows(&app, "outbox_parked", 2).await;
+    operate(&app, "events payload held");
+    operate(&app, "outbox pause --all");
     std::fs::write(
-        scene.path().join("before.jsonl"),
-        scene.run(&["audit", "export"]),
+        app.path().join("before.jsonl"),
+        app.run(&["audit", "export"]),
     )
     .unwrap();
 
-    let (_, preview) = run(&scene, &[], "events erase --aggregate person-4711");
+    let (_, preview) = run(&app, &[], "events erase --aggregate person-4711");
     let counts = json!({ "events": 4, "undelivered": 2, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!(preview["preview"], counts, "{preview}");
     let id = preview["erasureId"].as_str().unwrap();
-    order(&scene, "pending", "person-4711", "Secret Name").await;
+    order(&app, "pending", "person-4711", "Secret Name").await;
     for step in ["apply", "approve"] {
-        let (code, message) = run(&scene, &[], &format!("erasures {step} {id} --approval bob"));
+        let (code, message) = run(&app, &[], &format!("erasures {step} {id} --approval bob"));
         assert!(
             code == 10 && message.to_string().contains("second person"),
             "{message}"
         );
     }
     assert_eq!(
-        run(&scene, &server, &format!("erasures approve {id}")).1["state"],
+        run(&app, &server, &format!("erasures approve {id}")).1["state"],
         "APPROVED"
     );
-    assert_eq!(run(&scene, &server, &format!("erasures apply {id}")).0, 10);
-    assert!(dump_contains(&scene, "Secret Name"));
+    assert_eq!(run(&app, &server, &format!("erasures apply {id}")).0, 10);
+    assert!(dump_contains(&app, "Secret Name"));
 
-    let (code, result) = run(&scene, &[], &format!("erasures apply {id}"));
+    let (code, result) = run(&app, &[], &format!("erasures apply {id}"));
     let counts = json!({ "events": 5, "undelivered": 3, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!((code, &result["erased"]), (0, &counts), "{result}");
-    assert!(!dump_contains(&scene, "Secret Name") && !dump_contains(&scene, "person-4711"));
-    assert!(dump_contains(&scene, "Public Name"));
-    rows(&scene, "outbox_erased_event", 5).await;
-    rows(&scene, "outbox_parked", 0).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    assert!(!dump_contains(&app, "Secret Name") && !dump_contains(&app, "person-4711"));
+    assert!(dump_contains(&app, "Public Name"));
+    rows(&app, "outbox_erased_event", 5).await;
+    rows(&app, "outbox_parked", 0).await;
+    rows(&app, "outbox_waiting", 0).await;
     assert!(
-        scene
-            .run(&["erasures", "list", "--aggregate", "person-4711"])
+        app.run(&["erasures", "list", "--aggregate", "person-4711"])
             .contains(id)
     );
     assert_eq!(
-        audited(&scene, "finish_erasure").await[0]["approvedBy"],
+        audited(&app, "finish_erasure").await[0]["approvedBy"],
         "developer"
     );
     std::fs::write(
-        scene.path().join("after.jsonl"),
-        scene.run(&["audit", "export"]),
+        app.path().join("after.jsonl"),
+        app.run(&["audit", "export"]),
     )
     .unwrap();
-    scene.run(&["audit", "verify", "before.jsonl", "after.jsonl"]);
+    app.run(&["audit", "verify", "before.jsonl", "after.jsonl"]);
 
-    let sent = read(&scene, &scene.topic, 3);
+    let sent = read(&app, &app.topic, 3);
     let partition = sent
         .iter()
         .find(|one| one.header("ce_id") == Some("held"))
@@ -179,16 +178,16 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
         .map(|(offset, id)| {
             format!(
                 "{}  partition {partition}  offset {offset}  {id}\n",
-                scene.topic
+                app.topic
             )
         })
         .collect();
-    assert_eq!(scene.run(&["erasures", "offsets", id]), expected.concat());
+    assert_eq!(app.run(&["erasures", "offsets", id]), expected.concat());
 
     // The aggregate is no longer blocked, at either end.
     billing.respond(|_| 200);
-    operate(&scene, "outbox unpause --all");
-    order(&scene, "new", "person-4711", "New Name").await;
+    operate(&app, "outbox unpause --all");
+    order(&app, "new", "person-4711", "New Name").await;
     billing.receives(2).await;
     assert_eq!(
         billing.ids(),
@@ -198,39 +197,39 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lagging_subscription_does_not_store_an_erased_event() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let billing = Billing::subscribe(&scene, "retry-schedule = [\"1h\"]").await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let billing = Billing::subscribe(&app, "retry-schedule = [\"1h\"]").await;
     billing.respond(|event| match event["eventId"].as_str() {
         Some("rejected") => 422,
         Some("retried") => 500,
         _ => 200,
     });
-    let relay = scene.serve_profile(crate::inbox::topics::fixture::RELAY_ONLY);
-    order(&scene, "rejected", "a", "Secret Name").await;
-    order(&scene, "retried", "a", "Secret Name").await;
-    wait_until_delivered(&scene).await;
+    let relay = app.serve_profile(crate::inbox::topics::fixture::RELAY_ONLY);
+    order(&app, "rejected", "a", "Secret Name").await;
+    order(&app, "retried", "a", "Secret Name").await;
+    wait_until_delivered(&app).await;
     relay.stop().await;
-    erase(&scene, "--aggregate a").await;
+    erase(&app, "--aggregate a").await;
 
-    let _relay = scene.serve();
-    order(&scene, "new", "a", "New Name").await;
+    let _relay = app.serve();
+    order(&app, "new", "a", "New Name").await;
     billing.receives(1).await;
-    rows(&scene, "inbox_hold", 0).await;
-    assert!(!dump_contains(&scene, "Secret Name"));
+    rows(&app, "inbox_hold", 0).await;
+    assert!(!dump_contains(&app, "Secret Name"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
     // More than one step's events. Another tenant's payloads look like the header that is searched for.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 7, \
                          CASE n % 2 WHEN 0 THEN '{\"customer\":\"Secret Name\"}' ELSE '{\"tenantId\":\"acme\"}' END, \
                          event_id => 'e-' || n, tenant_id => CASE n % 2 WHEN 0 THEN 'acme' ELSE 'acme-2' END) \
                     FROM generate_series(1, 2400) AS n";
-    sql(&scene, events).await;
-    operate(&scene, "events keep e-2");
+    sql(&app, events).await;
+    operate(&app, "events keep e-2");
     // What a relay writes before it sends e-1000.
     let open = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
                 VALUES ('w', 'test', 1, now() + interval '1 hour', false); \
@@ -238,7 +237,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                 INSERT INTO countersign.outbox_window (window_id, phase, lane, first_position, last_position, positions) \
                 SELECT 'b', 'OPENED', lane, position, position, countersign.number_list(position) \
                   FROM countersign.outbox_event WHERE event_id = 'e-1000'";
-    sql(&scene, open).await;
+    sql(&app, open).await;
 
     let mut limited = Principal::owner("limited".parse().unwrap());
     let tenant = |name| TenantScope::from_stored(name).unwrap();
@@ -246,7 +245,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     let mut reader = Principal::owner("reader".parse().unwrap());
     reader.permissions.remove(&Permission::Destroy);
     let (api, key, acme) = (
-        operators(&scene),
+        operators(&app),
         "denied".parse().unwrap(),
         ErasureSubject::Tenant(tenant("acme")),
     );
@@ -255,64 +254,64 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
             .await
             .unwrap_err();
     }
-    assert_eq!(audited(&scene, "denied").await.len(), 2);
-    assert_eq!(run(&scene, &[], "events erase --tenant system").0, 10);
+    assert_eq!(audited(&app, "denied").await.len(), 2);
+    assert_eq!(run(&app, &[], "events erase --tenant system").0, 10);
 
-    let id = approved(&scene, "--tenant acme").await;
+    let id = approved(&app, "--tenant acme").await;
     assert_eq!(api.erasures(&limited, None).await.unwrap(), []);
     // An operator who is interrupted leaves the erasure to any other process.
-    let mut apply = scene
+    let mut apply = app
         .command(&["erasures", "apply", &id])
         .args(REASON)
         .spawn()
         .unwrap();
     wait_for(
-        &scene,
+        &app,
         "(SELECT waiting_for IS NOT NULL FROM countersign.outbox_erasure)",
     )
     .await;
     apply.kill().unwrap();
     apply.wait().unwrap();
-    rows(&scene, "outbox_erased_event", 700).await;
+    rows(&app, "outbox_erased_event", 700).await;
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_worker SET lease_until = now()",
     )
     .await;
-    let output = scene.output(&["--json", "erasures", "follow", &id]);
+    let output = app.output(&["--json", "erasures", "follow", &id]);
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     let counts = json!({ "events": 1199, "undelivered": 1199, "legalHolds": 1, "heldRecords": 0, "sourceRows": 0 });
     assert_eq!(
         (output.status.code(), &result["erased"]),
         (Some(12), &counts)
     );
-    rows(&scene, "outbox_event", 1201).await;
-    rows(&scene, "outbox_waiting", 1201).await;
-    let offsets = scene.run(&["erasures", "offsets", &id]);
+    rows(&app, "outbox_event", 1201).await;
+    rows(&app, "outbox_waiting", 1201).await;
+    let offsets = app.run(&["erasures", "offsets", &id]);
     assert!(
         offsets.ends_with("offset unknown  e-1000\n") && offsets.lines().count() == 1,
         "{offsets}"
     );
 
-    operate(&scene, "events release e-2");
-    assert_eq!(erase(&scene, "--tenant acme").await["erased"]["events"], 1);
-    assert!(!dump_contains(&scene, "Secret Name"));
+    operate(&app, "events release e-2");
+    assert_eq!(erase(&app, "--tenant acme").await["erased"]["events"], 1);
+    assert!(!dump_contains(&app, "Secret Name"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_events_for_their_contracts_own_period() {
-    let scene = Scene::migrated().await;
-    add_contract(&scene, "clinic.short", "retention = \"1d\"");
-    add_contract(&scene, "clinic.usual", "");
-    add_contract(&scene, "clinic.long", "retention = \"90d\"");
-    scene.prepare();
-    let relay = scene.serve();
+    let app = TestApp::migrated().await;
+    add_contract(&app, "clinic.short", "retention = \"1d\"");
+    add_contract(&app, "clinic.usual", "");
+    add_contract(&app, "clinic.long", "retention = \"90d\"");
+    app.prepare();
+    let relay = app.serve();
     for name in ["short", "usual", "long"] {
-        append(&scene, &format!("clinic.{name}"), name, "a", "{}").await;
+        append(&app, &format!("clinic.{name}"), name, "a", "{}").await;
     }
-    append(&scene, "clinic.short", "held", "a", "{}").await;
-    operate(&scene, "events keep held");
-    wait_until_delivered(&scene).await;
+    append(&app, "clinic.short", "held", "a", "{}").await;
+    operate(&app, "events keep held");
+    wait_until_delivered(&app).await;
     relay.stop().await;
     let after_days = async |days: u32| {
         let age = format!(
@@ -320,9 +319,9 @@ async fn keeps_events_for_their_contracts_own_period() {
              UPDATE countersign.outbox_window SET written_at = now() - interval '{days} days 1 hour'; \
              SET ROLE countersign_relay; SELECT countersign.remove_old('30 days', 100)"
         );
-        sql(&scene, &age).await;
+        sql(&app, &age).await;
         texts(
-            &scene,
+            &app,
             "SELECT event_id FROM countersign.outbox_event ORDER BY position",
         )
         .await
@@ -330,25 +329,25 @@ async fn keeps_events_for_their_contracts_own_period() {
     assert_eq!(after_days(0).await, ["short", "usual", "long", "held"]);
     assert_eq!(after_days(1).await, ["usual", "long", "held"]);
     assert_eq!(after_days(30).await, ["long", "held"]);
-    operate(&scene, "events release held");
+    operate(&app, "events release held");
     assert_eq!(after_days(70).await, ["long"]);
 
     // The period is not locked, and removing it restores the profile's.
-    add_contract(&scene, "clinic.long", "");
-    let published = scene.run(&["contracts", "publish"]);
+    add_contract(&app, "clinic.long", "");
+    let published = app.run(&["contracts", "publish"]);
     let short = "clinic.short.v1 for destination shop-events, with a retention period of 1d;";
     assert!(published.contains(short), "{published}");
-    let audit = scene.run(&["audit", "list", "--action", "set_retention"]);
+    let audit = app.run(&["audit", "list", "--action", "set_retention"]);
     assert!(audit.contains("86400"), "{audit}");
     assert_eq!(after_days(70).await, [""; 0]);
-    assert_eq!(audited(&scene, "set_retention").await.len(), 3);
-    let file = scene.path().join("messaging/contracts/clinic.long.v1.toml");
+    assert_eq!(audited(&app, "set_retention").await.len(), 3);
+    let file = app.path().join("messaging/contracts/clinic.long.v1.toml");
     std::fs::write(
         file,
         "destination = \"shop-events\"\naggregate = \"appointment\"\nretention = \"0d\"",
     )
     .unwrap();
-    let message = String::from_utf8(scene.output(&["contracts", "publish"]).stderr).unwrap();
+    let message = String::from_utf8(app.output(&["contracts", "publish"]).stderr).unwrap();
     assert!(
         message.contains("`retention`: must be a duration from 1s"),
         "{message}"
@@ -357,24 +356,24 @@ async fn keeps_events_for_their_contracts_own_period() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
-    let scene = Scene::ready().await;
-    let _relay = scene.serve();
-    append(&scene, "shop.order.placed", "failed", "a", "{}").await;
-    order(&scene, "parked", "a", "Ada").await;
-    rows(&scene, "outbox_parked", 2).await;
-    operate(&scene, "outbox pause --all");
-    order(&scene, "pending", "b", "Ada").await;
+    let app = TestApp::ready().await;
+    let _relay = app.serve();
+    append(&app, "shop.order.placed", "failed", "a", "{}").await;
+    order(&app, "parked", "a", "Ada").await;
+    rows(&app, "outbox_parked", 2).await;
+    operate(&app, "outbox pause --all");
+    order(&app, "pending", "b", "Ada").await;
     sql(
-        &scene,
+        &app,
         "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')",
     )
     .await;
-    let deleted = audited(&scene, "delete_unresolved_events").await;
+    let deleted = audited(&app, "delete_unresolved_events").await;
     assert_eq!(deleted[0]["eventIds"], json!(["failed", "pending"]));
-    operate(&scene, "outbox unpause --all");
-    assert_eq!(scene.records(1).await[0]["eventId"], "parked");
-    wait_until_delivered(&scene).await;
-    let status: Value = serde_json::from_str(&scene.run(&["--json", "outbox", "status"])).unwrap();
+    operate(&app, "outbox unpause --all");
+    assert_eq!(app.records(1).await[0]["eventId"], "parked");
+    wait_until_delivered(&app).await;
+    let status: Value = serde_json::from_str(&app.run(&["--json", "outbox", "status"])).unwrap();
     assert_eq!(
         (&status["unresolved"], &status["held"]),
         (&json!(0), &json!(0)),
@@ -384,34 +383,34 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_rows_of_an_adopted_table_or_says_that_it_could_not() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let (orders, users) = (
-        format!("{}.order", scene.topic),
-        format!("{}.user", scene.topic),
+        format!("{}.order", app.topic),
+        format!("{}.user", app.topic),
     );
-    scene.create_topic(&orders, 1).await;
-    scene.create_topic(&users, 1).await;
+    app.create_topic(&orders, 1).await;
+    app.create_topic(&users, 1).await;
     let table = "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text NOT NULL, \
                  aggregateid text NOT NULL, payload jsonb)";
-    sql(&scene, table).await;
-    let route = format!("route.topic.replacement={}.${{routedByValue}}", scene.topic);
-    scene.run(&[
+    sql(&app, table).await;
+    let route = format!("route.topic.replacement={}.${{routedByValue}}", app.topic);
+    app.run(&[
         "adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users,
     ]);
-    let relay = scene.serve();
-    operate(&scene, "adopt apply outbox --approval CHG-1");
+    let relay = app.serve();
+    operate(&app, "adopt apply outbox --approval CHG-1");
     relay.stop().await;
-    use_least_privilege(&scene).await;
+    use_least_privilege(&app).await;
     let rows = r#"INSERT INTO outbox (aggregatetype, aggregateid, payload)
                   VALUES ('order', '1', '["Secret Name"]'), ('user', '1', '["Secret Name"]'), ('order', '2', '["Public Name"]')"#;
-    sql(&scene, rows).await;
+    sql(&app, rows).await;
     sql(
-        &scene,
+        &app,
         "DO 'BEGIN PERFORM countersign.release_adopted_rows(60); END'",
     )
     .await;
 
-    let result = erase(&scene, "--aggregate 1").await;
+    let result = erase(&app, "--aggregate 1").await;
     let note = result["remaining"][0].as_str().unwrap();
     assert!(
         note.contains("public.outbox could not be deleted (SQLSTATE 42501)"),
@@ -419,16 +418,16 @@ async fn erases_rows_of_an_adopted_table_or_says_that_it_could_not() {
     );
     assert_eq!(result["erased"]["events"], 2);
     sql(
-        &scene,
-        &format!("GRANT SELECT, DELETE ON outbox TO {}_operator", scene.topic),
+        &app,
+        &format!("GRANT SELECT, DELETE ON outbox TO {}_operator", app.topic),
     )
     .await;
-    let other_type = erase(&scene, "--aggregate 1 --aggregate-type invoice").await;
+    let other_type = erase(&app, "--aggregate 1 --aggregate-type invoice").await;
     assert_eq!(other_type["erased"]["sourceRows"], 0);
-    let result = erase(&scene, "--aggregate 1").await;
+    let result = erase(&app, "--aggregate 1").await;
     assert_eq!(
         (&result["erased"]["sourceRows"], &result["remaining"]),
         (&json!(2), &json!([]))
     );
-    assert!(!dump_contains(&scene, "Secret Name") && dump_contains(&scene, "Public Name"));
+    assert!(!dump_contains(&app, "Secret Name") && dump_contains(&app, "Public Name"));
 }

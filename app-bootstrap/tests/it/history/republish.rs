@@ -1,8 +1,8 @@
 //! Recovery with one decision: a lost topic is republished, and a bad deploy's events are skipped.
 
+use crate::app::{PARTITIONS, TestApp, eventually, within};
 use crate::inbox::topics::fixture::{REASON, operate, recreate, rows, texts};
-use crate::operator::actions::{door, scene};
-use crate::scene::{PARTITIONS, Scene, eventually, within};
+use crate::operator::actions::{app, door};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use serde::{Deserialize, Serialize};
@@ -31,14 +31,14 @@ async fn apply(mut tx: Transaction, order: Received<OrderPlaced>) -> Result<Tran
     Ok(tx)
 }
 
-async fn sql(scene: &Scene, statement: &str) {
-    let mut connection = scene.connect().await;
+async fn sql(app: &TestApp, statement: &str) {
+    let mut connection = app.connect().await;
     connection.execute(AssertSqlSafe(statement)).await.unwrap();
 }
 
-async fn wait_until(scene: &Scene, condition: &str) {
+async fn wait_until(app: &TestApp, condition: &str) {
     let query = format!("SELECT '' WHERE {condition}");
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     within(Duration::from_mins(10), condition, async || {
         let found = connection.fetch_optional(AssertSqlSafe(query.as_str()));
         found.await.unwrap()
@@ -47,34 +47,34 @@ async fn wait_until(scene: &Scene, condition: &str) {
 }
 
 /// Appends events of 1,000 aggregates, and waits until they are delivered.
-async fn deliver(scene: &Scene, events: u32) {
+async fn deliver(app: &TestApp, events: u32) {
     let append = format!(
         "SELECT count(countersign.append(contract_id, 'order-' || n % 1000, {VALID}, schema_sha256 => schema_sha256))
            FROM countersign.outbox_contract, generate_series(1, {events}) AS n WHERE contract_id = 'shop.order.placed'"
     );
-    sql(scene, &append).await;
-    wait_until(scene, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
+    sql(app, &append).await;
+    wait_until(app, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
 }
 
 /// Runs the subscriber until it has applied this many events.
-async fn subscribe(scene: &Scene, events: u32) {
-    let database: PgConnectOptions = scene.url.parse().unwrap();
+async fn subscribe(app: &TestApp, events: u32) {
+    let database: PgConnectOptions = app.url.parse().unwrap();
     let pool = PgPool::connect_lazy_with(database.disable_statement_logging());
-    let brokers = Connection::plaintext(&[scene.brokers.as_str()]);
-    let mut configuration = Configuration::new(brokers, &scene.topic);
-    configuration.group = Some(scene.topic.clone());
+    let brokers = Connection::plaintext(&[app.brokers.as_str()]);
+    let mut configuration = Configuration::new(brokers, &app.topic);
+    configuration.group = Some(app.topic.clone());
     let consumer = Consumer::new("billing", &pool).on(apply);
     let applied = format!(
         "(SELECT max(number) FROM effect) >= {events} AND (SELECT count(*) FROM effect) >= {events}"
     );
     let consumer = consumer.subscribe(configuration).unwrap();
-    consumer.run(wait_until(scene, &applied)).await.unwrap();
+    consumer.run(wait_until(app, &applied)).await.unwrap();
 }
 
 /// The first line of a command's JSON output.
-fn json(scene: &Scene, exit: i32, command: &str) -> Value {
+fn json(app: &TestApp, exit: i32, command: &str) -> Value {
     let arguments = command.split(' ').chain(REASON).chain(["--json"]);
-    let output = scene.output(&arguments.collect::<Vec<_>>());
+    let output = app.output(&arguments.collect::<Vec<_>>());
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(exit), "{command}: {errors}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -95,26 +95,26 @@ mod soak {
 
 async fn assert_one_republish_restores<const EVENTS: u32>() {
     const APPLIED_BEFORE: u32 = 2_000;
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let effect = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, position bigint)";
-    sql(&scene, effect).await;
-    let _relay = scene.serve();
-    deliver(&scene, APPLIED_BEFORE).await;
-    subscribe(&scene, APPLIED_BEFORE).await;
-    deliver(&scene, EVENTS - APPLIED_BEFORE).await;
-    recreate(&scene, PARTITIONS).await;
+    sql(&app, effect).await;
+    let _relay = app.serve();
+    deliver(&app, APPLIED_BEFORE).await;
+    subscribe(&app, APPLIED_BEFORE).await;
+    deliver(&app, EVENTS - APPLIED_BEFORE).await;
+    recreate(&app, PARTITIONS).await;
 
-    let report = json(&scene, 7, "outbox verify --destination shop-events");
+    let report = json(&app, 7, "outbox verify --destination shop-events");
     assert_eq!(report["missing"], EVENTS, "{report}");
     let report = report["reportId"].as_str().unwrap();
     let republish = format!("events republish --report {report} --no-input");
-    let done = json(&scene, 0, &republish);
+    let done = json(&app, 0, &republish);
     assert!(
         done["state"] == "DONE" && done["applied"] == EVENTS,
         "{done}"
     );
 
-    subscribe(&scene, EVENTS).await;
+    subscribe(&app, EVENTS).await;
     // The inbox stores each envelope's hash, so the last count shows that ids and bytes are unchanged.
     let effects = "
         SELECT format('%s effects of %s events, %s out of order, %s unchanged', count(*), count(DISTINCT position),
@@ -123,7 +123,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
           FROM (SELECT position, lag(position) OVER (PARTITION BY partition_key_text ORDER BY number) AS previous
                   FROM effect JOIN countersign.outbox_event USING (position)) AS applied";
     assert_eq!(
-        texts(&scene, effects).await,
+        texts(&app, effects).await,
         [format!(
             "{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged"
         )]
@@ -132,42 +132,42 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
-    let scene = scene().await;
-    let relay = scene.serve();
+    let app = app().await;
+    let relay = app.serve();
     let server = door(&relay).await;
-    scene.append([1, 2, 1, 2, 3].into_iter()).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    app.append([1, 2, 1, 2, 3].into_iter()).await;
+    rows(&app, "outbox_waiting", 0).await;
     let age =
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '29 days 23 hours'";
-    sql(&scene, age).await;
+    sql(&app, age).await;
 
     let command = "events republish --destination shop-events --canary 1 --key lost --no-input";
-    let preview = json(&scene, 10, command);
+    let preview = json(&app, 10, command);
     assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
     assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
-    let text = scene.run(&["bulk", "show", "lost"]);
+    let text = app.run(&["bulk", "show", "lost"]);
     assert!(
         text.contains("republish 5 events of 3 aggregates: 5 matching destination shop-events"),
         "{text}"
     );
-    let mut approve = scene.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
+    let mut approve = app.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
     assert!(approve.envs(server).output().unwrap().status.success());
-    let canary = json(&scene, 12, "bulk apply lost");
+    let canary = json(&app, 12, "bulk apply lost");
     assert!(
         canary["state"] == "PAUSED" && canary["applied"] == 2,
         "{canary}"
     );
-    operate(&scene, "bulk resume lost");
+    operate(&app, "bulk resume lost");
 
-    let mut records: Vec<_> = (scene.records(10).await.iter().map(Value::to_string)).collect();
+    let mut records: Vec<_> = (app.records(10).await.iter().map(Value::to_string)).collect();
     records.sort();
     assert!(records.chunks(2).all(|pair| pair[0] == pair[1]));
 
-    rows(&scene, "outbox_waiting", 0).await;
+    rows(&app, "outbox_waiting", 0).await;
     let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
-    let first = &texts(&scene, first).await[0];
+    let first = &texts(&app, first).await[0];
     let shown: Value =
-        serde_json::from_str(&scene.run(&["--json", "events", "show", first])).unwrap();
+        serde_json::from_str(&app.run(&["--json", "events", "show", first])).unwrap();
     let steps = shown["timeline"].as_array().unwrap().iter();
     let steps: Vec<_> = steps
         .filter(|step| !step["what"].to_string().contains("deferred"))
@@ -194,8 +194,8 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
-    let scene = scene().await;
-    let relay = scene.serve();
+    let app = app().await;
+    let relay = app.serve();
     let server = door(&relay).await;
     // Each aggregate has three invalid events, and a valid one between them.
     let append = format!(
@@ -203,33 +203,33 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
                                          CASE n / 100 WHEN 2 THEN {VALID} ELSE '{{}}' END, event_id => 'e-' || n))
            FROM generate_series(0, 399) AS n"
     );
-    sql(&scene, &append).await;
-    rows(&scene, "outbox_parked", 400).await;
-    let causes = scene.run(&["events", "causes"]);
+    sql(&app, &append).await;
+    rows(&app, "outbox_parked", 400).await;
+    let causes = app.run(&["events", "causes"]);
     assert!(
         causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"),
         "{causes}"
     );
-    let history = scene.run(&["events", "history", "--aggregate", "order-7"]);
+    let history = app.run(&["events", "history", "--aggregate", "order-7"]);
     let parked: Vec<_> = history
         .lines()
         .map(|line| line.contains("  parked"))
         .collect();
     assert_eq!(parked, [false, false, true, false], "{history}");
-    let misused = String::from_utf8(scene.output(&["events", "show", "order-7"]).stderr).unwrap();
+    let misused = String::from_utf8(app.output(&["events", "show", "order-7"]).stderr).unwrap();
     assert!(misused.contains("events history --aggregate"), "{misused}");
 
-    let shown = scene.run(&["events", "show", "e-399"]);
+    let shown = app.run(&["events", "show", "e-399"]);
     assert!(
         shown.contains("events skip e-399") && !shown.contains("events requeue"),
         "{shown}"
     );
     let dry_run = [&["events", "requeue", "e-399", "--dry-run"][..], &REASON].concat();
-    let warning = String::from_utf8(scene.output(&dry_run).stderr).unwrap();
+    let warning = String::from_utf8(app.output(&dry_run).stderr).unwrap();
     assert!(warning.contains("would fail again"), "{warning}");
 
     let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
-    let preview = json(&scene, 10, skip);
+    let preview = json(&app, 10, skip);
     assert_eq!(
         ["matched", "scopes", "waiting"].map(|count| &preview[count]),
         [300, 100, 100]
@@ -239,7 +239,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         &REASON,
     ]
     .concat();
-    let typed = String::from_utf8(scene.output(&typed).stderr).unwrap();
+    let typed = String::from_utf8(app.output(&typed).stderr).unwrap();
     assert!(
         typed.contains("An approval reference does not count"),
         "{typed}"
@@ -250,7 +250,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         .iter()
         .find(|(name, _)| name == "COUNTERSIGN_SERVER")
         .unwrap();
-    let mut list = scene.command(&["bulk", "list", "--server", url]);
+    let mut list = app.command(&["bulk", "list", "--server", url]);
     let list = list
         .envs(server.clone())
         .env_remove("COUNTERSIGN_SERVER")
@@ -274,9 +274,9 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         .unwrap()
         .split(' ');
     let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
-    assert_eq!(scene.run(&review).lines().count(), 300);
+    assert_eq!(app.run(&review).lines().count(), 300);
     let as_approver = |step| {
-        let mut command = scene.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
+        let mut command = app.command(&[&["bulk", step, "deploy"][..], &REASON].concat());
         command.envs(server.clone()).output().unwrap()
     };
     assert!(as_approver("approve").status.success());
@@ -285,11 +285,11 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         alone.contains("developer approved it, so a different operator must start it"),
         "{alone}"
     );
-    assert_eq!(json(&scene, 0, "bulk apply deploy")["applied"], 300);
+    assert_eq!(json(&app, 0, "bulk apply deploy")["applied"], 300);
 
-    assert_eq!(scene.records(100).await.len(), 100);
+    assert_eq!(app.records(100).await.len(), 100);
     eventually("nothing is unresolved", async || {
-        let status = scene.run(&["outbox", "status"]);
+        let status = app.run(&["outbox", "status"]);
         status.contains("unresolved events: 0").then_some(())
     })
     .await;
@@ -297,15 +297,15 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_erasure() {
-    let scene = Scene::ready().await;
-    let _relay = scene.serve();
-    deliver(&scene, 1).await;
-    let preview = json(&scene, 10, "events republish --aggregate order-1");
+    let app = TestApp::ready().await;
+    let _relay = app.serve();
+    deliver(&app, 1).await;
+    let preview = json(&app, 10, "events republish --aggregate order-1");
     assert!(
         preview["state"] == "PREVIEWED" && preview["matched"] == 1,
         "{preview}"
     );
-    let erased = crate::history::erasure::erase(&scene, "--aggregate order-1").await;
+    let erased = crate::history::erasure::erase(&app, "--aggregate order-1").await;
     assert!(
         erased["remaining"]
             .to_string()

@@ -1,8 +1,8 @@
 //! "What happened to order X": event search, timelines, tail, approvals and audit filters, through the binary.
 
+use crate::app::{TestApp, eventually};
 use crate::operator::actions::door;
 use crate::receiver::{Receiver, append};
-use crate::scene::{Scene, eventually};
 use application_core::history::ports::search::{EventQuery, PageRequest};
 use application_core::operator::{Operators, Principal, Reach};
 use domain_core::identity::TenantScope;
@@ -29,16 +29,16 @@ impl Drop for Running {
 }
 
 /// Runs a command with `--json`. Its arguments contain no spaces.
-fn rows(scene: &Scene, command: &str) -> Vec<Value> {
-    let output = run(scene, &format!("{command} --json"));
+fn rows(app: &TestApp, command: &str) -> Vec<Value> {
+    let output = run(app, &format!("{command} --json"));
     let lines = output.lines();
     lines
         .map(|row| serde_json::from_str(row).unwrap())
         .collect()
 }
 
-fn run(scene: &Scene, command: &str) -> String {
-    scene.run(&command.split(' ').collect::<Vec<_>>())
+fn run(app: &TestApp, command: &str) -> String {
+    app.run(&command.split(' ').collect::<Vec<_>>())
 }
 
 fn column(rows: &[Value], name: &str) -> Vec<Value> {
@@ -62,21 +62,21 @@ async fn index(database: &mut PgConnection) -> i64 {
     number(database, progress).await
 }
 
-/// From here on, the scene's commands and relays have only these roles.
-async fn restrict(scene: &mut Scene, roles: &str) {
-    let name = &scene.topic;
+/// From here on, the app's commands and relays have only these roles.
+async fn restrict(app: &mut TestApp, roles: &str) {
+    let name = &app.topic;
     let user = format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE {roles}");
-    let mut database = scene.connect().await;
+    let mut database = app.connect().await;
     database.execute(AssertSqlSafe(user)).await.unwrap();
-    let (_, server) = scene.url.split_once('@').unwrap();
-    scene.url = format!("postgres://{name}:test@{server}");
+    let (_, server) = app.url.split_once('@').unwrap();
+    app.url = format!("postgres://{name}:test@{server}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn search_is_complete_before_during_and_after_indexing() {
-    let mut scene = Scene::ready().await;
-    let (mut database, mut slow) = (scene.connect().await, scene.connect().await);
-    append(&scene, "order", 1_000, 500).await;
+    let mut app = TestApp::ready().await;
+    let (mut database, mut slow) = (app.connect().await, app.connect().await);
+    append(&app, "order", 1_000, 500).await;
     assert_eq!(index(&mut database).await, 960);
 
     // This event commits long after the range around it has filled up.
@@ -88,24 +88,24 @@ async fn search_is_complete_before_during_and_after_indexing() {
     let tenant =
         "SELECT countersign.append('shop.order.placed', 'order-7', '{}', tenant_id => 'acme')";
     database.execute(tenant).await.unwrap();
-    append(&scene, "order", 2_000, 500).await;
+    append(&app, "order", 2_000, 500).await;
     assert_eq!(index(&mut database).await, 960, "a writer is still open");
     slow.execute("COMMIT").await.unwrap();
-    restrict(&mut scene, "countersign_operator").await;
+    restrict(&mut app, "countersign_operator").await;
 
-    let unindexed = rows(&scene, "events history --aggregate order-7");
+    let unindexed = rows(&app, "events history --aggregate order-7");
     let positions = [7, 507, 1_001, 1_003, 1_010, 1_510, 2_010, 2_510];
     assert_eq!(column(&unindexed, "position"), positions);
     assert_eq!(unindexed[2]["eventId"], late);
     assert_eq!(index(&mut database).await, 2_880);
-    assert_eq!(rows(&scene, "events history order-7"), unindexed);
+    assert_eq!(rows(&app, "events history order-7"), unindexed);
     let found = "SELECT countersign.aggregate_positions('order-7')";
     let found = sqlx::query_scalar::<_, Vec<i64>>(found).fetch_one(&mut database);
     assert_eq!(found.await.unwrap(), positions);
 
     let find = |filters: &str| {
         column(
-            &rows(&scene, &format!("events history {filters}")),
+            &rows(&app, &format!("events history {filters}")),
             "position",
         )
     };
@@ -121,7 +121,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     assert_eq!(find(&late), [1_001]);
     assert!(find("--contract shop.order.paid").is_empty());
     assert!(find("--state DELIVERY_RECORDED").is_empty());
-    let by_odd_id = scene.run(&["events", "history", "--aggregate", odd]);
+    let by_odd_id = app.run(&["events", "history", "--aggregate", odd]);
     assert!(by_odd_id.starts_with(&odd_event) && by_odd_id.contains(odd));
 
     // More than one page, across the end of the index.
@@ -136,9 +136,9 @@ async fn search_is_complete_before_during_and_after_indexing() {
         expected
     );
 
-    run(&scene, &format!("events hold {late} {WHY}"));
+    run(&app, &format!("events hold {late} {WHY}"));
     assert_eq!(find("--state HOLD"), [1_001]);
-    let bad = scene.output(&["events", "history", "--since", "yesterday"]);
+    let bad = app.output(&["events", "history", "--since", "yesterday"]);
     assert!(String::from_utf8_lossy(&bad.stderr).contains("RFC 3339"));
 
     // A search that runs out of time continues where it stopped.
@@ -155,7 +155,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erased_events_are_named_and_tenants_see_only_their_own() {
-    let mut scene = Scene::ready().await;
+    let mut app = TestApp::ready().await;
     let setup = "SELECT countersign.append('shop.order.placed', 'order-1', '{}', tenant_id => tenant, event_id => tenant) \
                    FROM unnest('{acme,globex}'::text[]) AS tenant; \
                  INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'acme', 'acme', ''); \
@@ -163,22 +163,22 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
                  INSERT INTO countersign.outbox_erased_event \
                  VALUES (0, 'gdpr-1', 'gone', sha256('order-1'), 'order', 'globex', 'shop-events', 'shop.order.placed', 1, \
                          'DELIVERY_RECORDED', now())";
-    scene.connect().await.execute(setup).await.unwrap();
-    restrict(&mut scene, "countersign_operator").await;
+    app.connect().await.execute(setup).await.unwrap();
+    restrict(&mut app, "countersign_operator").await;
     for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
-        let said = String::from_utf8(scene.output(&command).stderr).unwrap();
+        let said = String::from_utf8(app.output(&command).stderr).unwrap();
         assert!(
             said.contains("erased at") && said.contains("gdpr-1"),
             "{said}"
         );
     }
-    let listed = run(&scene, "events history acme");
+    let listed = run(&app, "events history acme");
     assert!(
         listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"),
         "{listed}"
     );
 
-    let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
+    let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
     let operators = Operators {
         store: store.clone(),
         view: store,
@@ -223,9 +223,9 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn timeline_reaches_each_subscription() {
-    let mut scene = Scene::ready().await;
-    let dead = format!("{}.dead", scene.topic);
-    scene.create_topic(&dead, 1).await;
+    let mut app = TestApp::ready().await;
+    let dead = format!("{}.dead", app.topic);
+    app.create_topic(&dead, 1).await;
     let dead_letters = format!("dead-letter-topic = \"{dead}\"");
     let subscriptions = [
         ("applies", "200 OK", ""),
@@ -242,13 +242,13 @@ async fn timeline_reaches_each_subscription() {
                 "200 OK"
             }
         });
-        receiver.subscribe(&scene, name, settings);
+        receiver.subscribe(&app, name, settings);
         receiver
     });
-    let mut database = scene.connect().await;
+    let mut database = app.connect().await;
     let roles = "countersign_operator, countersign_relay, countersign_consumer";
-    restrict(&mut scene, roles).await;
-    let _relay = scene.serve();
+    restrict(&mut app, roles).await;
+    let _relay = app.serve();
     let first = append_one(&mut database, "order-1", PAYLOAD).await;
     append_one(&mut database, "order-1", PAYLOAD).await;
 
@@ -262,14 +262,14 @@ async fn timeline_reaches_each_subscription() {
         // A failure counts against an event only while the receiver accepts others.
         healthy += 1;
         append_one(&mut database, &format!("good-{healthy}"), PAYLOAD).await;
-        let events = rows(&scene, "events history --aggregate order-1");
+        let events = rows(&app, "events history --aggregate order-1");
         let delivered = column(&events, "state") == ["DELIVERY_RECORDED"; 2];
         (delivered && events.iter().map(states).eq(expected)).then_some(events)
     })
     .await;
     let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
     // It has been held since its last attempt, not since it was first stored for a retry.
-    let attempts = rows(&scene, &format!("inbox attempts {record} {WHY}"));
+    let attempts = rows(&app, &format!("inbox attempts {record} {WHY}"));
     let attempts: Vec<_> = attempts
         .iter()
         .map(|one| one["at"].as_str().unwrap())
@@ -285,7 +285,7 @@ async fn timeline_reaches_each_subscription() {
         "{attempts:?}: {}",
         events[0]
     );
-    let shown = run(&scene, &format!("events show {first}"));
+    let shown = run(&app, &format!("events show {first}"));
     for text in [
         "  appended by postgres",
         "  sent; acknowledged by the broker at offset",
@@ -298,19 +298,16 @@ async fn timeline_reaches_each_subscription() {
         assert!(shown.contains(text), "{text}\n{shown}");
     }
     assert!(!shown.contains("private text"), "{shown}");
-    let listed = run(&scene, "events history --aggregate order-1 --limit 1");
+    let listed = run(&app, "events history --aggregate order-1 --limit 1");
     assert!(
         listed.contains("discards=DEAD_LETTERED  holds=HELD"),
         "{listed}"
     );
 
     receivers[2].answer(|_, _| "200 OK");
-    run(
-        &scene,
-        &format!("inbox skip {record} {WHY} --approval CHG-1"),
-    );
+    run(&app, &format!("inbox skip {record} {WHY} --approval CHG-1"));
     let events = eventually("the later event is applied", async || {
-        let events = rows(&scene, "events history --aggregate order-1");
+        let events = rows(&app, "events history --aggregate order-1");
         (states(&events[1])[2] == "APPLIED").then_some(events)
     })
     .await;
@@ -332,13 +329,13 @@ async fn timeline_reaches_each_subscription() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tail_prints_events_that_commit_out_of_order() {
-    let mut scene = Scene::ready().await;
-    let (mut database, mut slow) = (scene.connect().await, scene.connect().await);
-    restrict(&mut scene, "countersign_operator").await;
+    let mut app = TestApp::ready().await;
+    let (mut database, mut slow) = (app.connect().await, app.connect().await);
+    restrict(&mut app, "countersign_operator").await;
     append_one(&mut database, "order-1", PAYLOAD).await;
     let mut expected = vec![append_one(&mut database, "order-1", PAYLOAD).await];
-    let file = scene.path().join("tail.log");
-    let mut tail = scene.command(&["events", "tail", "-n", "1", "--aggregate", "order-1"]);
+    let file = app.path().join("tail.log");
+    let mut tail = app.command(&["events", "tail", "-n", "1", "--aggregate", "order-1"]);
     tail.stdout(File::create(&file).unwrap());
     let _tail = Running(tail.spawn().unwrap());
     let printed = async |expected: &[String]| {
@@ -368,26 +365,26 @@ async fn tail_prints_events_that_commit_out_of_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_typed_approval_differs_from_one_that_was_given() {
-    let scene = crate::operator::actions::scene().await;
-    let mut database = scene.connect().await;
+    let app = crate::operator::actions::app().await;
+    let mut database = app.connect().await;
     let typed = append_one(&mut database, "order-1", PAYLOAD).await;
     let given = append_one(&mut database, "order-2", PAYLOAD).await;
-    run(&scene, &format!("events hold {typed} {given} {WHY}"));
-    std::fs::write(scene.path().join("old"), run(&scene, "audit export")).unwrap();
+    run(&app, &format!("events hold {typed} {given} {WHY}"));
+    std::fs::write(app.path().join("old"), run(&app, "audit export")).unwrap();
 
     // The relay's token belongs to `developer`, who approves only the bulk action.
-    let relay = scene.serve();
+    let relay = app.serve();
     run(
-        &scene,
+        &app,
         &format!("events skip {typed} --reference INC-2 --reason test --approval developer"),
     );
     let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
-    let bulk = rows(&scene, &preview)[0]["bulkId"]
+    let bulk = rows(&app, &preview)[0]["bulkId"]
         .as_str()
         .unwrap()
         .to_owned();
     let approve = format!("bulk approve {bulk} {WHY}");
-    let mut approve = scene.command(&approve.split(' ').collect::<Vec<_>>());
+    let mut approve = app.command(&approve.split(' ').collect::<Vec<_>>());
     assert!(
         approve
             .envs(door(&relay).await)
@@ -396,10 +393,10 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
             .status
             .success()
     );
-    run(&scene, &format!("bulk apply {bulk} {WHY}"));
+    run(&app, &format!("bulk apply {bulk} {WHY}"));
 
     let skips = eventually("both are skipped", async || {
-        Some(rows(&scene, "audit list --action skip")).filter(|rows| rows.len() == 2)
+        Some(rows(&app, "audit list --action skip")).filter(|rows| rows.len() == 2)
     })
     .await;
     assert_eq!(column(&skips, "subject"), [given.as_str(), typed.as_str()]);
@@ -418,40 +415,40 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
     ];
     for (event, [shown, absent]) in [(&given, words), (&typed, [words[1], words[0]])] {
         for command in ["events show", "audit list --subject"] {
-            let text = run(&scene, &format!("{command} {event}"));
+            let text = run(&app, &format!("{command} {event}"));
             assert!(text.contains(shown) && !text.contains(absent), "{text}");
         }
     }
 
     // A payload read can reuse the bulk action's id as its key, and must not inherit its approval.
     run(
-        &scene,
+        &app,
         &format!("events payload {typed} {WHY} --key {bulk} --approval developer"),
     );
-    let reads = rows(&scene, "audit list --action read_payload");
+    let reads = rows(&app, "audit list --action read_payload");
     assert_eq!(column(&reads, "approvedBy"), [Value::Null]);
 
-    assert_eq!(rows(&scene, "audit list --reference INC-2"), skips[1..]);
+    assert_eq!(rows(&app, "audit list --reference INC-2"), skips[1..]);
     let at = skips[0]["actedAt"].as_str().unwrap();
     assert_eq!(
-        rows(&scene, &format!("audit list --action skip --since {at}")),
+        rows(&app, &format!("audit list --action skip --since {at}")),
         skips[..1]
     );
     assert_eq!(
-        rows(&scene, &format!("audit list --action skip --until {at}")),
+        rows(&app, &format!("audit list --action skip --until {at}")),
         skips[1..]
     );
-    std::fs::write(scene.path().join("new"), run(&scene, "audit export")).unwrap();
-    assert!(run(&scene, "audit verify old new").contains("intact"));
+    std::fs::write(app.path().join("new"), run(&app, "audit export")).unwrap();
+    assert!(run(&app, "audit verify old new").contains("intact"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payloads_are_escaped_only_on_a_terminal() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let payload = "{\"customer\": \"\u{9b}2J\u{202e}Ada\u{7f}\",\r\"total\": \"1\", \"lines\": []}";
-    let event = append_one(&mut scene.connect().await, "order-1", payload).await;
+    let event = append_one(&mut app.connect().await, "order-1", payload).await;
     let read = format!("events payload {event} {WHY}");
-    assert_eq!(run(&scene, &read), format!("{payload}\n"));
+    assert_eq!(run(&app, &read), format!("{payload}\n"));
 
     let on_terminal = |arguments: &str| {
         let command = format!(
@@ -460,8 +457,8 @@ async fn payloads_are_escaped_only_on_a_terminal() {
         );
         let output = Command::new("script")
             .args(["-qec", &command, "/dev/null"])
-            .current_dir(scene.path())
-            .env("DATABASE_URL", &scene.url)
+            .current_dir(app.path())
+            .env("DATABASE_URL", &app.url)
             .output()
             .expect("util-linux `script` provides the terminal");
         assert!(output.status.success(), "{output:?}");
@@ -475,5 +472,5 @@ async fn payloads_are_escaped_only_on_a_terminal() {
         r#"{"customer": "\u009b2J\u202eAda\u007f",\u000d"total": "1", "lines": []}"#
     );
     let json = format!("{read} --json");
-    assert_eq!(on_terminal(&json), run(&scene, &json).trim_end());
+    assert_eq!(on_terminal(&json), run(&app, &json).trim_end());
 }

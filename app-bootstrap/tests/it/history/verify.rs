@@ -1,8 +1,8 @@
 //! `outbox verify` against a real topic that loses records in different ways.
 
+use crate::app::{PARTITIONS, TestApp, eventually};
 use crate::inbox::topics::fixture::{audited, recreate, texts};
 use crate::operator::actions::door;
-use crate::scene::{PARTITIONS, Scene, eventually};
 use crate::wire::{
     add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
     wait_until_delivered,
@@ -16,26 +16,26 @@ use std::time::Duration;
 const VERIFY: [&str; 5] = ["--json", "outbox", "verify", "--destination", "shop-events"];
 
 /// Gives the relay and the operators users with only their own roles, and turns on the operator API.
-pub(crate) async fn use_least_privilege(scene: &Scene) {
-    let (name, (_, server)) = (&scene.topic, scene.url.split_once('@').unwrap());
+pub(crate) async fn use_least_privilege(app: &TestApp) {
+    let (name, (_, server)) = (&app.topic, app.url.split_once('@').unwrap());
     let users = format!(
         "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer; \
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
-    sql(scene, &users).await;
-    scene.edit(
+    sql(app, &users).await;
+    app.edit(
         "secret://env/DATABASE_URL",
         &format!("postgres://{name}_relay:test@{server}"),
     );
     let operators = format!(
         "[operators]\nlisten = \"127.0.0.1:0\"\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]"
     );
-    scene.edit("[kafka]", &operators);
+    app.edit("[kafka]", &operators);
 }
 
 /// Verifies the topic. Returns the report's nonzero results and the listed events.
-fn verify(scene: &Scene, environment: &[(String, String)], more: &[&str]) -> (Value, Vec<Value>) {
-    let mut command = scene.command(&VERIFY);
+fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Value, Vec<Value>) {
+    let mut command = app.command(&VERIFY);
     let output = command
         .args(more)
         .envs(environment.iter().cloned())
@@ -74,56 +74,55 @@ fn verify(scene: &Scene, environment: &[(String, String)], more: &[&str]) -> (Va
     )
 }
 
-async fn verifies_as(scene: &Scene, expected: Value) {
+async fn verifies_as(app: &TestApp, expected: Value) {
     eventually(&expected.to_string(), async || {
-        (verify(scene, &[], &[]).0 == expected).then_some(())
+        (verify(app, &[], &[]).0 == expected).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tells_retention_from_deleted_records_and_deleted_topics() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let relay = scene.serve_fast();
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let relay = app.serve_fast();
     // More than one page of events and of records.
     let events = "SELECT countersign.append('shop.order.placed', 'order-' || n % 50, \
                   '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', event_id => 'e-' || n) FROM generate_series(1, 4500) AS n";
-    sql(&scene, events).await;
-    wait_until_delivered(&scene).await;
-    wait_for(&scene, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
+    sql(&app, events).await;
+    wait_until_delivered(&app).await;
+    wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
     let server = door(&relay).await;
-    assert_eq!(verify(&scene, &server, &[]).0, json!({ "found": 4500 }));
-    assert_eq!(audited(&scene, "verify_topic").await.len(), 1);
+    assert_eq!(verify(&app, &server, &[]).0, json!({ "found": 4500 }));
+    assert_eq!(audited(&app, "verify_topic").await.len(), 1);
     assert_eq!(relay.complaints(), "");
     assert_eq!(relay.stop().await, Some(0));
     let later = ["--since", "2999-01-01T00:00:00Z"];
-    assert_eq!(verify(&scene, &[], &later).0, json!({}));
+    assert_eq!(verify(&app, &[], &later).0, json!({}));
 
     // The state that a process leaves when it dies halfway, once its lease has expired.
     let crashed = "UPDATE countersign.outbox_verification SET state = 'RUNNING', finished_at = NULL, found = 17, \
                    lease_until = clock_timestamp() WHERE since IS NULL RETURNING report_id";
-    let crashed = &texts(&scene, crashed).await[0];
-    let resumed = scene.run(&["outbox", "verify", "--report", crashed]);
+    let crashed = &texts(&app, crashed).await[0];
+    let resumed = app.run(&["outbox", "verify", "--report", crashed]);
     assert!(resumed.contains(" 4500  found"), "{resumed}");
 
     // The records are younger than the topic's retention, so their deletion is a loss.
-    scene.kafka().delete_before(0, 10).await;
-    let (counts, items) = verify(&scene, &[], &[]);
+    app.kafka().delete_before(0, 10).await;
+    let (counts, items) = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "found": 4490, "missing": 10 }));
     let offsets: Vec<_> = items
         .iter()
         .map(|item| item["offset"].as_i64().unwrap())
         .collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
-    scene
-        .kafka()
+    app.kafka()
         .configure(&[("retention.bytes", "1000000000")])
         .await;
-    verifies_as(&scene, json!({ "found": 4490, "expired": 10 })).await;
+    verifies_as(&app, json!({ "found": 4490, "expired": 10 })).await;
 
-    scene.kafka().delete().await;
-    let (counts, items) = verify(&scene, &[], &["--limit", "5000"]);
+    app.kafka().delete().await;
+    let (counts, items) = verify(&app, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
     let named = items
         .iter()
@@ -131,43 +130,42 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
     assert!(named.eq((1..=4500).map(|number| format!("e-{number}"))));
 
     // Even a new topic whose log starts behind the acknowledged offsets explains nothing.
-    scene.create_topic(&scene.topic, PARTITIONS).await;
-    scene
-        .kafka()
+    app.create_topic(&app.topic, PARTITIONS).await;
+    app.kafka()
         .configure(&[("retention.bytes", "1000000000")])
         .await;
     for _ in 0..10 {
-        produce(&scene, "other", "{}").await;
+        produce(&app, "other", "{}").await;
     }
-    produce(&scene, "e-7", "changed").await;
-    scene.kafka().delete_before(0, 10).await;
-    let (counts, items) = verify(&scene, &[], &[]);
+    produce(&app, "e-7", "changed").await;
+    app.kafka().delete_before(0, 10).await;
+    let (counts, items) = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "missing": 4499, "different": 1 }));
     assert_eq!(
         (&items[6]["eventId"], &items[6]["problem"]),
         (&json!("e-7"), &json!("DIFFERENT"))
     );
     wait_for(
-        &scene,
+        &app,
         "NOT EXISTS (SELECT FROM countersign.outbox_verification_expected)",
     )
     .await;
 
-    let unknown = scene.output(&["outbox", "verify", "--destination", "nowhere"]);
+    let unknown = app.output(&["outbox", "verify", "--destination", "nowhere"]);
     assert_eq!(unknown.status.code(), Some(10));
 }
 
-async fn produce(scene: &Scene, id: &str, value: &str) {
+async fn produce(app: &TestApp, id: &str, value: &str) {
     let mut config = ClientConfig::new();
     let producer: FutureProducer = config
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
     let headers = OwnedHeaders::new().insert(Header {
         key: "id",
         value: Some(id),
     });
-    let record = FutureRecord::to(&scene.topic)
+    let record = FutureRecord::to(&app.topic)
         .partition(0)
         .key(id)
         .payload(value)
@@ -180,15 +178,15 @@ async fn produce(scene: &Scene, id: &str, value: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verifies_every_wire_format() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     configure(
-        &scene,
+        &app,
         "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
     );
-    add_contract(&scene, "clinic.booked", "event-type = \"Booked\"");
-    add_contract(&scene, "clinic.deleted", "tombstone = true");
-    scene.prepare();
-    let relay = scene.serve();
+    add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
+    add_contract(&app, "clinic.deleted", "tombstone = true");
+    app.prepare();
+    let relay = app.serve();
     let mut previous = "envelope";
     for (sequence, format) in (1..).zip([
         "envelope",
@@ -196,85 +194,74 @@ async fn verifies_every_wire_format() {
         "cloudevents",
         "cloudevents-structured",
     ]) {
-        switch_format(&scene, previous, format).await;
-        append_full(&scene, format, sequence).await;
-        append(
-            &scene,
-            "clinic.deleted",
-            &format!("{format}-null"),
-            "b",
-            "{}",
-        )
-        .await;
+        switch_format(&app, previous, format).await;
+        append_full(&app, format, sequence).await;
+        append(&app, "clinic.deleted", &format!("{format}-null"), "b", "{}").await;
         previous = format;
     }
-    wait_until_delivered(&scene).await;
-    assert_eq!(verify(&scene, &[], &[]).0, json!({ "found": 8 }));
+    wait_until_delivered(&app).await;
+    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 8 }));
 
     // The `record` format needs a topic of its own. Its records have no id, and two of them are identical.
     assert_eq!(relay.stop().await, Some(0));
-    let mut scene = scene;
-    let topic = format!("{}-records", scene.topic);
-    scene.edit(
-        &format!("topic = \"{}\"", scene.topic),
+    let mut app = app;
+    let topic = format!("{}-records", app.topic);
+    app.edit(
+        &format!("topic = \"{}\"", app.topic),
         &format!("topic = \"{topic}\""),
     );
-    scene.topic = topic;
-    scene.create_topic(&scene.topic, 1).await;
-    scene.edit("key = \"aggregate-id\"\n", "");
-    switch_format(&scene, previous, "record").await;
-    let _relay = scene.serve();
-    wait_for(
-        &scene,
-        "(SELECT count(*) = 2 FROM countersign.outbox_topic)",
-    )
-    .await;
+    app.topic = topic;
+    app.create_topic(&app.topic, 1).await;
+    app.edit("key = \"aggregate-id\"\n", "");
+    switch_format(&app, previous, "record").await;
+    let _relay = app.serve();
+    wait_for(&app, "(SELECT count(*) = 2 FROM countersign.outbox_topic)").await;
     let twin = r#"{"key": "k", "value": "v", "headers": [["h", null]]}"#;
     for (id, payload) in [("twin-1", twin), ("twin-2", twin), ("null", "{}")] {
-        append(&scene, "clinic.booked", id, "c", payload).await;
+        append(&app, "clinic.booked", id, "c", payload).await;
     }
-    wait_until_delivered(&scene).await;
+    wait_until_delivered(&app).await;
     assert_eq!(
-        verify(&scene, &[], &[]).0,
+        verify(&app, &[], &[]).0,
         json!({ "found": 3, "otherTopic": 8 })
     );
-    scene.kafka().delete_before(0, 1).await;
+    app.kafka().delete_before(0, 1).await;
     assert_eq!(
-        verify(&scene, &[], &[]).0,
+        verify(&app, &[], &[]).0,
         json!({ "found": 2, "missing": 1, "otherTopic": 8 })
     );
-    recreate(&scene, 1).await;
+    recreate(&app, 1).await;
     assert_eq!(
-        verify(&scene, &[], &[]).0,
+        verify(&app, &[], &[]).0,
         json!({ "missing": 3, "otherTopic": 8 })
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn allows_for_compaction() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "compaction = \"allowed\"");
-    add_contract(&scene, "clinic.booked", "");
+    let app = TestApp::migrated().await;
+    configure(&app, "compaction = \"allowed\"");
+    add_contract(&app, "clinic.booked", "");
     let compact = [
         ("cleanup.policy", "compact"),
         ("segment.ms", "1"),
         ("min.cleanable.dirty.ratio", "0.0"),
     ];
-    scene.kafka().configure(&compact).await;
-    scene.prepare();
-    let _relay = scene.serve();
+    app.kafka().configure(&compact).await;
+    app.prepare();
+    let _relay = app.serve();
     // Each event starts a segment. The cleaner ignores the active one, so it keeps e-4 as the key's latest record.
     for number in 1..=5 {
-        append(&scene, "clinic.booked", &format!("e-{number}"), "a", "{}").await;
-        wait_until_delivered(&scene).await;
+        append(&app, "clinic.booked", &format!("e-{number}"), "a", "{}").await;
+        wait_until_delivered(&app).await;
     }
     eventually("the cleaner has run", async || {
-        let first = read(&scene, &scene.topic, 1).remove(0);
+        let first = read(&app, &app.topic, 1).remove(0);
         (first.header("id") == Some("e-4")).then_some(())
     })
     .await;
     assert_eq!(
-        verify(&scene, &[], &[]).0,
+        verify(&app, &[], &[]).0,
         json!({ "found": 2, "compacted": 3 })
     );
 }

@@ -1,11 +1,11 @@
 //! A service that has an inbox, but no relay, brokers or destinations in a profile.
 
 use super::rust_consumer::{Revenue, configuration};
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn installs_and_inspects_an_inbox_with_only_a_database() {
-    let (producer, service) = (Scene::ready().await, Scene::new().await);
+    let (producer, service) = (TestApp::ready().await, TestApp::new().await);
     let profile = service.path().join("countersign.toml");
     std::fs::remove_file(&profile).unwrap();
     let database = "--database=secret://env/DATABASE_URL";

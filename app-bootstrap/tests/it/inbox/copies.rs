@@ -2,8 +2,8 @@
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{Billing, REASON, audited, operate, rows, texts};
+use crate::app::{TestApp, environment, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::scene::{Scene, environment, eventually};
 use crate::wire::{append, sql, wait_until_delivered};
 use application_core::inbox::ports::{GroupCheck, GroupRole, GroupStore as _, RankedMember};
 use outbound_persistence_postgres::PostgresStore;
@@ -17,8 +17,8 @@ use testkit::server::Server;
 const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
 /// Restores a dump of the original into a new database. The copy has a topic of its own, which is not published yet.
-async fn logical_copy(original: &Scene) -> Scene {
-    let copy = Scene::new().await;
+async fn logical_copy(original: &TestApp) -> TestApp {
+    let copy = TestApp::new().await;
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let script = r#"set -o pipefail; source "$0"; bin=$(postgres_home)/bin
                     "$bin/pg_dump" "$1" | "$bin/psql" -q -1 -v ON_ERROR_STOP=1 "$2""#;
@@ -31,43 +31,43 @@ async fn logical_copy(original: &Scene) -> Scene {
     copy
 }
 
-/// Waits until the scene's process reports a finding, and returns it.
-pub(crate) async fn finding(scene: &Scene, code: &str) -> Value {
+/// Waits until the app's process reports a finding, and returns it.
+pub(crate) async fn finding(app: &TestApp, code: &str) -> Value {
     eventually(code, async || {
-        let described = scene.described();
+        let described = app.described();
         let mut reasons = described.first()?["reasons"].as_array()?.iter();
         reasons.find(|reason| reason["code"] == code).cloned()
     })
     .await
 }
 
-async fn becomes_ready(scene: &Scene) {
+async fn becomes_ready(app: &TestApp) {
     eventually("the process is ready", async || {
-        scene.output(&["describe"]).status.success().then_some(())
+        app.output(&["describe"]).status.success().then_some(())
     })
     .await;
 }
 
 /// Runs an audited command that must be rejected, and returns the message.
-pub(super) fn rejected(scene: &Scene, command: &str) -> String {
-    let output = scene.output(&command.split(' ').chain(REASON).collect::<Vec<_>>());
+pub(super) fn rejected(app: &TestApp, command: &str) -> String {
+    let output = app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>());
     let message = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(10), "{command}: {message}");
     message
 }
 
 /// The events that a relay of this database has handed to Kafka.
-pub(crate) async fn sent(scene: &Scene) -> Vec<String> {
+pub(crate) async fn sent(app: &TestApp) -> Vec<String> {
     let query = "SELECT DISTINCT event_id FROM countersign.outbox_window JOIN countersign.outbox_event \
                      ON position = ANY (countersign.numbers(positions)) ORDER BY 1";
-    texts(scene, query).await
+    texts(app, query).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     let mut server = Server::start("postgres", &[]);
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
-    let original = Scene::on(server.url().await, brokers).await;
+    let original = TestApp::on(server.url().await, brokers).await;
     original.prepare();
     let production = Billing::subscribe(&original, "").await;
     let serving = original.serve_fast();
@@ -81,7 +81,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     original.append(1..2).await;
     production.receives(2).await;
     rows(&original, "inbox_consumption", 2).await;
-    let mut copy = Scene::new().await;
+    let mut copy = TestApp::new().await;
     copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
     copy.edit(&copy.topic, &original.topic);
     let staging = Billing::subscribe(&copy, "").await;
@@ -118,7 +118,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
-    let original = Scene::ready().await;
+    let original = TestApp::ready().await;
     let production = Revenue::start(&original, configuration(&original));
     let _relay = original.serve();
     append(&original, "shop.order.placed", "applied", "a", ORDER).await;
@@ -169,7 +169,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
-    let original = Scene::ready().await;
+    let original = TestApp::ready().await;
     let production = Billing::subscribe(&original, "").await;
     let _relay = original.serve_fast();
     append(&original, "shop.order.placed", "before", "a", ORDER).await;
@@ -193,7 +193,7 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
-    let original = Scene::ready().await;
+    let original = TestApp::ready().await;
     let production = Revenue::start(&original, configuration(&original));
     production.owns_every_partition().await;
     production.stop().await;
@@ -214,13 +214,13 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
-    let original = Scene::ready().await;
+    let original = TestApp::ready().await;
     let production = Revenue::start(&original, configuration(&original));
     production.owns_every_partition().await;
     production.stop().await;
     let copy = logical_copy(&original).await;
     use_least_privilege(&copy).await;
-    let setting = |scene: &Scene| format!("\"{}\"", scene.topic);
+    let setting = |app: &TestApp| format!("\"{}\"", app.topic);
     copy.edit(&setting(&copy), &setting(&original));
     let _staging = copy.serve_fast();
     append(&copy, "shop.order.placed", "alone", "a", ORDER).await;
@@ -233,18 +233,18 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_without_a_rank_and_crashed_members_are_not_copies() {
-    let scene = Scene::ready().await;
-    let _billing = Billing::subscribe(&scene, "").await;
-    let store = PostgresStore::new(scene.url.parse().unwrap(), 1);
+    let app = TestApp::ready().await;
+    let _billing = Billing::subscribe(&app, "").await;
+    let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     let id = store.store_id().await.unwrap();
     let released: BaseConsumer = ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
-        .set("group.id", format!("{}.billing.{id}", scene.topic))
+        .set("bootstrap.servers", &app.brokers)
+        .set("group.id", format!("{}.billing.{id}", app.topic))
         .set("client.id", "countersign")
         .set("partition.assignment.strategy", "cooperative-sticky")
         .create()
         .unwrap();
-    released.subscribe(&[&scene.topic]).unwrap();
+    released.subscribe(&[&app.topic]).unwrap();
     let owns = async |partitions| {
         eventually("the group has rebalanced", async || {
             drop(released.poll(Duration::ZERO));
@@ -253,12 +253,12 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
         .await;
     };
     owns(6).await;
-    let mut crashed = scene.serve();
+    let mut crashed = app.serve();
     owns(3).await;
 
     crashed.kill();
-    let replacement = scene.serve();
-    becomes_ready(&scene).await;
+    let replacement = app.serve();
+    becomes_ready(&app).await;
     assert_eq!(store.refusal().await.unwrap(), None);
     for log in [crashed.log(), replacement.log()] {
         assert!(!log.contains("DATABASE_COPY"), "{log}");
@@ -267,8 +267,8 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
-    let scene = Scene::migrated().await;
-    let store = PostgresStore::new(scene.url.parse().unwrap(), 1);
+    let app = TestApp::migrated().await;
+    let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     let check = async |ranks: Option<&[i64]>, role| {
         let member = |&rank| RankedMember {
             rank,
@@ -285,7 +285,7 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     };
     let update = async |columns: &str| {
         let update = format!("UPDATE countersign.inbox_group SET {columns}");
-        sql(&scene, &update).await;
+        sql(&app, &update).await;
     };
     let (candidate, restart) = (GroupRole::Candidate, "instance = 'before the restart'");
     let first = check(Some(&[]), candidate).await.unwrap();

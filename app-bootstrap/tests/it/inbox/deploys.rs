@@ -2,7 +2,7 @@
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{Billing, listed, operate, recreate, rows, texts};
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use crate::wire::{add_contract, append, sql};
 use serde_json::json;
 
@@ -14,98 +14,98 @@ const AGE: &str = "UPDATE countersign.inbox_filter SET first_seen_at = now() - i
 /// Makes the replicas with both contracts look stopped.
 const EXPIRE: &str = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min' WHERE cardinality(contracts) = 2";
 
-async fn scene(partitions: i32) -> Scene {
-    let scene = Scene::migrated().await;
-    recreate(&scene, partitions).await;
-    add_contract(&scene, PAID, "");
-    scene.run(&["contracts", "publish"]);
-    scene
+async fn app(partitions: i32) -> TestApp {
+    let app = TestApp::migrated().await;
+    recreate(&app, partitions).await;
+    add_contract(&app, PAID, "");
+    app.run(&["contracts", "publish"]);
+    app
 }
 
 /// Records or renews a filter, as a replica that owns no partition does.
-async fn renew(scene: &Scene, contracts: &str) {
+async fn renew(app: &TestApp, contracts: &str) {
     let record = format!(
         "SELECT countersign.record_filter(consumer_id, topic, cluster_id, topic_id, '{{{contracts}}}', \
                 ARRAY(SELECT coalesce(next_offset, 0) FROM countersign.inbox_partition ORDER BY partition)) \
            FROM countersign.inbox_subscription"
     );
-    sql(scene, &record).await;
+    sql(app, &record).await;
 }
 
-async fn renew_wide(scene: &Scene) {
-    renew(scene, "shop.order.paid,shop.order.placed").await;
+async fn renew_wide(app: &TestApp) {
+    renew(app, "shop.order.paid,shop.order.placed").await;
 }
 
-async fn becomes_healthy(scene: &Scene) {
+async fn becomes_healthy(app: &TestApp) {
     let checked = "outbox_account WHERE in_transit = '{}' AND checked_below > (SELECT max(position) FROM countersign.outbox_event)";
-    rows(scene, checked, 2).await;
+    rows(app, checked, 2).await;
     eventually("the status is healthy", async || {
-        scene.output(&["status"]).status.success().then_some(())
+        app.output(&["status"]).status.success().then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adding_a_contract_loses_no_event() {
-    let scene = scene(2).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let old = scene.serve_fast();
-    rows(&scene, "inbox_partition", 2).await;
-    let profile = std::fs::read_to_string(scene.path().join("countersign.toml")).unwrap();
-    std::fs::write(scene.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
-    let _new = scene.serve_with("new.toml", &[Scene::SHORT_INTERVALS]);
-    rows(&scene, "inbox_filter", 2).await;
+    let app = app(2).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let old = app.serve_fast();
+    rows(&app, "inbox_partition", 2).await;
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+    std::fs::write(app.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
+    let _new = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
+    rows(&app, "inbox_filter", 2).await;
     let paid = format!(
         "SELECT countersign.append('{PAID}', 'a-' || n % 20, '{{}}') FROM generate_series(1, 60) AS n"
     );
-    sql(&scene, &format!("{paid}; {AGE}")).await;
+    sql(&app, &format!("{paid}; {AGE}")).await;
 
     old.logged("which only other replicas accept").await;
     assert_eq!(old.stop().await, Some(0));
     billing.receives(60).await;
     billing.assert_order();
-    becomes_healthy(&scene).await;
+    becomes_healthy(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
-    let scene = scene(1).await;
-    let _relay = scene.serve_fast();
-    let revenue = Revenue::start(&scene, configuration(&scene));
-    scene.append(0..1).await;
+    let app = app(1).await;
+    let _relay = app.serve_fast();
+    let revenue = Revenue::start(&app, configuration(&app));
+    app.append(0..1).await;
     revenue.applies(1).await;
-    renew_wide(&scene).await;
-    append(&scene, PAID, "paid", "a", "{}").await;
-    scene.append(1..2).await;
-    sql(&scene, AGE).await;
+    renew_wide(&app).await;
+    append(&app, PAID, "paid", "a", "{}").await;
+    app.append(1..2).await;
+    sql(&app, AGE).await;
 
-    let line = listed(&scene, json!({"state": "STALLED", "unread": 2})).await;
+    let line = listed(&app, json!({"state": "STALLED", "unread": 2})).await;
     assert!(line["reason"].to_string().contains(PAID), "{line}");
-    assert_eq!(scene.output(&["status"]).status.code(), Some(7));
+    assert_eq!(app.output(&["status"]).status.code(), Some(7));
     assert_eq!(revenue.status.reasons(), [""; 0], "it stays ready");
 
-    sql(&scene, EXPIRE).await;
+    sql(&app, EXPIRE).await;
     revenue.applies(2).await;
-    becomes_healthy(&scene).await;
+    becomes_healthy(&app).await;
 }
 
 /// Lets a replica skip `paid` beside a peer that accepts it, as one of 0.1.2 does, and waits for the discrepancy.
-async fn skip_beside_a_peer() -> (Scene, Billing) {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
+async fn skip_beside_a_peer() -> (TestApp, Billing) {
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
     let ignore_peers = "CREATE OR REPLACE FUNCTION countersign.peer_contracts(consumer text, topic_name text, cluster text, \
                         id text, accepted text[], OUT contracts text[], OUT is_overdue boolean) \
                         LANGUAGE sql AS $$ SELECT '{}'::text[], false $$";
-    sql(&scene, ignore_peers).await;
-    append(&scene, PAID, "before-the-deploy", "b", "{}").await;
-    let old = scene.serve_fast();
-    rows(&scene, "inbox_partition WHERE next_offset = 1", 1).await;
-    renew_wide(&scene).await;
-    append(&scene, PAID, "paid", "a", "{}").await;
+    sql(&app, ignore_peers).await;
+    append(&app, PAID, "before-the-deploy", "b", "{}").await;
+    let old = app.serve_fast();
+    rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+    renew_wide(&app).await;
+    append(&app, PAID, "paid", "a", "{}").await;
     let missing = eventually("a discrepancy", async || {
-        renew_wide(&scene).await;
+        renew_wide(&app).await;
         let missing = texts(
-            &scene,
+            &app,
             "SELECT kind || ' ' || event_id FROM countersign.outbox_discrepancy",
         )
         .await;
@@ -113,54 +113,54 @@ async fn skip_beside_a_peer() -> (Scene, Billing) {
     });
     assert_eq!(missing.await, ["NOT_CONSUMED paid"]);
     assert_eq!(old.stop().await, Some(0));
-    (scene, billing)
+    (app, billing)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_what_a_replica_skipped_without_waiting() {
-    let (scene, billing) = skip_beside_a_peer().await;
-    scene.edit(NARROW, WIDE);
-    let _new = scene.serve_fast();
-    operate(&scene, "reconciliation repair");
+    let (app, billing) = skip_beside_a_peer().await;
+    app.edit(NARROW, WIDE);
+    let _new = app.serve_fast();
+    operate(&app, "reconciliation repair");
     billing.receives(1).await;
-    becomes_healthy(&scene).await;
+    becomes_healthy(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
-    let (scene, _billing) = skip_beside_a_peer().await;
+    let (app, _billing) = skip_beside_a_peer().await;
     let outage = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min'";
     for (change, open_filters, discrepancies) in [(outage, 2, 1), (EXPIRE, 1, 0)] {
-        sql(&scene, &format!("{AGE}; {change}")).await;
-        renew(&scene, "shop.order.placed").await;
+        sql(&app, &format!("{AGE}; {change}")).await;
+        renew(&app, "shop.order.placed").await;
         rows(
-            &scene,
+            &app,
             "inbox_filter WHERE until_offsets IS NULL",
             open_filters,
         )
         .await;
-        rows(&scene, "outbox_discrepancy", discrepancies).await;
+        rows(&app, "outbox_discrepancy", discrepancies).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, r#"retry-schedule = ["1h"]"#).await;
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, r#"retry-schedule = ["1h"]"#).await;
     billing.respond(|_| 503);
-    scene.edit(NARROW, WIDE);
-    append(&scene, PAID, "paid", "a", "{}").await;
-    scene.append(0..1).await;
-    let new = scene.serve();
-    rows(&scene, "inbox_hold WHERE attempts = 1", 2).await;
+    app.edit(NARROW, WIDE);
+    append(&app, PAID, "paid", "a", "{}").await;
+    app.append(0..1).await;
+    let new = app.serve();
+    rows(&app, "inbox_hold WHERE attempts = 1", 2).await;
     assert_eq!(new.stop().await, Some(0));
 
     billing.respond(|_| 200);
-    sql(&scene, "UPDATE countersign.inbox_hold SET retry_at = now()").await;
-    scene.edit(WIDE, NARROW);
-    let old = scene.serve();
+    sql(&app, "UPDATE countersign.inbox_hold SET retry_at = now()").await;
+    app.edit(WIDE, NARROW);
+    let old = app.serve();
     billing.receives(1).await;
     assert_eq!(old.stop().await, Some(0));
     let retrying = "SELECT event_id FROM countersign.inbox_hold WHERE trouble IS NULL";
-    assert_eq!(texts(&scene, retrying).await, ["paid"]);
+    assert_eq!(texts(&app, retrying).await, ["paid"]);
 }

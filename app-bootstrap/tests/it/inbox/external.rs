@@ -1,7 +1,7 @@
 //! Subscriptions to a topic that other services write.
 
+use crate::app::{LIMIT, TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, recreate, rows, texts};
-use crate::scene::{LIMIT, Scene, eventually};
 use crate::status::shows;
 use crate::wire::consumers::{accept, replay, resolve, wait_for_offset};
 use crate::wire::{alter_topic, assert_fails, sql};
@@ -14,28 +14,28 @@ const OWN_SOURCE: &str = "destination = \"shop-events\"\ncontracts = [\"shop.ord
 
 /// A service whose profile has only a database, brokers and a subscription, with the other team's producer.
 pub(crate) struct Reader {
-    pub(crate) scene: Scene,
+    pub(crate) app: TestApp,
     pub(crate) billing: Billing,
     producer: FutureProducer,
 }
 
 impl Reader {
     pub(crate) async fn new(settings: &str) -> Self {
-        Self::of(Scene::migrated().await, settings).await
+        Self::of(TestApp::migrated().await, settings).await
     }
 
-    pub(crate) async fn of(scene: Scene, settings: &str) -> Self {
-        let billing = Billing::subscribe(&scene, &settings.replace("TOPIC", &scene.topic)).await;
+    pub(crate) async fn of(app: TestApp, settings: &str) -> Self {
+        let billing = Billing::subscribe(&app, &settings.replace("TOPIC", &app.topic)).await;
         // The destination's `topic` line becomes the subscription's.
-        scene.edit("[destinations.shop-events]", "");
-        scene.edit(OWN_SOURCE, "");
-        std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
+        app.edit("[destinations.shop-events]", "");
+        app.edit(OWN_SOURCE, "");
+        std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let producer = rdkafka::ClientConfig::new()
-            .set("bootstrap.servers", &scene.brokers)
+            .set("bootstrap.servers", &app.brokers)
             .create()
             .unwrap();
         Self {
-            scene,
+            app,
             billing,
             producer,
         }
@@ -49,7 +49,7 @@ impl Reader {
                 value: Some(*value),
             })
         };
-        let mut record = FutureRecord::to(&self.scene.topic)
+        let mut record = FutureRecord::to(&self.app.topic)
             .partition(0)
             .key(key)
             .headers(headers.iter().fold(OwnedHeaders::new(), add));
@@ -60,13 +60,13 @@ impl Reader {
     /// Writes `{"n": number}` with a new producer, which knows the topic's current partitions.
     pub(super) async fn send_number(&self, partition: i32, number: u32) {
         let producer: FutureProducer = rdkafka::ClientConfig::new()
-            .set("bootstrap.servers", &self.scene.brokers)
+            .set("bootstrap.servers", &self.app.brokers)
             .create()
             .unwrap();
         let value = json!({ "n": number }).to_string();
         producer
             .send(
-                FutureRecord::to(&self.scene.topic)
+                FutureRecord::to(&self.app.topic)
                     .partition(partition)
                     .key("k")
                     .payload(&value),
@@ -80,8 +80,8 @@ impl Reader {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let reader = Reader::new("id = 'json:/n'\nrecord-bytes = 8192").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
-    alter_topic(scene, &[("max.message.bytes", "500000")]).await;
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    alter_topic(app, &[("max.message.bytes", "500000")]).await;
     let cloud = |source| {
         [
             ("ce_specversion", "1.0"),
@@ -115,10 +115,10 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
             .await;
     }
     reader.send(key, None, &[]).await;
-    scene.run(&["config", "check"]);
-    scene.run(&["prepare"]);
-    let _serving = scene.serve();
-    wait_for_offset(scene, 11).await;
+    app.run(&["config", "check"]);
+    app.run(&["prepare"]);
+    let _serving = app.serve();
+    wait_for_offset(app, 11).await;
     let bodies = bodies.lock().unwrap().clone();
     let payloads: Value = bodies.iter().map(|body| body["payload"].clone()).collect();
     assert_eq!(
@@ -140,7 +140,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     for body in &bodies {
         contracts::decode(body.to_string().as_bytes()).unwrap();
     }
-    shows(scene, &[]).await;
+    shows(app, &[]).await;
 
     let large = json!({ "n": "x".repeat(9_000) }).to_string();
     let held = [
@@ -154,7 +154,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
             .send(reason.as_bytes(), Some(value.as_bytes()), &[])
             .await;
         rows(
-            scene,
+            app,
             &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"),
             1,
         )
@@ -165,22 +165,22 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_held_record_is_delivered_once_its_id_is_set_and_then_the_rule_is_fixed() {
     let reader = Reader::new("id = 'json:/typo'").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     reader.send_number(0, 1).await;
-    let serving = scene.serve();
-    rows(scene, "inbox_hold", 1).await;
+    let serving = app.serve();
+    rows(app, "inbox_hold", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     // This is how 0.1.3 stored the record.
-    sql(scene, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
-    scene.edit("json:/typo", "json:/n");
-    let serving = scene.serve();
-    resolve(scene, "retry", "UNREADABLE").await;
-    rows(scene, "inbox_hold", 0).await;
+    sql(app, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
+    app.edit("json:/typo", "json:/n");
+    let serving = app.serve();
+    resolve(app, "retry", "UNREADABLE").await;
+    rows(app, "inbox_hold", 0).await;
     reader.billing.receives(1).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("json:/n", "offset");
-    scene.serve().logged("`id` cannot change from").await;
+    app.edit("json:/n", "offset");
+    app.serve().logged("`id` cannot change from").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -188,52 +188,48 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     let reader =
         Reader::new("id = 'offset'\ndead-letter-topic = 'TOPIC.dead'\nretry-schedule = ['10ms']")
             .await;
-    let (scene, dead) = (&reader.scene, format!("{}.dead", reader.scene.topic));
-    scene.create_topic(&dead, 1).await;
+    let (app, dead) = (&reader.app, format!("{}.dead", reader.app.topic));
+    app.create_topic(&dead, 1).await;
     let (rejected, mut ids) = tokio::sync::mpsc::unbounded_channel();
     reader.billing.respond(move |body| {
         rejected.send(body["eventId"].clone()).unwrap();
         422
     });
     reader.send_number(3, 1).await;
-    let _serving = scene.serve();
-    crate::wire::read(scene, &dead, 1);
-    rows(scene, "inbox_hold", 0).await;
+    let _serving = app.serve();
+    crate::wire::read(app, &dead, 1);
+    rows(app, "inbox_hold", 0).await;
     let bodies = accept(&reader.billing);
-    replay(scene, &dead, 1).await;
+    replay(app, &dead, 1).await;
     assert_eq!(
         ids.try_recv().unwrap(),
         bodies.lock().unwrap()[0]["eventId"]
     );
 
-    recreate(scene, 6).await;
+    recreate(app, 6).await;
     reader.send_number(3, 1).await;
     reader.billing.receives(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
-    scene.append(0..3).await;
-    crate::wire::wait_until_delivered(&scene).await;
+    let app = TestApp::ready().await;
+    let relay = app.serve();
+    app.append(0..3).await;
+    crate::wire::wait_until_delivered(&app).await;
     assert_eq!(relay.stop().await, Some(0));
-    let billing = Billing::subscribe(&scene, "start = 'latest'").await;
-    scene.edit(OWN_SOURCE, &format!("topic = '{}'", scene.topic));
+    let billing = Billing::subscribe(&app, "start = 'latest'").await;
+    app.edit(OWN_SOURCE, &format!("topic = '{}'", app.topic));
     let bodies = accept(&billing);
-    let _serving = scene.serve_fast();
-    rows(&scene, "inbox_filter", 1).await;
+    let _serving = app.serve_fast();
+    rows(&app, "inbox_filter", 1).await;
     // The inbox loses every event.
-    sql(&scene, "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM countersign.inbox_consumption; RETURN NULL; END';
+    sql(&app, "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM countersign.inbox_consumption; RETURN NULL; END';
                  CREATE TRIGGER lose AFTER INSERT ON countersign.inbox_consumption EXECUTE FUNCTION lose()").await;
-    scene.append(3..4).await;
-    rows(&scene, "outbox_discrepancy", 1).await;
+    app.append(3..4).await;
+    rows(&app, "outbox_discrepancy", 1).await;
     assert_eq!(
-        texts(
-            &scene,
-            "SELECT event_id FROM countersign.outbox_discrepancy"
-        )
-        .await,
+        texts(&app, "SELECT event_id FROM countersign.outbox_discrepancy").await,
         Vec::from_iter(billing.ids())
     );
     assert_eq!(bodies.lock().unwrap()[0]["contractId"], "shop.order.placed");
@@ -242,7 +238,7 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     let reader = Reader::new("id = 'offset'").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     reader.billing.respond(|body| {
         if body["aggregate"]["sequence"] == 0 {
             422
@@ -253,10 +249,10 @@ async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     for key in (b'a'..=b'z').cycle().take(78) {
         reader.send(&[key], Some(b"{}"), &[]).await;
     }
-    let _serving = scene.serve();
-    rows(scene, "inbox_hold", 3).await;
-    resolve(scene, "skip", "HANDLER_FAILED").await;
-    rows(scene, "inbox_consumption", 78).await;
+    let _serving = app.serve();
+    rows(app, "inbox_hold", 3).await;
+    resolve(app, "skip", "HANDLER_FAILED").await;
+    rows(app, "inbox_consumption", 78).await;
     assert_eq!(reader.billing.ids().len(), 77);
 }
 
@@ -273,10 +269,10 @@ async fn a_rust_handler_takes_any_record() {
             .send(b"k", Some(value.as_bytes()), &[("message-id", id)])
             .await;
     }
-    sql(&reader.scene, "CREATE TABLE seen (line text)").await;
+    sql(&reader.app, "CREATE TABLE seen (line text)").await;
     let consumer = Consumer::new(
         "revenue",
-        &sqlx::PgPool::connect_lazy(&reader.scene.url).unwrap(),
+        &sqlx::PgPool::connect_lazy(&reader.app.url).unwrap(),
     )
     .on_any(|mut tx, received: Received<Value>| async move {
         let line = format!("{} {}", received.payload["n"], received.event.contract_id);
@@ -291,14 +287,11 @@ async fn a_rust_handler_takes_any_record() {
             .id("header:message-id")
             .event_type("Paid", "shop.paid"),
     )
-    .subscribe(super::rust_consumer::configuration(&reader.scene))
+    .subscribe(super::rust_consumer::configuration(&reader.app))
     .unwrap();
-    consumer
-        .run(wait_for_offset(&reader.scene, 4))
-        .await
-        .unwrap();
+    consumer.run(wait_for_offset(&reader.app, 4)).await.unwrap();
     assert_eq!(
-        texts(&reader.scene, "TABLE seen ORDER BY 1").await,
+        texts(&reader.app, "TABLE seen ORDER BY 1").await,
         ["1 shop.paid", "2 external.record", "3 external.record"]
     );
 }
@@ -312,7 +305,7 @@ async fn rejects_invalid_settings() {
         "a time with a zone",
         "not allowed with `destination`",
     ] {
-        assert_fails(&reader.scene, &["config", "check"], expected);
+        assert_fails(&reader.app, &["config", "check"], expected);
     }
 }
 
@@ -321,19 +314,19 @@ async fn needs_only_a_principal_that_can_read() {
     use testkit::kafka::brokers::{Brokers, Door, USERS};
     use testkit::kafka::rights::{Operation, grant, grant_group};
     let (brokers, _turn) = Brokers::exclusive().await;
-    let scene = Scene::at(brokers.addresses(Door::Plain).join(",")).await;
-    scene.run(&["migrate"]);
-    let reader = Reader::of(scene, "id = 'json:/n'\nstart = 'latest'").await;
-    let (scene, (user, password)) = (&reader.scene, USERS[0]);
+    let app = TestApp::at(brokers.addresses(Door::Plain).join(",")).await;
+    app.run(&["migrate"]);
+    let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
+    let (app, (user, password)) = (&reader.app, USERS[0]);
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
-    grant_group(brokers.controller(), user, &texts(scene, group).await[0]);
-    grant(brokers.controller(), user, &scene.topic, &[Operation::Read]);
+    grant_group(brokers.controller(), user, &texts(app, group).await[0]);
+    grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
     let [plain, safe] =
         [Door::Plain, Door::Safe].map(|door| brokers.addresses(door).join("\", \""));
-    scene.edit(&plain, &safe);
-    let ca = scene.path().join("ca.pem");
+    app.edit(&plain, &safe);
+    let ca = app.path().join("ca.pem");
     std::fs::write(&ca, &brokers.authority.pem).unwrap();
-    scene.edit(
+    app.edit(
         "[kafka]",
         &format!(
             "[kafka]\nusername = '{user}'\npassword = '{password}'\nca = 'secret://file{}'",
@@ -341,15 +334,15 @@ async fn needs_only_a_principal_that_can_read() {
         ),
     );
 
-    let _serving = scene.serve_fast();
-    rows(scene, "inbox_filter", 1).await;
+    let _serving = app.serve_fast();
+    rows(app, "inbox_filter", 1).await;
     reader.send_number(0, 1).await;
     reader.billing.receives(1).await;
-    scene.run(&["preflight"]);
+    app.run(&["preflight"]);
     // Without DescribeConfigs, the inbox cannot tell when an id may be deleted.
-    shows(scene, &["INBOX_KEEPS_ALL"]).await;
+    shows(app, &["INBOX_KEEPS_ALL"]).await;
     eventually("the process is ready", async || {
-        scene.output(&["describe"]).status.success().then_some(())
+        app.output(&["describe"]).status.success().then_some(())
     })
     .await;
 }

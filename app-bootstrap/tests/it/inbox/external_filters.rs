@@ -19,7 +19,7 @@ type Case<'a> = (&'a str, &'a [(&'a str, &'a str)], Outcome);
 
 async fn check(settings: &str, cases: &[Case<'_>]) {
     let reader = Reader::new(&format!("id = 'offset'\n{settings}")).await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     for (offset, (value, headers, _)) in cases.iter().enumerate() {
         reader
             .send(
@@ -29,10 +29,10 @@ async fn check(settings: &str, cases: &[Case<'_>]) {
             )
             .await;
     }
-    let _serving = scene.serve();
-    wait_for_offset(scene, cases.len()).await;
+    let _serving = app.serve();
+    wait_for_offset(app, cases.len()).await;
     let held = texts(
-        scene,
+        app,
         "SELECT record_offset::text FROM countersign.inbox_hold",
     )
     .await;

@@ -1,8 +1,8 @@
 //! The headers, attributes and trace context that a receiver gets with a record.
 
 use super::external::Reader;
+use crate::app::TestApp;
 use crate::inbox::topics::fixture::{Billing, rows};
-use crate::scene::Scene;
 use crate::wire::consumers::{resolve, wait_for_offset};
 use crate::wire::{assert_fails, configure};
 use countersign_consumer::{Consumer, Mapping, Received};
@@ -83,8 +83,8 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
         ("countersign-schema-type", "forged"),
     ];
     reader.send(b"k", Some(b"{}"), &dropped).await;
-    let _serving = reader.scene.serve();
-    wait_for_offset(&reader.scene, 3).await;
+    let _serving = reader.app.serve();
+    wait_for_offset(&reader.app, 3).await;
     assert_eq!(
         requests("payload").1,
         json!([standard_metadata("1"), standard_metadata("2"), null])
@@ -95,7 +95,7 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
 async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     let reader =
         Reader::new("id = 'offset'\nforward-headers = ['note', 'X-Tenant', 'ce_region']").await;
-    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
+    let (app, requests) = (&reader.app, record_requests(&reader.billing));
     // The other records are stored behind this one.
     reader.send(b"k", Some(b"<a/>"), &[]).await;
     send_cloud_events(&reader).await;
@@ -104,9 +104,9 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
             .send(b"k", Some(b"{}"), &[("note", note), ("X-Tenant", "")])
             .await;
     }
-    let _serving = scene.serve();
-    rows(scene, "inbox_hold", 5).await;
-    resolve(scene, "skip", "UNREADABLE").await;
+    let _serving = app.serve();
+    rows(app, "inbox_hold", 5).await;
+    resolve(app, "skip", "UNREADABLE").await;
     reader.billing.receives(4).await;
     let [binary, structured] = ["1", "2"].map(|id| {
         let mut metadata = standard_metadata(id);
@@ -124,15 +124,15 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "headers = { region = 'eu' }");
-    scene.prepare();
-    let billing = Billing::subscribe(&scene, "forward-headers = ['region']").await;
+    let app = TestApp::migrated().await;
+    configure(&app, "headers = { region = 'eu' }");
+    app.prepare();
+    let billing = Billing::subscribe(&app, "forward-headers = ['region']").await;
     let requests = record_requests(&billing);
-    scene.append(0..1).await;
-    let _serving = scene.serve();
+    app.append(0..1).await;
+    let _serving = app.serve();
     rows(
-        &scene,
+        &app,
         "inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)",
         1,
     )
@@ -143,17 +143,17 @@ async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rust_handler_reads_the_metadata() {
     let reader = Reader::new("").await;
-    let (scene, (sender, events)) = (&reader.scene, std::sync::mpsc::channel());
+    let (app, (sender, events)) = (&reader.app, std::sync::mpsc::channel());
     send_cloud_events(&reader).await;
-    let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+    let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
         .handle_any(async move |_, received: Received<Value>| {
             sender.send(received.event).unwrap();
             Ok(())
         })
         .mapping(Mapping::default().forward_header("X-Tenant"))
-        .subscribe(super::rust_consumer::configuration(scene))
+        .subscribe(super::rust_consumer::configuration(app))
         .unwrap();
-    consumer.run(wait_for_offset(scene, 2)).await.unwrap();
+    consumer.run(wait_for_offset(app, 2)).await.unwrap();
     for id in ["1", "2"] {
         let event = events.try_recv().unwrap();
         assert_eq!(event.header("X-Tenant").unwrap(), b"acme");
@@ -177,9 +177,9 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
             "remove one setting",
         ),
     ] {
-        reader.scene.edit("# setting", setting);
-        assert_fails(&reader.scene, &["config", "check"], expected);
-        reader.scene.edit(setting, "# setting");
+        reader.app.edit("# setting", setting);
+        assert_fails(&reader.app, &["config", "check"], expected);
+        reader.app.edit(setting, "# setting");
     }
 }
 
@@ -195,8 +195,8 @@ async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
         ("c-d", &long),
     ];
     reader.send(b"k", Some(b"{}"), &headers).await;
-    let _serving = reader.scene.serve();
-    crate::wire::consumers::wait_for_offset(&reader.scene, 1).await;
+    let _serving = reader.app.serve();
+    crate::wire::consumers::wait_for_offset(&reader.app, 1).await;
     let expected = json!([{
         "countersign-header-big_one": long, "countersign-header-a.b": "dot",
         "countersign-header-a-b": "hyphen", "countersign-header-c-d": long,

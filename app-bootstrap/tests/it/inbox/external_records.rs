@@ -28,7 +28,7 @@ fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
     let reader = Reader::new(PAID).await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     for (id, header) in [
         ("1", ("type", "json")),
         ("2", ("eventType", "v2")),
@@ -49,8 +49,8 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
             &[("id", "e-6")],
         )
         .await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 6).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 6).await;
     let (paid, refunded) = ("payment.paid", "payment.refunded");
     assert_eq!(
         fields(&bodies, "contractId"),
@@ -60,10 +60,9 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
         fields(&bodies, "payload"),
         json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n })))
     );
-    listed(scene, json!({ "filtered": 1, "stored": 0 })).await;
+    listed(app, json!({ "filtered": 1, "stored": 0 })).await;
     assert!(
-        scene
-            .run(&["subscriptions", "list"])
+        app.run(&["subscriptions", "list"])
             .contains("filtered out: 1")
     );
 }
@@ -71,7 +70,7 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     let reader = Reader::new("id = 'json:/id'").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     for pair in 0..10 {
         for key in ["a", "b"] {
             let value = json!({ "id": pair, "key": key }).to_string();
@@ -84,16 +83,16 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
                 .await;
         }
     }
-    let _serving = scene.serve();
-    wait_for_offset(scene, 20).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 20).await;
     assert_eq!(bodies.lock().unwrap().len(), 10);
-    rows(scene, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
+    rows(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
     let reader = Reader::new("id = 'offset'\nretry-schedule = ['10ms']").await;
-    let (scene, shown) = (&reader.scene, Arc::new(Mutex::new(Vec::new())));
+    let (app, shown) = (&reader.app, Arc::new(Mutex::new(Vec::new())));
     let noted = Arc::clone(&shown);
     reader.billing.respond(move |body| {
         noted.lock().unwrap().push(body.clone());
@@ -109,9 +108,9 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
         let value = json!({ "secret": format!("private-{number}") }).to_string();
         reader.send(key, Some(value.as_bytes()), &[]).await;
     }
-    let _serving = scene.serve();
-    rows(scene, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
-    let other_type = erase(scene, "--aggregate text --aggregate-type order").await;
+    let _serving = app.serve();
+    rows(app, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
+    let other_type = erase(app, "--aggregate text --aggregate-type order").await;
     assert_eq!(other_type["erased"]["heldRecords"], 0);
     for (number, option) in [(0, ""), (1, ""), (2, ""), (3, " --aggregate-type external")] {
         let (secret, shown) = (format!("private-{number}"), shown.lock().unwrap().clone());
@@ -119,44 +118,44 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
             .iter()
             .find(|body| body["payload"]["secret"] == secret);
         let aggregate = body.unwrap()["aggregate"]["id"].as_str().unwrap();
-        let result = erase(scene, &format!("--aggregate {aggregate}{option}")).await;
+        let result = erase(app, &format!("--aggregate {aggregate}{option}")).await;
         assert_eq!(result["erased"]["heldRecords"], 1, "{aggregate}");
-        assert!(!dump_contains(scene, &secret));
+        assert!(!dump_contains(app, &secret));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     let reader = Reader::new("id = 'json:/n'").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     let update =
         async |value: Option<&[u8]>| reader.send(b"k", value, &[("id", "customer-7")]).await;
     update(Some(br#"{"n": 1}"#)).await;
     update(Some(br#"{"n": 2}"#)).await;
-    let serving = scene.serve();
-    rows(scene, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
+    let serving = app.serve();
+    rows(app, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("id = 'json:/n'", "id = 'json:/n'\nid-header = 'ignore'");
-    let serving = scene.serve();
-    resolve(scene, "retry", "IDENTITY_COLLISION").await;
+    app.edit("id = 'json:/n'", "id = 'json:/n'\nid-header = 'ignore'");
+    let serving = app.serve();
+    resolve(app, "retry", "IDENTITY_COLLISION").await;
     for value in [None, Some(&br#"{"n": 3}"#[..]), None] {
         update(value).await;
     }
     reader.billing.receives(5).await;
     let ids = fields(&bodies, "eventId");
     assert_eq!([&ids[0], &ids[1], &ids[3]], ["customer-7", "2", "3"]);
-    rows(scene, "inbox_hold", 0).await;
+    rows(app, "inbox_hold", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("id-header = 'ignore'", "");
-    scene.serve().logged("`id-header` cannot change").await;
+    app.edit("id-header = 'ignore'", "");
+    app.serve().logged("`id-header` cannot change").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     let reader = Reader::new("id = 'offset'\ncontracts = ['external.record']").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     reader
         .send(b"k", Some(br#"{"text": "a\u0000b"}"#), &[])
         .await;
@@ -169,35 +168,35 @@ async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
         .await;
     // The subscription does not list `external.tombstone`.
     reader.send(b"k", None, &[]).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 4).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 4).await;
     assert_eq!(
         fields(&bodies, "payload"),
         json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }])
     );
-    rows(scene, "inbox_hold", 0).await;
+    rows(app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it() {
     let reader = Reader::new("id = 'json:/typo'").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     reader.send(b"a", None, &[]).await;
     reader.send(b"b", Some(b"{}"), &[("id", "e-1")]).await;
     reader.send_number(0, 7).await;
-    let serving = scene.serve();
-    wait_for_offset(scene, 3).await;
+    let serving = app.serve();
+    wait_for_offset(app, 3).await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.edit("json:/typo", "json:/n");
-    let _serving = scene.serve();
-    resolve(scene, "retry", "UNREADABLE").await;
+    app.edit("json:/typo", "json:/n");
+    let _serving = app.serve();
+    resolve(app, "retry", "UNREADABLE").await;
     reader.billing.receives(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
     let reader = Reader::new("start = 'earliest'").await;
-    let (scene, mut previous) = (&reader.scene, "'earliest'");
+    let (app, mut previous) = (&reader.app, "'earliest'");
     for (written, shown) in [
         ("2026-03-04T05:06:07Z", "2026-03-04T05:06:07Z"),
         ("2026-03-04 05:06:07+01:00", "2026-03-04T05:06:07+01:00"),
@@ -207,13 +206,13 @@ async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
             "2026-03-04T05:06:07.123456-03:30",
         ),
     ] {
-        scene.edit(previous, written);
-        assert!(scene.run(&["config", "show"]).contains(shown), "{written}");
+        app.edit(previous, written);
+        assert!(app.run(&["config", "show"]).contains(shown), "{written}");
         previous = written;
     }
     for local in ["2026-03-04T05:06:07", "'2026-03-04 05:06:07'"] {
-        scene.edit(previous, local);
-        crate::wire::assert_fails(scene, &["config", "check"], "a time with a zone");
+        app.edit(previous, local);
+        crate::wire::assert_fails(app, &["config", "check"], "a time with a zone");
         previous = local;
     }
 }

@@ -10,88 +10,88 @@ use serde_json::json;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_processs_last_lag_is_not_healthy() {
     let reader = Reader::new("id = 'json:/n'").await;
-    let scene = &reader.scene;
-    let mut serving = scene.serve();
-    rows(scene, "inbox_partition WHERE end_offset = 0", 6).await;
-    shows(scene, &[]).await;
+    let app = &reader.app;
+    let mut serving = app.serve();
+    rows(app, "inbox_partition WHERE end_offset = 0", 6).await;
+    shows(app, &[]).await;
     serving.kill();
     reader.send_number(0, 1).await;
     let age = "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '61 s'";
-    sql(scene, age).await;
-    let status = shows(scene, &["SUBSCRIPTION_UNSERVED"]).await.to_string();
+    sql(app, age).await;
+    let status = shows(app, &["SUBSCRIPTION_UNSERVED"]).await.to_string();
     assert!(status.contains("lag is unknown"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn latest_reads_a_topic_that_was_missing_from_its_start() {
     let reader = Reader::new("id = 'json:/n'\nstart = 'latest'").await;
-    let scene = &reader.scene;
-    scene.kafka().delete().await;
-    let serving = scene.serve();
+    let app = &reader.app;
+    app.kafka().delete().await;
+    let serving = app.serve();
     serving.logged("CONSUMER_WAITS").await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.create_topic(&scene.topic, 2).await;
+    app.create_topic(&app.topic, 2).await;
     reader.send_number(1, 1).await;
-    let _serving = scene.serve();
+    let _serving = app.serve();
     reader.billing.receives(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn latest_still_skips_the_history_after_a_misspelled_topic_is_corrected() {
     let reader = Reader::new("id = 'json:/n'\nstart = 'latest'").await;
-    let (scene, typo) = (&reader.scene, format!("{}.typo", reader.scene.topic));
+    let (app, typo) = (&reader.app, format!("{}.typo", reader.app.topic));
     reader.send_number(0, 1).await;
-    scene.edit(&scene.topic, &typo);
-    scene.serve().logged("CONSUMER_WAITS").await;
-    scene.edit(&typo, &scene.topic);
-    let _serving = scene.serve();
-    rows(scene, "inbox_subscription", 1).await;
+    app.edit(&app.topic, &typo);
+    app.serve().logged("CONSUMER_WAITS").await;
+    app.edit(&typo, &app.topic);
+    let _serving = app.serve();
+    rows(app, "inbox_subscription", 1).await;
     reader.send_number(0, 2).await;
-    wait_for_offset(scene, 2).await;
+    wait_for_offset(app, 2).await;
     assert_eq!(Vec::from_iter(reader.billing.ids()), ["2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_records_that_an_added_partition_lost_unread() {
     let reader = Reader::new("id = 'json:/n'").await;
-    let scene = &reader.scene;
-    let serving = scene.serve();
-    rows(scene, "inbox_partition", 6).await;
+    let app = &reader.app;
+    let serving = app.serve();
+    rows(app, "inbox_partition", 6).await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.kafka().grow(7).await;
+    app.kafka().grow(7).await;
     for number in 0..5 {
         reader.send_number(6, number).await;
     }
-    scene.kafka().delete_before(6, 4).await;
-    let _serving = scene.serve();
-    listed(scene, json!({ "state": "LOG_TRUNCATED" })).await;
-    operate(scene, "subscriptions reset billing");
+    app.kafka().delete_before(6, 4).await;
+    let _serving = app.serve();
+    listed(app, json!({ "state": "LOG_TRUNCATED" })).await;
+    operate(app, "subscriptions reset billing");
     reader.billing.receives(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_id_is_forgotten_only_below_the_checkpoint_of_the_cleanup() {
     let reader = Reader::new("id = 'offset'").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     reader.send_number(0, 1).await;
-    let serving = scene.serve();
-    wait_for_offset(scene, 1).await;
+    let serving = app.serve();
+    wait_for_offset(app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
     let age = "UPDATE countersign.inbox_consumption SET applied_at = now() - interval '1 year'";
-    sql(scene, age).await;
-    let serving = scene.serve();
-    rows(scene, "inbox_forgotten", 1).await;
+    sql(app, age).await;
+    let serving = app.serve();
+    rows(app, "inbox_forgotten", 1).await;
     // Every record's timestamp is now older than the cleanup's limit.
     let limit = "UPDATE countersign.inbox_forgotten SET before = now() + interval '1 day'";
-    sql(scene, limit).await;
+    sql(app, limit).await;
     reader.send_number(0, 2).await;
     reader.billing.receives(2).await;
-    wait_for_offset(scene, 2).await;
+    wait_for_offset(app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
 
     let rewind = "UPDATE countersign.inbox_partition SET next_offset = 0";
-    sql(scene, rewind).await;
-    let _serving = scene.serve();
+    sql(app, rewind).await;
+    let _serving = app.serve();
     let held = "inbox_hold WHERE trouble = 'FORGOTTEN' AND record_offset = 0";
-    rows(scene, held, 1).await;
+    rows(app, held, 1).await;
 }

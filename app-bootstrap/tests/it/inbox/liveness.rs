@@ -1,9 +1,9 @@
 //! A subscription strands no event that its receiver would accept, and its status tells the truth meanwhile.
 
 use super::topics::fixture::{listed, operate, rows, texts};
+use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::receiver::{Receiver, append};
-use crate::scene::{Scene, eventually};
 use crate::status::{shows, status};
 use crate::wire::sql;
 use serde_json::{Value, json};
@@ -14,31 +14,31 @@ use testkit::service::billing::REASON;
 
 const REJECTED: &str = "422 Unprocessable Content";
 
-async fn subscribed(settings: &str) -> (Scene, Arc<Receiver>) {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    use_least_privilege(&scene).await;
-    receiver.subscribe(&scene, "billing", settings);
-    (scene, receiver)
+async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&app).await;
+    receiver.subscribe(&app, "billing", settings);
+    (app, receiver)
 }
 
-fn first_retrying(scene: &Scene) -> String {
-    let list = scene.run(&["--json", "inbox", "list", "--retrying"]);
+fn first_retrying(app: &TestApp) -> String {
+    let list = app.run(&["--json", "inbox", "list", "--retrying"]);
     let first: Value = serde_json::from_str(list.lines().next().unwrap()).unwrap();
     first["record"].as_str().unwrap().to_owned()
 }
 
-async fn status_says(scene: &Scene, text: &str) {
+async fn status_says(app: &TestApp, text: &str) {
     eventually(text, async || {
-        status(scene).to_string().contains(text).then_some(())
+        status(app).to_string().contains(text).then_some(())
     })
     .await;
 }
 
 /// Five aggregates, each with a poison message and then ten good events.
-async fn five_rejections(scene: &Scene, receiver: &Receiver) {
-    append(scene, "order", 5, 5).await;
+async fn five_rejections(app: &TestApp, receiver: &Receiver) {
+    append(app, "order", 5, 5).await;
     let poison = texts(
-        scene,
+        app,
         "SELECT aggregate_sequence::text FROM countersign.outbox_event",
     )
     .await;
@@ -49,49 +49,49 @@ async fn five_rejections(scene: &Scene, receiver: &Receiver) {
             "200 OK"
         }
     });
-    append(scene, "order", 50, 5).await;
+    append(app, "order", 50, 5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
-    let (scene, receiver) = subscribed("dead-letter-topic = 'DEAD'").await;
-    let topic = format!("{}.dead", scene.topic);
-    scene.create_topic(&topic, 1).await;
-    scene.edit("'DEAD'", &format!("'{topic}'"));
-    five_rejections(&scene, &receiver).await;
-    let serving = scene.serve_fast();
+    let (app, receiver) = subscribed("dead-letter-topic = 'DEAD'").await;
+    let topic = format!("{}.dead", app.topic);
+    app.create_topic(&topic, 1).await;
+    app.edit("'DEAD'", &format!("'{topic}'"));
+    five_rejections(&app, &receiver).await;
+    let serving = app.serve_fast();
     serving.logged("the circuit breaker is open").await;
     receiver.accepts(50).await;
     receiver.assert_each_once_in_order();
-    rows(&scene, "inbox_dead_letter", 5).await;
-    shows(&scene, &["DEAD_LETTER"]).await;
+    rows(&app, "inbox_dead_letter", 5).await;
+    shows(&app, &["DEAD_LETTER"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_for_five_poison_messages_names_the_way_out() {
-    let (scene, receiver) = subscribed("").await;
-    five_rejections(&scene, &receiver).await;
-    let _serving = scene.serve_fast();
-    status_says(&scene, "countersign inbox skip").await;
+    let (app, receiver) = subscribed("").await;
+    five_rejections(&app, &receiver).await;
+    let _serving = app.serve_fast();
+    status_says(&app, "countersign inbox skip").await;
     operate(
-        &scene,
-        &format!("inbox skip {} --approval CHG-1", first_retrying(&scene)),
+        &app,
+        &format!("inbox skip {} --approval CHG-1", first_retrying(&app)),
     );
     receiver.accepts(10).await;
-    listed(&scene, json!({"state": "ACTIVE", "held": 4})).await;
+    listed(&app, json!({"state": "ACTIVE", "held": 4})).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let receiver = Receiver::start(Duration::from_millis(200));
-    let scene = backlog::scene(1, &[receiver.address], "", "").await;
+    let app = backlog::app(1, &[receiver.address], "", "").await;
     Backlog {
         keys: 1,
         ..Backlog::new("busy", 0..1, 1_500)
     }
-    .write(&scene);
-    Backlog::new("other", 0..1, 20).write(&scene);
-    let _serving = scene.serve();
+    .write(&app);
+    Backlog::new("other", 0..1, 20).write(&app);
+    let _serving = app.serve();
     let count = |prefix: &str| {
         receiver
             .requests()
@@ -109,7 +109,7 @@ async fn other_keys_pass_the_backlog_of_a_busy_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn widespread_rejections_page_until_the_records_are_retried() {
-    let (scene, receiver) = subscribed("").await;
+    let (app, receiver) = subscribed("").await;
     receiver.answer(|key, _| {
         if key.starts_with("bad") {
             REJECTED
@@ -117,22 +117,22 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
             "200 OK"
         }
     });
-    let _serving = scene.serve_fast();
+    let _serving = app.serve_fast();
     // Successes in between keep the circuit breaker closed.
     for round in 1..=5 {
-        append(&scene, &format!("bad{round}"), 3, 3).await;
-        rows(&scene, "inbox_hold", 3 * round).await;
-        append(&scene, &format!("good{round}"), 6, 6).await;
-        rows(&scene, "inbox_consumption", 6 * round).await;
+        append(&app, &format!("bad{round}"), 3, 3).await;
+        rows(&app, "inbox_hold", 3 * round).await;
+        append(&app, &format!("good{round}"), 6, 6).await;
+        rows(&app, "inbox_consumption", 6 * round).await;
     }
-    listed(&scene, json!({"held": 15})).await;
-    shows(&scene, &["RECORDS_HELD"]).await;
+    listed(&app, json!({"held": 15})).await;
+    shows(&app, &["RECORDS_HELD"]).await;
 
     let earlier = "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '20 minutes',
                           failures = jsonb_set(failures, '{0,at}', to_jsonb((failures #>> '{0,at}')::timestamptz - interval '20 minutes'));
                    UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '20 minutes'";
-    sql(&scene, earlier).await;
-    let page = status(&scene)["problems"][0].clone();
+    sql(&app, earlier).await;
+    let page = status(&app)["problems"][0].clone();
     assert_eq!(
         [&page["code"], &page["severity"]],
         ["SUBSCRIPTION_FAILING", "page"]
@@ -144,61 +144,61 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     );
 
     receiver.answer(|_, _| "200 OK");
-    operate(&scene, &format!("{remedy} --no-input"));
+    operate(&app, &format!("{remedy} --no-input"));
     receiver.accepts(45).await;
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_page_for_a_dropped_connection_ends_with_its_record() {
-    let (scene, receiver) = subscribed("retry-schedule = ['10h']").await;
+    let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|_, _| Receiver::DROP);
-    append(&scene, "order", 1, 1).await;
-    let _serving = scene.serve_fast();
-    listed(&scene, json!({"state": "STALLED", "retrying": 1})).await;
-    status_says(&scene, "without a response").await;
-    let record = first_retrying(&scene);
-    operate(&scene, &format!("inbox hold {record}"));
-    operate(&scene, &format!("inbox skip {record} --approval CHG-1"));
-    shows(&scene, &[]).await;
+    append(&app, "order", 1, 1).await;
+    let _serving = app.serve_fast();
+    listed(&app, json!({"state": "STALLED", "retrying": 1})).await;
+    status_says(&app, "without a response").await;
+    let record = first_retrying(&app);
+    operate(&app, &format!("inbox hold {record}"));
+    operate(&app, &format!("inbox skip {record} --approval CHG-1"));
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
-    let (scene, receiver) = subscribed("retry-schedule = ['10h']").await;
+    let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|_, _| "500 Broken");
-    append(&scene, "order", 2, 1).await;
-    let _serving = scene.serve_fast();
-    rows(&scene, "inbox_hold", 2).await;
-    let record = first_retrying(&scene);
-    operate(&scene, &format!("inbox hold {record}"));
-    operate(&scene, &format!("inbox retry {record}"));
-    rows(&scene, "inbox_hold WHERE released AND retry_at > now()", 1).await;
+    append(&app, "order", 2, 1).await;
+    let _serving = app.serve_fast();
+    rows(&app, "inbox_hold", 2).await;
+    let record = first_retrying(&app);
+    operate(&app, &format!("inbox hold {record}"));
+    operate(&app, &format!("inbox retry {record}"));
+    rows(&app, "inbox_hold WHERE released AND retry_at > now()", 1).await;
 
-    let status = shows(&scene, &["RECORDS_HELD"]).await;
+    let status = shows(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
     assert_eq!(
         [&counts["held"], &counts["retrying"], &counts["stored"]],
         [1, 0, 2]
     );
-    scene.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
-    rows(&scene, "inbox_bulk_item", 0).await;
+    app.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
+    rows(&app, "inbox_bulk_item", 0).await;
 
     receiver.answer(|_, _| "200 OK");
-    operate(&scene, "inbox retry --all --no-input");
+    operate(&app, "inbox retry --all --no-input");
     receiver.accepts(2).await;
     receiver.assert_each_once_in_order();
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivery_resumes_beside_a_probe_that_hangs() {
-    let (scene, receiver) = subscribed("timeout = '15m'\nconcurrency = 90").await;
+    let (app, receiver) = subscribed("timeout = '15m'\nconcurrency = 90").await;
     receiver.answer(|_, _| "503 Unavailable");
-    append(&scene, "order", 8, 8).await;
-    let serving = scene.serve_fast();
+    append(&app, "order", 8, 8).await;
+    let serving = app.serve_fast();
     serving.logged("the circuit breaker is open").await;
-    rows(&scene, "inbox_hold", 8).await;
+    rows(&app, "inbox_hold", 8).await;
     let hung = {
         let requests = receiver.requests();
         let next = requests.len();

@@ -1,10 +1,10 @@
 //! Subscriptions whose backlog is much larger than their memory budget, and the cost of idle ones.
 
+use crate::app::TestApp;
 use crate::receiver::Receiver;
-use crate::scene::Scene;
 use crate::status::shows;
 use std::time::Duration;
-use testkit::service::backlog::{Backlog, database_load, scene};
+use testkit::service::backlog::{Backlog, app, database_load};
 use testkit::service::billing::{rows, texts};
 
 /// About 100 records.
@@ -25,24 +25,24 @@ fn rejecting_bad_keys() -> std::sync::Arc<Receiver> {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
     let receiver = Receiver::start(Duration::ZERO);
-    let scene = scene(12, &[receiver.address], SMALL_BUDGET, "timeout = '1m'").await;
+    let app = app(12, &[receiver.address], SMALL_BUDGET, "timeout = '1m'").await;
     receiver.stalled.send_replace(true);
     Backlog {
         keys: 2,
         ..Backlog::new("key", 0..12, 50)
     }
-    .write(&scene);
-    let serving = scene.serve_with(
+    .write(&app);
+    let serving = app.serve_with(
         "countersign.toml",
         &[("RUST_LOG", "info,inbound_messaging_kafka::memory=debug")],
     );
     serving.logged("rewinding a stuck partition").await;
     receiver.stalled.send_replace(false);
-    rows(&scene, "inbox_partition WHERE next_offset = 50", 12).await;
+    rows(&app, "inbox_partition WHERE next_offset = 50", 12).await;
     receiver.assert_each_once_in_order();
     assert_eq!(receiver.requests().len(), 600);
 
-    let report = scene.run(&["preflight"]);
+    let report = app.run(&["preflight"]);
     assert!(
         report.contains("? kafka.consumer-memory: each subscription's share is 500000 bytes"),
         "{report}"
@@ -59,14 +59,14 @@ async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
             "200 OK"
         }
     });
-    let scene = scene(6, &[receiver.address], "consumer-memory = 1024", "").await;
+    let app = app(6, &[receiver.address], "consumer-memory = 1024", "").await;
     Backlog {
         keys: 1,
         bytes: 200_000,
         ..Backlog::new("key", 0..6, 3)
     }
-    .write(&scene);
-    let _serving = scene.serve();
+    .write(&app);
+    let _serving = app.serve();
     receiver.accepts(18).await;
     receiver.assert_each_once_in_order();
 }
@@ -74,36 +74,36 @@ async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
 #[tokio::test(flavor = "multi_thread")]
 async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
     let receiver = rejecting_bad_keys();
-    let scene = scene(1, &[receiver.address], SMALL_BUDGET, "").await;
+    let app = app(1, &[receiver.address], SMALL_BUDGET, "").await;
     Backlog {
         keys: 200,
         ..Backlog::new("bad", 0..1, 200)
     }
-    .write(&scene);
-    Backlog::new("good", 0..1, 30).write(&scene);
-    let _serving = scene.serve();
+    .write(&app);
+    Backlog::new("good", 0..1, 30).write(&app);
+    let _serving = app.serve();
     receiver.accepts(30).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_receiver_with_sixty_partitions_pages_nobody() {
     let receiver = Receiver::start(Duration::ZERO);
-    let scene = scene(
+    let app = app(
         60,
         &[receiver.address],
         SMALL_BUDGET,
         "rate-limit = 10\ntimeout = '2s'",
     )
     .await;
-    Backlog::new("key", 0..60, 100).write(&scene);
+    Backlog::new("key", 0..60, 100).write(&app);
     let variables = [
-        Scene::SHORT_INTERVALS,
+        TestApp::SHORT_INTERVALS,
         ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "8000"),
     ];
-    let serving = scene.serve_with("countersign.toml", &variables);
+    let serving = app.serve_with("countersign.toml", &variables);
     receiver.accepts(200).await;
     let unread = texts(
-        &scene,
+        &app,
         "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0",
     )
     .await;
@@ -112,13 +112,13 @@ async fn a_slow_receiver_with_sixty_partitions_pages_nobody() {
         "no partition has waited for longer than the stall limit"
     );
     assert_eq!(serving.complaints(), "");
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn raises_the_soft_limit_of_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let limit = getrlimit(Resource::Nofile);
     setrlimit(
         Resource::Nofile,
@@ -128,7 +128,7 @@ async fn raises_the_soft_limit_of_open_files() {
         },
     )
     .unwrap();
-    let serving = scene.serve();
+    let serving = app.serve();
     setrlimit(Resource::Nofile, limit).unwrap();
     serving.logged("relay started").await;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", serving.id())).unwrap();
@@ -145,16 +145,16 @@ async fn raises_the_soft_limit_of_open_files() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_subscriptions_share_one_query_and_one_inspector() {
     let receiver = Receiver::start(Duration::ZERO);
-    let scene = scene(30, &[receiver.address; 10], "", "").await;
-    let serving = scene.serve();
-    rows(&scene, "inbox_partition WHERE end_offset = 0", 300).await;
+    let app = app(30, &[receiver.address; 10], "", "").await;
+    let serving = app.serve();
+    rows(&app, "inbox_partition WHERE end_offset = 0", 300).await;
     // Without the heartbeat, each partition would add one.
-    crate::scene::eventually("few transactions once the start is over", async || {
-        let [transactions, _] = database_load(&scene, Duration::from_secs(10)).await;
+    crate::app::eventually("few transactions once the start is over", async || {
+        let [transactions, _] = database_load(&app, Duration::from_secs(10)).await;
         (transactions < 30.0).then_some(())
     })
     .await;
-    crate::scene::eventually(
+    crate::app::eventually(
         "a client for each subscription, and one for all",
         async || {
             let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();

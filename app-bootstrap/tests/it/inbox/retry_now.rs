@@ -1,30 +1,30 @@
 //! An operator ends the backoff of records after their receiver was fixed.
 
 use super::topics::fixture::{Billing, REASON, audited, operate, rows};
+use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::operator::actions::door;
 use crate::receiver::append;
 use crate::relay::scale::look;
-use crate::scene::Scene;
 use crate::wire::sql;
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_one_record_and_then_the_subscription_in_key_order() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let billing = Billing::subscribe(&scene, r#"retry-schedule = ["10h"]"#).await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let billing = Billing::subscribe(&app, r#"retry-schedule = ["10h"]"#).await;
     billing.respond(|_| 503);
-    append(&scene, "order", 9, 3).await;
-    let serving = scene.serve();
-    rows(&scene, "inbox_hold", 9).await;
+    append(&app, "order", 9, 3).await;
+    let serving = app.serve();
+    rows(&app, "inbox_hold", 9).await;
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.inbox_hold SET stored_at = now() - interval '3 hours'",
     )
     .await;
 
-    let status = String::from_utf8(scene.output(&["status"]).stdout).unwrap();
+    let status = String::from_utf8(app.output(&["status"]).stdout).unwrap();
     let line = status
         .lines()
         .find(|line| line.starts_with("billing"))
@@ -37,26 +37,26 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     assert!(look(&server, form).contains("value=\"billing\""));
 
     // A premature retry does not use up the last attempt.
-    operate(&scene, "subscriptions retry billing");
+    operate(&app, "subscriptions retry billing");
     let failed_again = "inbox_hold WHERE jsonb_array_length(failures) = 2 AND trouble IS NULL AND retry_at > now() + interval '9 hours'";
-    rows(&scene, failed_again, 3).await;
+    rows(&app, failed_again, 3).await;
 
     billing.respond(|_| 200);
-    let retrying = scene.run(&["--json", "inbox", "list", "--retrying"]);
+    let retrying = app.run(&["--json", "inbox", "list", "--retrying"]);
     let first: Value = serde_json::from_str(retrying.lines().next().unwrap()).unwrap();
     let retry_one = format!("inbox retry {}", first["record"].as_str().unwrap());
-    operate(&scene, &retry_one);
-    rows(&scene, "inbox_hold", 6).await;
+    operate(&app, &retry_one);
+    rows(&app, "inbox_hold", 6).await;
     billing.receives(3).await;
 
     let remotely = |command: &str| {
-        let mut command = scene.command(&command.split(' ').chain(REASON).collect::<Vec<_>>());
+        let mut command = app.command(&command.split(' ').chain(REASON).collect::<Vec<_>>());
         let output = command.envs(server.clone()).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let printed = remotely("subscriptions retry billing");
     assert!(printed.contains("records queued for retry: 2"), "{printed}");
-    rows(&scene, "inbox_hold", 0).await;
+    rows(&app, "inbox_hold", 0).await;
     billing.receives(9).await;
     billing.assert_order();
 
@@ -78,7 +78,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
         let printed = remotely(command);
         assert!(printed.contains(expected), "{command}: {printed}");
     }
-    let audit = audited(&scene, "retry_now").await;
+    let audit = audited(&app, "retry_now").await;
     assert_eq!(
         Vec::from_iter(audit.iter().map(|row| &row["records"])),
         [3, 1, 2]

@@ -1,6 +1,6 @@
 //! A Rust consumer named `revenue` that runs in the test's process and applies its partitions in batches.
 
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, ConsumerStatus, Received};
 use serde::{Deserialize, Serialize};
@@ -25,19 +25,19 @@ impl Event for OrderPlaced {
     }
 }
 
-/// Reads a scene's topic, in a group with the topic's name.
-pub(crate) fn configuration(scene: &Scene) -> Configuration {
-    let brokers = Connection::plaintext(&[scene.brokers.as_str()]);
-    let mut configuration = Configuration::new(brokers, &scene.topic);
-    configuration.group = Some(scene.topic.clone());
+/// Reads an app's topic, in a group with the topic's name.
+pub(crate) fn configuration(app: &TestApp) -> Configuration {
+    let brokers = Connection::plaintext(&[app.brokers.as_str()]);
+    let mut configuration = Configuration::new(brokers, &app.topic);
+    configuration.group = Some(app.topic.clone());
     configuration.tries.most = 1;
     configuration
 }
 
 impl Revenue {
-    /// Uses the scene's database. The handler fails on events whose id starts with `bad`.
-    pub(super) fn start(scene: &Scene, configuration: Configuration) -> Self {
-        let pool = PgPool::connect_lazy(&scene.url).unwrap();
+    /// Uses the app's database. The handler fails on events whose id starts with `bad`.
+    pub(super) fn start(app: &TestApp, configuration: Configuration) -> Self {
+        let pool = PgPool::connect_lazy(&app.url).unwrap();
         let consumer = Consumer::new("revenue", &pool)
             .on(|tx, order: Received<OrderPlaced>| async move {
                 match order.event.event_id.as_str().starts_with("bad") {
@@ -63,7 +63,7 @@ impl Revenue {
     }
 
     pub(super) async fn owns_every_partition(&self) {
-        let all: Vec<_> = (0..crate::scene::PARTITIONS).collect();
+        let all: Vec<_> = (0..crate::app::PARTITIONS).collect();
         eventually("it owns every partition", async || {
             (self.status.partitions() == all).then_some(())
         })

@@ -1,8 +1,8 @@
 //! Where a new subscription begins. Each record's id is its number.
 
 use super::external::Reader;
+use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::{audited, grow, rows, texts};
-use crate::scene::{Scene, eventually};
 use crate::wire::consumers::wait_for_offset;
 use crate::wire::sql;
 use countersign_consumer::{Consumer, Mapping, Received, Start};
@@ -19,10 +19,10 @@ async fn reader(start: &str) -> Reader {
 }
 
 /// Waits until all of the topic's records are passed, and returns the applied ones.
-async fn applied(scene: &Scene, records: usize) -> Vec<String> {
-    wait_for_offset(scene, records).await;
+async fn applied(app: &TestApp, records: usize) -> Vec<String> {
+    wait_for_offset(app, records).await;
     texts(
-        scene,
+        app,
         "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1",
     )
     .await
@@ -31,46 +31,46 @@ async fn applied(scene: &Scene, records: usize) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     let reader = reader("latest").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     // The lock stops the consumer before it joins its group.
-    let mut blocker = scene.connect().await;
+    let mut blocker = app.connect().await;
     blocker
         .execute("BEGIN; LOCK countersign.inbox_filter IN SHARE MODE")
         .await
         .unwrap();
-    let mut serving = scene.serve();
-    rows(scene, "inbox_subscription", 1).await;
+    let mut serving = app.serve();
+    rows(app, "inbox_subscription", 1).await;
     serving.kill();
     drop(blocker);
-    grow(scene, 7).await;
+    grow(app, 7).await;
     for (partition, number) in [(0, 2), (1, 3), (6, 4)] {
         reader.send_number(partition, number).await;
     }
-    let _serving = scene.serve();
-    assert_eq!(applied(scene, 4).await, ["2", "3", "4"]);
+    let _serving = app.serve();
+    assert_eq!(applied(app, 4).await, ["2", "3", "4"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_replicas_agree_on_one_start() {
     let reader = reader("latest").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     // Both resolve `latest`, the second to a later offset, before either can store it.
-    sql(scene, "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 AS 'BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END';
+    sql(app, "CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = 0 AS 'BEGIN PERFORM pg_advisory_xact_lock(7); RETURN NULL; END';
                 CREATE TRIGGER wait BEFORE INSERT ON countersign.inbox_subscription EXECUTE FUNCTION wait()").await;
-    let mut blocker = scene.connect().await;
+    let mut blocker = app.connect().await;
     blocker.execute("SELECT pg_advisory_lock(7)").await.unwrap();
     let mut replicas = Vec::new();
     for number in [2, 3] {
-        replicas.push(scene.serve());
+        replicas.push(app.serve());
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
-        crate::wire::wait_for(scene, &format!("({waiting}) >= {}", replicas.len())).await;
+        crate::wire::wait_for(app, &format!("({waiting}) >= {}", replicas.len())).await;
         reader.send_number(0, number).await;
     }
     drop(blocker);
-    rows(scene, "inbox_filter", 1).await;
+    rows(app, "inbox_filter", 1).await;
     reader.send_number(0, 4).await;
-    let applied = applied(scene, 4).await;
-    let [start] = &audited(scene, "subscription_started").await[..] else {
+    let applied = applied(app, 4).await;
+    let [start] = &audited(app, "subscription_started").await[..] else {
         panic!("the subscription started more than once");
     };
     let first = start["offsets"][0].as_u64().unwrap();
@@ -84,42 +84,40 @@ async fn two_replicas_agree_on_one_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_time() {
     let reader = reader("latest").await;
-    let scene = &reader.scene;
-    let backup = Snapshot::take(&scene.topic).await;
-    let time = texts(scene, "SELECT to_json(now()) #>> '{}'")
-        .await
-        .remove(0);
-    let serving = scene.serve();
-    rows(scene, "inbox_filter", 1).await;
+    let app = &reader.app;
+    let backup = Snapshot::take(&app.topic).await;
+    let time = texts(app, "SELECT to_json(now()) #>> '{}'").await.remove(0);
+    let serving = app.serve();
+    rows(app, "inbox_filter", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     reader.send_number(0, 2).await;
     backup.restore().await;
 
-    let serving = scene.serve_fast();
+    let serving = app.serve_fast();
     eventually("status explains the stop", async || {
-        let status = scene.output(&["status"]);
+        let status = app.output(&["status"]);
         (!status.status.success() && String::from_utf8_lossy(&status.stdout).contains("restore;"))
             .then_some(())
     })
     .await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.edit("latest", &time);
-    let _serving = scene.serve();
-    assert_eq!(applied(scene, 2).await, ["2"]);
+    app.edit("latest", &time);
+    let _serving = app.serve();
+    assert_eq!(applied(app, 2).await, ["2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_group_once_it_is_inactive() {
     let reader = reader("group:TOPIC.old").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     let old: BaseConsumer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
-        .set("group.id", format!("{}.old", scene.topic))
+        .set("bootstrap.servers", &app.brokers)
+        .set("group.id", format!("{}.old", app.topic))
         .set("auto.offset.reset", "earliest")
         .set("enable.auto.commit", "false")
         .create()
         .unwrap();
-    old.subscribe(&[&scene.topic]).unwrap();
+    old.subscribe(&[&app.topic]).unwrap();
     eventually("the old consumer commits a record", async || {
         old.commit_message(
             &old.poll(Duration::from_millis(100))?.ok()?,
@@ -130,20 +128,20 @@ async fn takes_over_from_a_group_once_it_is_inactive() {
     .await;
     reader.send_number(0, 2).await;
     reader.send_number(1, 3).await;
-    let serving = scene.serve();
+    let serving = app.serve();
     serving.logged("to become inactive").await;
     drop(old);
-    assert_eq!(applied(scene, 3).await, ["2", "3"]);
+    assert_eq!(applied(app, 3).await, ["2", "3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
     let reader = reader("earliest").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     let consumer = |group: &str| {
-        let mut configuration = super::rust_consumer::configuration(scene);
-        configuration.group = Some(format!("{}.{group}", scene.topic));
-        Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+        let mut configuration = super::rust_consumer::configuration(app);
+        configuration.group = Some(format!("{}.{group}", app.topic));
+        Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
             .on_any(|tx, _: Received<serde_json::Value>| async { Ok(tx) })
             .mapping(Mapping::default().id("json:/n"))
             .subscribe(configuration)
@@ -151,13 +149,10 @@ async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
             .starting_at(Start::Latest)
     };
     consumer("old")
-        .run(rows(scene, "inbox_filter", 1))
+        .run(rows(app, "inbox_filter", 1))
         .await
         .unwrap();
     reader.send_number(0, 2).await;
-    consumer("new")
-        .run(wait_for_offset(scene, 2))
-        .await
-        .unwrap();
-    assert_eq!(applied(scene, 2).await, ["2"]);
+    consumer("new").run(wait_for_offset(app, 2)).await.unwrap();
+    assert_eq!(applied(app, 2).await, ["2"]);
 }

@@ -8,8 +8,8 @@ mod pause;
 mod proxy;
 mod records;
 
+use crate::app::{TestApp, eventually, get};
 use crate::health::watch;
-use crate::scene::{Scene, eventually, get};
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,16 +45,16 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_every_event_and_holds_a_rejected_one() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let subscription = format!(
         "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
          url = \"http://{}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[destinations.shop-events]",
-        scene.topic.replace('_', "-"),
+        app.topic.replace('_', "-"),
         listener.local_addr().unwrap()
     );
-    scene.edit("[destinations.shop-events]", &subscription);
-    let address = watch(&scene);
+    app.edit("[destinations.shop-events]", &subscription);
+    let address = watch(&app);
     let accepted = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&accepted);
     tokio::spawn(async move {
@@ -64,14 +64,14 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
             busy = false;
         }
     });
-    let serving = scene.serve_fast();
-    scene.append(1..=5).await;
+    let serving = app.serve_fast();
+    app.append(1..=5).await;
     eventually("four events", async || {
         (accepted.lock().unwrap().len() == 4).then_some(())
     })
     .await;
     let held = eventually("the fifth is held", async || {
-        let described = scene.described();
+        let described = app.described();
         let reasons = described.first()?["reasons"].as_array()?.clone();
         reasons
             .into_iter()
@@ -95,9 +95,9 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
         "{counted}"
     );
 
-    let listed = scene.run(&["inbox", "list"]);
+    let listed = app.run(&["inbox", "list"]);
     let (record, _) = listed.split_once(' ').unwrap();
-    let printed_status = scene.run(&["inbox", "show", record]);
+    let printed_status = app.run(&["inbox", "show", record]);
     assert!(
         printed_status.contains(&format!("countersign inbox retry {record}")),
         "{printed_status}"
@@ -105,12 +105,12 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &why].concat();
     assert_eq!(
-        scene.output(&skip).status.code(),
+        app.output(&skip).status.code(),
         Some(10),
         "without an approval"
     );
-    scene.run(&[&skip[..], &["--approval", "CHG-1"]].concat());
-    assert!(scene.run(&["inbox", "list"]).is_empty());
+    app.run(&[&skip[..], &["--approval", "CHG-1"]].concat());
+    assert!(app.run(&["inbox", "list"]).is_empty());
     assert_eq!(serving.stop().await, Some(0));
     let mut accepted = accepted.lock().unwrap().clone();
     accepted.dedup();

@@ -12,7 +12,7 @@ const RULE: &str = "id = 'json:/ref'";
 
 async fn collisions(reader: &Reader) -> Vec<String> {
     let held = "SELECT record_offset::text FROM countersign.inbox_hold WHERE trouble = 'IDENTITY_COLLISION' ORDER BY 1";
-    texts(&reader.scene, held).await
+    texts(&reader.app, held).await
 }
 
 async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
@@ -24,74 +24,74 @@ async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_a_twin_and_drops_a_duplicate() {
     let reader = Reader::new(RULE).await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     send_types(&reader, "type", &["Sent", "\"Sent\"", "Lost"]).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 3).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 3).await;
     reader.send(b"other", VALUE, &[("type", "Sent")]).await;
-    wait_for_offset(scene, 4).await;
+    wait_for_offset(app, 4).await;
     assert_eq!(collisions(&reader).await, ["2", "3"]);
 
     // An earlier release wrote no twin hash.
     sql(
-        scene,
+        app,
         "UPDATE countersign.inbox_consumption SET twin_hash = NULL",
     )
     .await;
     reader.send(b"third", VALUE, &[]).await;
-    wait_for_offset(scene, 5).await;
-    rows(scene, "inbox_hold", 2).await;
+    wait_for_offset(app, 5).await;
+    rows(app, "inbox_hold", 2).await;
     assert_eq!(bodies.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compares_the_configured_type_header_until_the_setting_changes() {
     let reader = Reader::new(&format!("{RULE}\ntype-header = 'kind'")).await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     send_types(&reader, "kind", &["Sent", "Lost"]).await;
-    let serving = scene.serve();
-    wait_for_offset(scene, 2).await;
+    let serving = app.serve();
+    wait_for_offset(app, 2).await;
     assert_eq!(collisions(&reader).await, ["1"]);
-    resolve(scene, "skip", "IDENTITY_COLLISION").await;
+    resolve(app, "skip", "IDENTITY_COLLISION").await;
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("type-header = 'kind'", "");
+    app.edit("type-header = 'kind'", "");
     send_types(&reader, "kind", &["Sent"]).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 3).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 3).await;
     assert_eq!(collisions(&reader).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn skipping_a_record_keeps_its_twin() {
     let reader = Reader::new(&format!("{RULE}\nretry-schedule = ['10ms']")).await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     reader.billing.respond(|_| 400);
     send_types(&reader, "type", &["Sent", "Sent", "Lost"]).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 3).await;
-    resolve(scene, "skip", "HANDLER_FAILED").await;
+    let _serving = app.serve();
+    wait_for_offset(app, 3).await;
+    resolve(app, "skip", "HANDLER_FAILED").await;
     assert_eq!(
         texts(
-            scene,
+            app,
             "SELECT record_offset::text FROM countersign.inbox_hold"
         )
         .await,
         ["2"]
     );
-    rows(scene, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;
+    rows(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rust_consumer_holds_a_twin() {
     let reader = Reader::new("").await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     send_types(&reader, "type", &["Sent", "Sent", "Lost"]).await;
-    let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+    let consumer = Consumer::with_pool("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
         .handle_any(async |_, _: Received<Value>| Ok(()))
         .mapping(Mapping::default().id("json:/ref"))
-        .subscribe(super::rust_consumer::configuration(scene))
+        .subscribe(super::rust_consumer::configuration(app))
         .unwrap();
-    consumer.run(wait_for_offset(scene, 3)).await.unwrap();
+    consumer.run(wait_for_offset(app, 3)).await.unwrap();
     assert_eq!(collisions(&reader).await, ["2"]);
 }

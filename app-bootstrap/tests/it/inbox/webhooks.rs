@@ -1,61 +1,61 @@
 //! Webhook delivery against slow, flapping, throttling and failing receivers.
 
+use crate::app::{TestApp, consumer, eventually, within};
 use crate::receiver::{Receiver, append};
-use crate::scene::{Scene, consumer, eventually, within};
 use rdkafka::message::{Headers as _, Message as _};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-async fn subscribed(settings: &str) -> (Scene, Arc<Receiver>) {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    receiver.subscribe(&scene, "billing", settings);
-    (scene, receiver)
+async fn subscribed(settings: &str) -> (TestApp, Arc<Receiver>) {
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    receiver.subscribe(&app, "billing", settings);
+    (app, receiver)
 }
 
-async fn count(scene: &Scene, from: &str) -> i64 {
+async fn count(app: &TestApp, from: &str) -> i64 {
     let count = sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {from}")));
-    count.fetch_one(&mut scene.connect().await).await.unwrap()
+    count.fetch_one(&mut app.connect().await).await.unwrap()
 }
 
-async fn wait_for_stored(scene: &Scene, condition: &str, expected: i64) {
+async fn wait_for_stored(app: &TestApp, condition: &str, expected: i64) {
     let rows = format!("countersign.inbox_hold WHERE {condition}");
     eventually(&rows, async || {
-        (count(scene, &rows).await == expected).then_some(())
+        (count(app, &rows).await == expected).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drain() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     for name in ["a", "b", "c", "d"] {
-        receiver.subscribe(&scene, name, "timeout = \"60s\"");
+        receiver.subscribe(&app, name, "timeout = \"60s\"");
     }
-    scene.edit("[kafka]", "[postgres]\nmax-connections = 8\n[kafka]");
+    app.edit("[kafka]", "[postgres]\nmax-connections = 8\n[kafka]");
     receiver.stalled.send_replace(true);
-    append(&scene, "order", 100, 50).await;
-    let relay = scene.serve();
+    append(&app, "order", 100, 50).await;
+    let relay = app.serve();
     receiver.accepts(4 * 32).await;
     let connections =
         "pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'";
-    assert!((1..=8).contains(&count(&scene, connections).await));
+    assert!((1..=8).contains(&count(&app, connections).await));
     assert_eq!(receiver.requests().len(), 4 * 32);
 
     // Requests in flight at shutdown are recorded, so the next process does not repeat them.
     let release = async {
         eventually("the shutdown begins", async || {
-            (count(&scene, "countersign.outbox_lane WHERE owner IS NOT NULL").await == 0)
+            (count(&app, "countersign.outbox_lane WHERE owner IS NOT NULL").await == 0)
                 .then_some(())
         })
         .await;
         receiver.stalled.send_replace(false);
     };
     assert_eq!(tokio::join!(relay.stop(), release).0, Some(0));
-    let _relay = scene.serve();
+    let _relay = app.serve();
     eventually("all are recorded", async || {
-        (count(&scene, "countersign.inbox_consumption").await == 400).then_some(())
+        (count(&app, "countersign.inbox_consumption").await == 400).then_some(())
     })
     .await;
     assert_eq!(receiver.requests().len(), 400);
@@ -63,34 +63,32 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
 
 #[tokio::test(flavor = "multi_thread")]
 async fn preflight_checks_the_connection_limit() {
-    let mut scene = Scene::ready().await;
+    let mut app = TestApp::ready().await;
     let user = format!(
         "CREATE ROLE {} LOGIN PASSWORD 'test' CONNECTION LIMIT 12 IN ROLE countersign_relay",
-        scene.topic
+        app.topic
     );
-    scene
-        .connect()
+    app.connect()
         .await
         .execute(AssertSqlSafe(user))
         .await
         .unwrap();
-    scene.url = format!(
+    app.url = format!(
         "postgres://{}:test@{}",
-        scene.topic,
-        scene.url.split_once('@').unwrap().1
+        app.topic,
+        app.url.split_once('@').unwrap().1
     );
     assert!(
-        scene
-            .run(&["preflight"])
+        app.run(&["preflight"])
             .contains("? postgres.max-connections: 16")
     );
-    scene.edit("[kafka]", "[postgres]\nmax-connections = 6\n[kafka]");
-    assert!(!scene.run(&["preflight"]).contains("? "));
+    app.edit("[kafka]", "[postgres]\nmax-connections = 6\n[kafka]");
+    assert!(!app.run(&["preflight"]).contains("? "));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
-    let (scene, receiver) = subscribed("").await;
+    let (app, receiver) = subscribed("").await;
     receiver.answer(|aggregate, _| {
         if aggregate.starts_with("bad") {
             "422 No"
@@ -98,25 +96,25 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
             "200 OK"
         }
     });
-    append(&scene, "bad", 500, 200).await;
-    let relay = scene.serve();
+    append(&app, "bad", 500, 200).await;
+    let relay = app.serve();
     let mut healthy = 0;
     within(
         Duration::from_secs(180),
         "every poison key is held",
         async || {
-            append(&scene, &format!("good{healthy}"), 2, 1).await;
+            append(&app, &format!("good{healthy}"), 2, 1).await;
             healthy += 2;
-            (count(&scene, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200)
+            (count(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200)
                 .then_some(())
         },
     )
     .await;
     receiver.accepts(healthy).await;
     receiver.assert_each_once_in_order();
-    wait_for_stored(&scene, "true", 500).await;
+    wait_for_stored(&app, "true", 500).await;
     wait_for_stored(
-        &scene,
+        &app,
         r#"failures @> '[{"status": 422, "excerpt": "private text"}]'"#,
         200,
     )
@@ -127,21 +125,21 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_throttled_customer_does_not_starve_the_others() {
     const BURST: usize = 380;
-    let (scene, receiver) = subscribed(&format!("retry-schedule = {:?}", ["1s"; 20])).await;
+    let (app, receiver) = subscribed(&format!("retry-schedule = {:?}", ["1s"; 20])).await;
     receiver.answer(|aggregate, _| match aggregate.starts_with("limited") {
         true => "429 Too Many Requests",
         false => "200 OK",
     });
     // It gets the same events under the same load, and throttles none.
     let control = Receiver::start(Duration::ZERO);
-    control.subscribe(&scene, "control", "");
-    let _relay = scene.serve();
+    control.subscribe(&app, "control", "");
+    let _relay = app.serve();
     let mut times = Vec::new();
     for burst in 1..=3 {
         let started = Instant::now();
         for round in 0..10 {
-            append(&scene, &format!("limited{burst}.{round}"), 2, 2).await;
-            append(&scene, &format!("other{burst}.{round}"), BURST / 10, BURST).await;
+            append(&app, &format!("limited{burst}.{round}"), 2, 2).await;
+            append(&app, &format!("other{burst}.{round}"), BURST / 10, BURST).await;
         }
         receiver.accepts(burst * BURST).await;
         control.accepts(burst * (BURST + 20)).await;
@@ -160,13 +158,13 @@ async fn a_throttled_customer_does_not_starve_the_others() {
     println!("{throttled:?} beside the throttled customer, and {unthrottled:?} without");
     assert!(throttled < 3 * unthrottled + Duration::from_secs(2));
     receiver.assert_each_once_in_order();
-    wait_for_stored(&scene, "true", 60).await;
+    wait_for_stored(&app, "true", 60).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flapping_and_failing_receivers_need_no_operator() {
-    let (scene, receiver) = subscribed("").await;
-    let _relay = scene.serve();
+    let (app, receiver) = subscribed("").await;
+    let _relay = app.serve();
     receiver.answer(|_, number| {
         if number < 60 && number % 2 == 0 {
             "503 Busy"
@@ -174,14 +172,14 @@ async fn flapping_and_failing_receivers_need_no_operator() {
             "200 OK"
         }
     });
-    append(&scene, "order", 100, 50).await;
+    append(&app, "order", 100, 50).await;
     receiver.accepts(100).await;
     for (status, total) in [("400 Bad Request", 200), ("410 Gone", 300)] {
         receiver.answer(move |_, _| status);
-        append(&scene, "order", 100, 50).await;
+        append(&app, "order", 100, 50).await;
         let reason = format!("circuit breaker is open (127.0.0.1 responded with {status})");
         eventually(&reason, async || {
-            scene.described().first()?["reasons"]
+            app.described().first()?["reasons"]
                 .to_string()
                 .contains(&reason)
                 .then_some(())
@@ -190,16 +188,16 @@ async fn flapping_and_failing_receivers_need_no_operator() {
         receiver.answer(|_, _| "200 OK");
         receiver.accepts(total).await;
     }
-    wait_for_stored(&scene, "true", 0).await;
+    wait_for_stored(&app, "true", 0).await;
     receiver.assert_each_once_in_order();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
-    let (scene, receiver) = subscribed("rate-limit = 5\nbasic-auth = \"ada:hunter@2\"").await;
-    append(&scene, "order", 21, 21).await;
+    let (app, receiver) = subscribed("rate-limit = 5\nbasic-auth = \"ada:hunter@2\"").await;
+    append(&app, "order", 21, 21).await;
     let started = Instant::now();
-    let _relay = scene.serve();
+    let _relay = app.serve();
     receiver.accepts(21).await;
     let last = &receiver.requests()[20];
     assert!(last.at - started >= Duration::from_millis(3_990));
@@ -208,7 +206,7 @@ async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_after_pauses_every_key() {
-    let (scene, receiver) = subscribed("concurrency = 1").await;
+    let (app, receiver) = subscribed("concurrency = 1").await;
     receiver.answer(|_, number| {
         if number == 0 {
             "429 Slow\r\nretry-after: 4"
@@ -216,8 +214,8 @@ async fn retry_after_pauses_every_key() {
             "200 OK"
         }
     });
-    append(&scene, "order", 20, 20).await;
-    let _relay = scene.serve();
+    append(&app, "order", 20, 20).await;
+    let _relay = app.serve();
     receiver.accepts(20).await;
     let requests = receiver.requests();
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(4));
@@ -225,39 +223,33 @@ async fn retry_after_pauses_every_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    let topic = format!("{}.dead", scene.topic);
-    scene.create_topic(&topic, 1).await;
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    let topic = format!("{}.dead", app.topic);
+    app.create_topic(&topic, 1).await;
     receiver.subscribe(
-        &scene,
+        &app,
         "billing",
         &format!("retry-schedule = [\"100ms\", \"1h\"]\ndead-letter-topic = \"{topic}\""),
     );
     receiver.answer(|_, number| if number < 3 { "500 Error" } else { "200 OK" });
-    append(&scene, "order", 2, 1).await;
-    let relay = scene.serve();
-    wait_for_stored(
-        &scene,
-        "attempts = 2 AND retry_at > now() + '50 minutes'",
-        1,
-    )
-    .await;
+    append(&app, "order", 2, 1).await;
+    let relay = app.serve();
+    wait_for_stored(&app, "attempts = 2 AND retry_at > now() + '50 minutes'", 1).await;
     assert_eq!(relay.stop().await, Some(0));
-    scene
-        .connect()
+    app.connect()
         .await
         .execute("UPDATE countersign.inbox_hold SET retry_at = now()")
         .await
         .unwrap();
 
-    let _relay = scene.serve();
+    let _relay = app.serve();
     receiver.accepts(1).await;
-    wait_for_stored(&scene, "true", 0).await;
+    wait_for_stored(&app, "true", 0).await;
     assert_eq!(
         Vec::from_iter(receiver.requests().iter().map(|request| request.sequence)),
         [1, 1, 1, 2]
     );
-    let letters = consumer(&scene.brokers, &topic, 1);
+    let letters = consumer(&app.brokers, &topic, 1);
     let letter = eventually("a dead letter", async || {
         Some(letters.poll(Duration::ZERO)?.ok()?.detach())
     })
@@ -273,15 +265,15 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_credentials_and_headers_without_showing_them() {
-    let (scene, receiver) = subscribed("headers = \"X-Api-Key: hunter3\"\ntimeout = \"1s\"").await;
-    scene.edit("http://127", "http://ada:hunter%402@127");
+    let (app, receiver) = subscribed("headers = \"X-Api-Key: hunter3\"\ntimeout = \"1s\"").await;
+    app.edit("http://127", "http://ada:hunter%402@127");
     let append = r#"SELECT countersign.append('shop.order.placed', 'a', '{"customer": "Ada", "total": "1", "lines": []}',
                     traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01', tracestate => 'shop=1')"#;
-    scene.connect().await.execute(append).await.unwrap();
+    app.connect().await.execute(append).await.unwrap();
     receiver.stalled.send_replace(true);
-    let relay = scene.serve();
+    let relay = app.serve();
     receiver.accepts(2).await;
-    wait_for_stored(&scene, "failures -> 0 ->> 'reason' LIKE '%within 1s'", 1).await;
+    wait_for_stored(&app, "failures -> 0 ->> 'reason' LIKE '%within 1s'", 1).await;
     let head = receiver.requests()[0].head.clone();
     for header in [
         "authorization: Basic YWRhOmh1bnRlckAy",
@@ -292,8 +284,8 @@ async fn sends_credentials_and_headers_without_showing_them() {
         assert!(head.contains(header), "{head}");
     }
     for shown in [
-        scene.run(&["config", "show"]),
-        scene.run(&["config", "show", "--json"]),
+        app.run(&["config", "show"]),
+        app.run(&["config", "show", "--json"]),
         relay.log(),
     ] {
         assert!(!shown.contains("hunter"), "{shown}");

@@ -1,28 +1,28 @@
 //! Mistakes on the way to a first event.
 
 use super::assert_mentions;
+use crate::app::{PARTITIONS, TestApp};
 use crate::receiver::{self, Receiver};
 use crate::runtime::dev::{count, execute};
-use crate::scene::{PARTITIONS, Scene};
 use sqlx::postgres::PgDatabaseError;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-fn failure(scene: &Scene, arguments: &[&str]) -> String {
-    let output = scene.output(arguments);
+fn failure(app: &TestApp, arguments: &[&str]) -> String {
+    let output = app.output(arguments);
     assert!(!output.status.success(), "{arguments:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_append_before_publishing_fails_with_a_hint() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     for call in [
         "append('shop.order.placed', 'order-1', '{}')",
         r#"append_many('[{"contract": "shop.order.placed", "aggregate_id": "order-1", "payload": {}}]')"#,
     ] {
-        let error = execute(&scene, &format!("SELECT countersign.{call}"))
+        let error = execute(&app, &format!("SELECT countersign.{call}"))
             .await
             .unwrap_err();
         let error = error
@@ -36,7 +36,7 @@ async fn an_append_before_publishing_fails_with_a_hint() {
         assert_mentions(error.hint().unwrap(), &["`countersign contracts publish`"]);
     }
 
-    let instructions = scene.run(&["init", "other"]);
+    let instructions = app.run(&["init", "other"]);
     let psql = instructions
         .lines()
         .find(|line| line.contains("psql"))
@@ -44,27 +44,27 @@ async fn an_append_before_publishing_fails_with_a_hint() {
     let mut shell = Command::new("sh");
     shell
         .args(["-c", psql])
-        .current_dir(scene.path())
-        .env("DATABASE_URL", &scene.url);
+        .current_dir(app.path())
+        .env("DATABASE_URL", &app.url);
     let output = shell.output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_spoiled_id_is_named() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     for (id, expected) in [
         ("", "The ID is empty"),
         ("e-1\r", "carriage return"),
         ("BEGIN\ne-1", "several lines"),
         (" e-1", "with a space"),
     ] {
-        assert_mentions(&failure(&scene, &["events", "show", id]), &[expected]);
+        assert_mentions(&failure(&app, &["events", "show", id]), &[expected]);
     }
     let why = ["--reference", "INC-1", "--reason", "test"];
     for command in [["events", "requeue"], ["bulk", "cancel"]] {
         assert_mentions(
-            &failure(&scene, &[&command[..], &[""], &why].concat()),
+            &failure(&app, &[&command[..], &[""], &why].concat()),
             &["The ID is empty"],
         );
     }
@@ -72,23 +72,21 @@ async fn a_spoiled_id_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_casts_append_and_show_says_that_no_relay_runs() {
-    let scene = Scene::ready().await;
-    let sample = fs::read_to_string(scene.path().join("append.sql")).unwrap();
+    let app = TestApp::ready().await;
+    let sample = fs::read_to_string(app.path().join("append.sql")).unwrap();
     let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/clients.md");
     for text in [sample, fs::read_to_string(guide).unwrap()] {
         let line = text
             .lines()
             .find(|line| line.contains("json_build_object"))
             .unwrap();
-        execute(&scene, line.trim_start_matches("-- "))
-            .await
-            .unwrap();
+        execute(&app, line.trim_start_matches("-- ")).await.unwrap();
     }
-    assert_eq!(count(&scene, "countersign.outbox_event").await, 2);
+    assert_eq!(count(&app, "countersign.outbox_event").await, 2);
 
     let id = sqlx::query_scalar("SELECT min(event_id) FROM countersign.outbox_event");
-    let id: String = id.fetch_one(&mut scene.connect().await).await.unwrap();
-    let output = scene.run(&["events", "show", &id]);
+    let id: String = id.fetch_one(&mut app.connect().await).await.unwrap();
+    let output = app.run(&["events", "show", &id]);
     assert_mentions(
         &output,
         &["READY", "no relay is running", "`countersign serve`"],
@@ -97,14 +95,14 @@ async fn the_documented_casts_append_and_show_says_that_no_relay_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
-    scene.edit("LaLaSw\"", "LaLaSw \\t\"");
+    receiver.subscribe(&app, "billing", "");
+    app.edit("LaLaSw\"", "LaLaSw \\t\"");
     // Like `dev`, this assumes one partition.
-    scene.run(&["contracts", "publish", "--offline"]);
-    let relay = scene.serve_fast();
-    receiver::append(&scene, "order", 1, 1).await;
+    app.run(&["contracts", "publish", "--offline"]);
+    let relay = app.serve_fast();
+    receiver::append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
     relay
         .logged(&format!("only 1 of the {PARTITIONS} partitions"))
@@ -117,12 +115,12 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_recognizes_a_receipts_only_database() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     let status = ["status", "--database", "secret://env/DATABASE_URL"];
-    assert_mentions(&failure(&scene, &status), &["`countersign migrate`"]);
-    scene.run(&["migrate", "--only", "receipts"]);
+    assert_mentions(&failure(&app, &status), &["`countersign migrate`"]);
+    app.run(&["migrate", "--only", "receipts"]);
     for command in [&status[..], &["events", "list"]] {
-        let output = failure(&scene, command);
+        let output = failure(&app, command);
         assert_mentions(&output, &["This is a receipts-only database"]);
         assert!(!output.contains("migrate"), "{output}");
     }

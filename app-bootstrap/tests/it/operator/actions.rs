@@ -1,20 +1,20 @@
 //! What an operator does at night, on real processes: the whole way from a refused record to an aggregate that
 //! goes on, and the same act on every way.
 
-use crate::scene::{PARTITIONS, Scene, Serving, eventually};
+use crate::app::{PARTITIONS, Serving, TestApp, eventually};
 use serde_json::{Value, json};
 use sqlx::Row as _;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-/// The scene with operators who are answered over HTTP.
-pub(crate) async fn scene() -> Scene {
-    let scene = Scene::ready().await;
-    scene.edit(
+/// The app with operators who are answered over HTTP.
+pub(crate) async fn app() -> TestApp {
+    let app = TestApp::ready().await;
+    app.edit(
         "[kafka]",
         "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]",
     );
-    scene
+    app
 }
 
 /// Where a relay answers operators, and its token.
@@ -34,8 +34,8 @@ pub(crate) async fn door(relay: &Serving) -> [(String, String); 2] {
 }
 
 /// Runs a command on a running service.
-fn ask(scene: &Scene, door: &[(String, String)], arguments: &[&str]) -> String {
-    let output = scene
+fn ask(app: &TestApp, door: &[(String, String)], arguments: &[&str]) -> String {
+    let output = app
         .command(arguments)
         .envs(door.iter().cloned())
         .output()
@@ -45,48 +45,47 @@ fn ask(scene: &Scene, door: &[(String, String)], arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn limit(scene: &Scene, bytes: u32) {
+async fn limit(app: &TestApp, bytes: u32) {
     let limit = ("max.message.bytes", &*bytes.to_string());
-    scene.kafka().configure(&[limit]).await;
+    app.kafka().configure(&[limit]).await;
 }
 
 /// Appends to one aggregate; a long one is larger than the topic takes.
-async fn append(scene: &Scene, aggregate: &str, long: bool) -> String {
+async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
     let append = "SELECT countersign.append('shop.order.placed', $1, json_build_object('customer', \
                   (SELECT string_agg(md5(number::text), '') FROM generate_series(1, $2) number), \
                   'total', '1', 'lines', '[]'::json)::text)";
     let row = sqlx::query(append)
         .bind(aggregate)
         .bind(if long { 1_500 } else { 1 })
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await;
     row.unwrap().get(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_night_call() {
-    let scene = scene().await;
+    let app = app().await;
     // The client would take the record, the topic does not.
-    scene
-        .create_topic(&format!("{}-large", scene.topic), PARTITIONS)
+    app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
         .await;
-    let limited = format!("topic = \"{}\"", scene.topic);
+    let limited = format!("topic = \"{}\"", app.topic);
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
-        scene.topic
+        app.topic
     );
-    scene.edit(&limited, &large);
-    limit(&scene, 8_192).await;
-    let relay = scene.serve();
+    app.edit(&limited, &large);
+    limit(&app, 8_192).await;
+    let relay = app.serve();
     let door = door(&relay).await;
     let mut order = Vec::new();
     for long in [false, true, false, true, false] {
-        order.push(append(&scene, "order-1", long).await);
+        order.push(append(&app, "order-1", long).await);
     }
     let (first, second) = (order[1].clone(), order[3].clone());
-    scene.append(2..10).await;
+    app.append(2..10).await;
     assert_eq!(
-        scene.records(9).await.len(),
+        app.records(9).await.len(),
         9,
         "every other aggregate goes on"
     );
@@ -96,13 +95,13 @@ async fn the_night_call() {
         .logged(&format!("event {first} failed (EXHAUSTED)"))
         .await;
     eventually("the process tells of it", async || {
-        let described = &scene.described()[0];
+        let described = &app.described()[0];
         let told = described["reasons"].to_string().contains("TROUBLE");
         (described["inTrouble"] == 1 && told).then_some(())
     })
     .await;
     let listed = eventually("three events wait behind it", async || {
-        let listed = ask(&scene, &door, &["events", "list"]);
+        let listed = ask(&app, &door, &["events", "list"]);
         listed.contains("  3 parked").then_some(listed)
     });
     let listed = listed.await;
@@ -110,30 +109,30 @@ async fn the_night_call() {
         listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"),
         "{listed}"
     );
-    let scopes = ask(&scene, &door, &["scopes", "list"]);
+    let scopes = ask(&app, &door, &["scopes", "list"]);
     assert!(
         scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
         "{scopes}"
     );
-    let story = ask(&scene, &door, &["events", "show", &first]);
+    let story = ask(&app, &door, &["events", "show", &first]);
     assert!(
         story.contains(&format!("countersign events requeue {first}")),
         "{story}"
     );
     assert!(story.contains("Message size too large"), "{story}");
-    let behind = ask(&scene, &door, &["events", "show", &order[2]]);
+    let behind = ask(&app, &door, &["events", "show", &order[2]]);
     assert!(
         behind.ends_with(&format!("countersign events show {first}\n")),
         "{behind}"
     );
     let look = ["--reference", "INC-1", "--reason", "who is it about"];
     let payload = ask(
-        &scene,
+        &app,
         &door,
         &[&["events", "payload", &first][..], &look].concat(),
     );
     assert!(payload.starts_with("{\"customer\""), "{payload}");
-    let story = ask(&scene, &door, &["events", "show", &first]);
+    let story = ask(&app, &door, &["events", "show", &first]);
     assert!(
         story.contains("read_payload by developer: who is it about (INC-1)"),
         "{story}"
@@ -142,20 +141,20 @@ async fn the_night_call() {
     // One is skipped with an approval, the other goes once the topic takes it.
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["events", "skip", &first, "--approval", "CHG-1"][..], &why].concat();
-    let refused = scene.output(&[&["events", "skip", &first][..], &why].concat());
+    let refused = app.output(&[&["events", "skip", &first][..], &why].concat());
     assert_eq!(refused.status.code(), Some(10));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NO_APPROVAL"));
-    ask(&scene, &door, &skip);
+    ask(&app, &door, &skip);
     relay
         .logged(&format!("event {second} failed (EXHAUSTED)"))
         .await;
-    limit(&scene, 1_048_588).await;
+    limit(&app, 1_048_588).await;
     ask(
-        &scene,
+        &app,
         &door,
         &[&["events", "requeue", &second][..], &why].concat(),
     );
-    let records = scene.records(12).await;
+    let records = app.records(12).await;
     let sent = records
         .iter()
         .filter(|record| record["aggregate"]["id"] == "order-1");
@@ -165,12 +164,12 @@ async fn the_night_call() {
     assert_eq!(sent, [&order[0], &order[2], &order[3], &order[4]]);
 
     let told = eventually("the story ends", async || {
-        let story = scene.run(&["events", "show", &second]);
+        let story = app.run(&["events", "show", &second]);
         story.contains("DELIVERY_RECORDED").then_some(story)
     });
     let told = told.await;
     let login: String = sqlx::query_scalar("SELECT session_user::text")
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await
         .unwrap();
     for part in [
@@ -184,34 +183,30 @@ async fn the_night_call() {
     ] {
         assert!(told.contains(part), "{part}\n{told}");
     }
-    assert!(scene.run(&["events", "list"]).is_empty());
+    assert!(app.run(&["events", "list"]).is_empty());
 }
 
 /// What an operator holds back is not sent, is told as such, and goes first and in order afterwards.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_aggregate_is_held_and_released() {
-    let scene = scene().await;
-    let relay = scene.serve();
+    let app = app().await;
+    let relay = app.serve();
     let door = door(&relay).await;
-    let event = append(&scene, "order-1", false).await;
-    scene.records(1).await;
+    let event = append(&app, "order-1", false).await;
+    app.records(1).await;
     let story: Value =
-        serde_json::from_str(&scene.run(&["--json", "events", "show", &event])).unwrap();
+        serde_json::from_str(&app.run(&["--json", "events", "show", &event])).unwrap();
     let key = story["recordKey"].as_str().unwrap();
     let why = ["--reference", "INC-1", "--reason", "wrong prices"];
-    ask(
-        &scene,
-        &door,
-        &[&["scopes", "hold", key][..], &why].concat(),
-    );
+    ask(&app, &door, &[&["scopes", "hold", key][..], &why].concat());
     let mut order = vec![event];
     for _ in 0..2 {
-        order.push(append(&scene, "order-1", false).await);
+        order.push(append(&app, "order-1", false).await);
     }
-    append(&scene, "order-2", false).await;
-    scene.records(2).await;
+    append(&app, "order-2", false).await;
+    app.records(2).await;
     let held = eventually("both wait", async || {
-        let held = ask(&scene, &door, &["scopes", "list"]);
+        let held = ask(&app, &door, &["scopes", "list"]);
         held.contains("  2 pending").then_some(held)
     });
     let held = held.await;
@@ -224,11 +219,11 @@ async fn an_aggregate_is_held_and_released() {
         "{held}"
     );
     ask(
-        &scene,
+        &app,
         &door,
         &[&["scopes", "release", key][..], &why].concat(),
     );
-    let records = scene.records(4).await;
+    let records = app.records(4).await;
     let sent = records
         .iter()
         .filter(|record| record["aggregate"]["id"] == "order-1");
@@ -236,13 +231,13 @@ async fn an_aggregate_is_held_and_released() {
         .map(|record| record["eventId"].as_str().unwrap())
         .collect();
     assert_eq!(sent, order);
-    assert!(ask(&scene, &door, &["scopes", "list"]).is_empty());
+    assert!(ask(&app, &door, &["scopes", "list"]).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_way_leaves_the_same_audit_trail() {
-    let scene = scene().await;
-    let relay = scene.serve();
+    let app = app().await;
+    let relay = app.serve();
     let door = door(&relay).await;
     // Nobody vouched for them, and they do not satisfy their schema.
     let mut events: Vec<String> = Vec::new();
@@ -252,14 +247,14 @@ async fn every_way_leaves_the_same_audit_trail() {
         let nonsense = sqlx::query(nonsense).bind(format!("order-{number}"));
         events.push(
             nonsense
-                .fetch_one(&mut scene.connect().await)
+                .fetch_one(&mut app.connect().await)
                 .await
                 .unwrap()
                 .get(0),
         );
     }
     eventually("they are in trouble", async || {
-        (scene.run(&["events", "list"]).lines().count() == 4).then_some(())
+        (app.run(&["events", "list"]).lines().count() == 4).then_some(())
     })
     .await;
     let why = [
@@ -273,11 +268,11 @@ async fn every_way_leaves_the_same_audit_trail() {
         "CHG-1",
     ];
     ask(
-        &scene,
+        &app,
         &door,
         &[&["events", "skip", &events[0]][..], &why].concat(),
     );
-    scene.run(&[&["events", "skip", &events[1]][..], &why].concat());
+    app.run(&[&["events", "skip", &events[1]][..], &why].concat());
     let order = json!({
         "disposition": "SKIP_WITH_GAP", "deliveryGeneration": 1, "rowVersion": 1,
         "reference": "INC-1", "reason": "a test", "reasonCode": "TEST", "approval": "CHG-1",
@@ -286,21 +281,21 @@ async fn every_way_leaves_the_same_audit_trail() {
 
     // Nobody gives up several alone: the last one in bulk, which another person approves.
     let several = ["events", "skip", &events[2], &events[3]];
-    let several = scene.output(&[&several[..], &why].concat());
+    let several = app.output(&[&several[..], &why].concat());
     assert_eq!(several.status.code(), Some(10), "{several:?}");
     let all = ["events", "skip", "--all", "--key", "many", "--no-input"];
-    let selected = scene.output(&[&all[..], &why].concat());
+    let selected = app.output(&[&all[..], &why].concat());
     assert_eq!(selected.status.code(), Some(10), "{selected:?}");
-    let listed = ask(&scene, &door, &["bulk", "list"]);
+    let listed = ask(&app, &door, &["bulk", "list"]);
     assert!(listed.starts_with("many  PREVIEWED"), "{listed}");
-    let early = scene.output(&[&["bulk", "apply", "many"][..], &why].concat());
+    let early = app.output(&[&["bulk", "apply", "many"][..], &why].concat());
     let said = String::from_utf8_lossy(&early.stderr);
     assert!(
         said.contains("countersign bulk approve many --reference"),
         "{said}"
     );
     let approved = ask(
-        &scene,
+        &app,
         &door,
         &[&["bulk", "approve", "many"][..], &why].concat(),
     );
@@ -308,7 +303,7 @@ async fn every_way_leaves_the_same_audit_trail() {
         approved.contains("approved by developer; a different operator must start it"),
         "{approved}"
     );
-    let applied = scene.run(&[&["bulk", "apply", "many"][..], &why].concat());
+    let applied = app.run(&[&["bulk", "apply", "many"][..], &why].concat());
     assert!(
         applied.contains("1 skipped, 0 changed since the preview, 0 rejected"),
         "{applied}"
@@ -319,7 +314,7 @@ async fn every_way_leaves_the_same_audit_trail() {
                   FROM countersign.outbox_audit a WHERE subject = ANY ($1) ORDER BY number";
     let rows = sqlx::query(rows)
         .bind(&events)
-        .fetch_all(&mut scene.connect().await)
+        .fetch_all(&mut app.connect().await)
         .await
         .unwrap();
     let rows: Vec<String> = rows
@@ -338,32 +333,31 @@ async fn every_way_leaves_the_same_audit_trail() {
 /// audit sees that somebody took a row of it away.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_command_releases_many_and_the_audit_proves_it() {
-    let scene = scene().await;
-    let limited = format!("topic = \"{}\"", scene.topic);
-    scene
-        .create_topic(&format!("{}-large", scene.topic), PARTITIONS)
+    let app = app().await;
+    let limited = format!("topic = \"{}\"", app.topic);
+    app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
         .await;
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
-        scene.topic
+        app.topic
     );
-    scene.edit(&limited, &large);
-    limit(&scene, 8_192).await;
-    let relay = scene.serve();
+    app.edit(&limited, &large);
+    limit(&app, 8_192).await;
+    let relay = app.serve();
     let door = door(&relay).await;
     for number in 0..20 {
         let aggregate = format!("order-{number}");
-        append(&scene, &aggregate, true).await;
-        append(&scene, &aggregate, false).await;
+        append(&app, &aggregate, true).await;
+        append(&app, &aggregate, false).await;
     }
     eventually("one cause is named for all", async || {
-        let causes = ask(&scene, &door, &["events", "causes"]);
+        let causes = ask(&app, &door, &["events", "causes"]);
         causes
             .starts_with("RECORD_TOO_LARGE  20 failed  20 parked")
             .then_some(())
     })
     .await;
-    limit(&scene, 1_048_588).await;
+    limit(&app, 1_048_588).await;
     let why = [
         "--reference",
         "INC-1",
@@ -377,52 +371,52 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
         "--failure",
         "RECORD_TOO_LARGE",
     ];
-    let shown = ask(&scene, &door, &[&all[..], &["--dry-run"], &why].concat());
+    let shown = ask(&app, &door, &[&all[..], &["--dry-run"], &why].concat());
     assert!(
         shown.contains("PREVIEWED")
             && shown.contains("20 events of 20 aggregates, with 20 more parked"),
         "{shown}"
     );
-    let unasked = scene.output(&[&all[..], &why].concat());
+    let unasked = app.output(&[&all[..], &why].concat());
     assert_eq!(unasked.status.code(), Some(10), "nobody could be asked");
-    let done = ask(&scene, &door, &[&all[..], &["--no-input"], &why].concat());
+    let done = ask(&app, &door, &[&all[..], &["--no-input"], &why].concat());
     assert!(
         done.contains("20 requeued, 0 changed since the preview, 0 rejected"),
         "{done}"
     );
-    scene.records(40).await;
+    app.records(40).await;
 
     let export = |name: &str| {
-        let file = scene.path().join(name);
-        std::fs::write(&file, scene.run(&["audit", "export"])).unwrap();
+        let file = app.path().join(name);
+        std::fs::write(&file, app.run(&["audit", "export"])).unwrap();
     };
     export("old.jsonl");
     ask(
-        &scene,
+        &app,
         &door,
         &[&["outbox", "fence", "--everything"][..], &why].concat(),
     );
     export("new.jsonl");
     // What an export leaves that was refused.
-    std::fs::write(scene.path().join("none.jsonl"), "").unwrap();
-    let nothing = scene.output(&["audit", "verify", "none.jsonl", "new.jsonl"]);
+    std::fs::write(app.path().join("none.jsonl"), "").unwrap();
+    let nothing = app.output(&["audit", "verify", "none.jsonl", "new.jsonl"]);
     assert_eq!(nothing.status.code(), Some(1));
     let verify = ["audit", "verify", "old.jsonl", "new.jsonl"];
-    assert!(scene.run(&verify).contains("is intact"));
-    let settings = scene.run(&["audit", "list", "--subject", "profile"]);
+    assert!(app.run(&verify).contains("is intact"));
+    let settings = app.run(&["audit", "list", "--subject", "profile"]);
     assert!(settings.contains("use_profile"), "{settings}");
-    let latest = ask(&scene, &door, &["audit", "list", "--limit", "1"]);
+    let latest = ask(&app, &door, &["audit", "list", "--limit", "1"]);
     assert!(latest.contains("developer  raise_fence"), "{latest}");
-    let first = scene.output(&["audit", "list", "--limit", "1"]);
+    let first = app.output(&["audit", "list", "--limit", "1"]);
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
     let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                   DELETE FROM countersign.outbox_audit WHERE number = 7";
     sqlx::raw_sql(delete)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
     export("new.jsonl");
-    let broken = scene.output(&verify);
+    let broken = app.output(&verify);
     assert_eq!(broken.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&broken.stderr).contains("row 7 is missing"));
 }
@@ -430,24 +424,24 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
 /// A service that is down and a topic that was changed are told before any figure, though no event is in trouble.
 #[tokio::test(flavor = "multi_thread")]
 async fn outages_are_the_first_that_operators_see() {
-    let scene = scene().await;
+    let app = app().await;
     let subscription = format!(
         "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
          url = \"http://127.0.0.1:1/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[destinations.shop-events]",
-        scene.topic.replace('_', "-"),
+        app.topic.replace('_', "-"),
     );
-    scene.edit("[destinations.shop-events]", &subscription);
-    let relay = scene.serve();
-    scene.append(0..1).await;
-    scene.records(1).await;
+    app.edit("[destinations.shop-events]", &subscription);
+    let relay = app.serve();
+    app.append(0..1).await;
+    app.records(1).await;
     // A relay that runs looks at its topics' settings once a minute; one that begins does at once.
     assert_eq!(relay.stop().await, Some(0));
-    limit(&scene, 8_192).await;
-    let relay = scene.serve();
+    limit(&app, 8_192).await;
+    let relay = app.serve();
     let door = door(&relay).await;
     let outages = ["CONSUMER_WAITS", "DESTINATION_CHANGED"];
     let status = eventually("both are told", async || {
-        let status = ask(&scene, &door, &["outbox", "status"]);
+        let status = ask(&app, &door, &["outbox", "status"]);
         let told = outages.iter().all(|code| status.contains(code));
         told.then_some(status)
     });
@@ -456,7 +450,7 @@ async fn outages_are_the_first_that_operators_see() {
     assert!(status.contains("runbooks/CONSUMER_WAITS.md"), "{status}");
 
     let why = ["--reference", "INC-1", "--reason", "a test"];
-    let frozen = ask(&scene, &door, &[&["outbox", "freeze"][..], &why].concat());
+    let frozen = ask(&app, &door, &[&["outbox", "freeze"][..], &why].concat());
     assert!(frozen.starts_with("appends are rejected"), "{frozen}");
     // The topic is as wrong as before when the relay ends.
     let log = relay.log.clone();

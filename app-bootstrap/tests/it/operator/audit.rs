@@ -1,28 +1,28 @@
 //! The log and the audit log identify a failed event without its row.
 
+use crate::app::TestApp;
 use crate::inbox::topics::fixture::{audited, operate, rows, texts};
-use crate::scene::Scene;
 use crate::wire::append;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
-    let scene = Scene::ready().await;
-    append(&scene, "shop.order.placed", "e-1", "customer-ada", "{}").await;
-    let serving = scene.serve();
-    rows(&scene, "outbox_delivery WHERE state = 'HOLD'", 1).await;
+    let app = TestApp::ready().await;
+    append(&app, "shop.order.placed", "e-1", "customer-ada", "{}").await;
+    let serving = app.serve();
+    rows(&app, "outbox_delivery WHERE state = 'HOLD'", 1).await;
     serving.logged("e-1 failed").await;
-    operate(&scene, "events skip e-1 --approval CHG-2");
+    operate(&app, "events skip e-1 --approval CHG-2");
 
     let hashes = "SELECT unnest(ARRAY[schema_sha256, partition_key_text]) \
                     FROM countersign.outbox_contract, countersign.outbox_event";
-    let hashes = texts(&scene, hashes).await;
+    let hashes = texts(&app, hashes).await;
     let action = texts(
-        &scene,
+        &app,
         "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'",
     )
     .await;
-    let details = audited(&scene, &action[0]).await.remove(0);
+    let details = audited(&app, &action[0]).await.remove(0);
     let fields = [
         "contract",
         "version",
@@ -34,14 +34,14 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
         json!(fields.map(|field| &details[field])),
         json!(["shop.order.placed", 1, "shop-events", hashes[0], hashes[1]])
     );
-    assert!(!scene.run(&["audit", "export"]).contains("customer-ada"));
+    assert!(!app.run(&["audit", "export"]).contains("customer-ada"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_logged_with_fields_and_its_runbook() {
-    let scene = Scene::ready().await;
-    append(&scene, "shop.order.placed", "e-1", "a", "{}").await;
-    let serving = scene.serve();
+    let app = TestApp::ready().await;
+    append(&app, "shop.order.placed", "e-1", "a", "{}").await;
+    let serving = app.serve();
     serving.logged("e-1 failed").await;
     let fields =
         r#"destination="shop-events" event_id="e-1" runbook="runbooks/INVALID_PAYLOAD.md""#;

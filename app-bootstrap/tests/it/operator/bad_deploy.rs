@@ -1,8 +1,8 @@
 //! A bad deploy, resolved with nothing but `countersign status` and the runbook that it names.
 
 use super::actions::door;
+use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::scene::{Scene, eventually};
 use crate::wire::sql;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const INVALID: &str = r#"{"customer": "Ada", "total": "1", "lines": [], "coupon"
 
 /// A terminal with the runbook's variables.
 struct Shell<'s> {
-    scene: &'s Scene,
+    app: &'s TestApp,
     /// The server and token of the second operator.
     second: [(String, String); 2],
     variables: BTreeMap<&'static str, String>,
@@ -28,8 +28,8 @@ impl Shell<'_> {
         shell
             .args(["-c", &script])
             .arg(testkit::built("countersign"))
-            .current_dir(self.scene.path())
-            .env("DATABASE_URL", &self.scene.url)
+            .current_dir(self.app.path())
+            .env("DATABASE_URL", &self.app.url)
             .env("INCIDENT", "INC-1")
             .envs(&self.variables);
         if line.ends_with("# the second operator") {
@@ -62,7 +62,7 @@ impl Shell<'_> {
             })
             .await;
         }
-        assert_eq!(self.scene.run(&["events", "list"]), "");
+        assert_eq!(self.app.run(&["events", "list"]), "");
     }
 }
 
@@ -78,18 +78,18 @@ fn commands(heading: &str) -> Vec<&'static str> {
 }
 
 /// Appends one event to each of 25 aggregates.
-async fn append(scene: &Scene, sequence: u32, payload: &str) {
+async fn append(app: &TestApp, sequence: u32, payload: &str) {
     let append = format!(
         "SELECT countersign.append('shop.order.placed', 'order-' || n, '{payload}', {sequence}, event_id => 'e-{sequence}-' || n)
            FROM generate_series(1, 25) AS n"
     );
-    sql(scene, &append).await;
+    sql(app, &append).await;
 }
 
 /// Waits until `status` reports the deploy, and returns that problem.
-async fn paged(scene: &Scene, failed: u64) -> Value {
+async fn paged(app: &TestApp, failed: u64) -> Value {
     eventually("status reports the failing contract", async || {
-        let output = scene.output(&["status", "--json"]);
+        let output = app.output(&["status", "--json"]);
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
         let mut problems = status["problems"].as_array()?.iter();
         let problem = problems.find(|one| one["code"] == "CONTRACT_FAILING")?;
@@ -101,22 +101,22 @@ async fn paged(scene: &Scene, failed: u64) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let relay = scene.serve_fast();
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let relay = app.serve_fast();
     let mut shell = Shell {
-        scene: &scene,
+        app: &app,
         second: door(&relay).await,
         variables: BTreeMap::new(),
     };
     // During the rollout, old and new instances take turns.
     for (sequence, payload) in (1..).zip([VALID, INVALID, VALID, INVALID, VALID]) {
-        append(&scene, sequence, payload).await;
+        append(&app, sequence, payload).await;
     }
     billing.receives(25).await;
 
-    let problem = paged(&scene, 50).await;
+    let problem = paged(&app, 50).await;
     assert_eq!(problem["runbook"], "runbooks/CONTRACT_FAILING.md");
     let causes = shell.output(problem["next"][0]["command"].as_str().unwrap());
     let causes = String::from_utf8(causes.stdout).unwrap();
@@ -136,10 +136,10 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
 
     // The owning team's part: a schema with the field that the cause names.
     let file = format!("messaging/contracts/{contract}.v1.schema.json");
-    let schema = std::fs::read(scene.path().join(file)).unwrap();
+    let schema = std::fs::read(app.path().join(file)).unwrap();
     let mut schema: Value = serde_json::from_slice(&schema).unwrap();
     schema["properties"]["coupon"] = json!({ "type": "string" });
-    std::fs::write(scene.path().join("v2.json"), schema.to_string()).unwrap();
+    std::fs::write(app.path().join("v2.json"), schema.to_string()).unwrap();
     let known = [
         ("SCHEMA", "v2.json"),
         ("CONTRACT", contract),
@@ -158,7 +158,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     // A republish sends an aggregate by position, so it keeps the order too.
     let republish = "countersign events republish --aggregate order-1 --no-input --reference INC-1 --reason check";
     assert!(shell.output(republish).status.success());
-    let mut records = scene.records(130).await;
+    let mut records = app.records(130).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
     let once = [
@@ -173,11 +173,11 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     assert!(verified.status.success(), "{verified:?}");
 
     // The next deploy's payloads are wrong, so its events are exported and skipped.
-    append(&scene, 6, "{}").await;
-    append(&scene, 7, VALID).await;
-    paged(&scene, 25).await;
+    append(&app, 6, "{}").await;
+    append(&app, 7, VALID).await;
+    paged(&app, 25).await;
     shell.follow("Discard invalid events");
-    let exported = std::fs::read_to_string(scene.path().join("events.jsonl")).unwrap();
+    let exported = std::fs::read_to_string(app.path().join("events.jsonl")).unwrap();
     assert_eq!(
         exported
             .lines()
@@ -191,42 +191,42 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
     let sent = format!(
         "SELECT countersign.append('shop.order.placed', 'sent', '{VALID}', event_id => 'sent')"
     );
-    sql(&scene, &sent).await;
-    let relay = scene.serve_fast();
-    scene.records(1).await;
+    sql(&app, &sent).await;
+    let relay = app.serve_fast();
+    app.records(1).await;
     relay.stop().await;
     // The relay died before it recorded the acknowledgement, and none ran for nine days.
     let unacknowledged = "
         DELETE FROM countersign.outbox_window WHERE phase <> 'OPENED';
         DELETE FROM countersign.outbox_waiting;
         INSERT INTO countersign.outbox_waiting SELECT position >> 16 & 7, lane, 1, position FROM countersign.outbox_event";
-    sql(&scene, unacknowledged).await;
+    sql(&app, unacknowledged).await;
     for sequence in 1..=2 {
-        append(&scene, sequence, VALID).await;
+        append(&app, sequence, VALID).await;
     }
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '9 days'",
     )
     .await;
-    append(&scene, 3, VALID).await;
-    let relay = scene.serve_fast();
+    append(&app, 3, VALID).await;
+    let relay = app.serve_fast();
     eventually("every event is failed or parked", async || {
         let pending = "SELECT count(*) FROM countersign.outbox_waiting";
         let pending = sqlx::query_scalar::<_, i64>(pending)
-            .fetch_one(&mut scene.connect().await)
+            .fetch_one(&mut app.connect().await)
             .await;
         (pending.unwrap() == 0).then_some(())
     })
     .await;
 
     let mut shell = Shell {
-        scene: &scene,
+        app: &app,
         second: door(&relay).await,
         variables: [("CONTRACT", "shop.order.placed".to_owned())].into(),
     };
@@ -237,8 +237,8 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
         )
     );
     assert!(printed.contains("50 compensated, 0 changed since the preview, 0 rejected"));
-    assert_eq!(scene.run(&["events", "list", "--json"]).lines().count(), 1);
-    let mut records = scene.records(76).await;
+    assert_eq!(app.run(&["events", "list", "--json"]).lines().count(), 1);
+    let mut records = app.records(76).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
     assert_eq!(sent, ["1.1 v1 e-1-1", "2.1 v1 e-2-1", "3.0 v1"]);

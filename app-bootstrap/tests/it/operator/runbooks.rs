@@ -1,6 +1,6 @@
 //! The commands in `runbooks/` and `docs/`, as somebody would type them.
 
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use app_bootstrap::cli::Cli;
 use clap::Parser as _;
 use clap::error::ErrorKind;
@@ -130,10 +130,10 @@ fn no_block_continues_after_a_failed_change() {
 /// Those that need nothing of the incident run on any outbox, and say something.
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_only_looks_gets_an_answer() {
-    let scene = Scene::ready().await;
-    let _relay = scene.serve();
+    let app = TestApp::ready().await;
+    let _relay = app.serve();
     eventually("the relay is ready", async || {
-        (scene.described().first()?["ready"] == true).then_some(())
+        (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
     let mut looks = commands("../runbooks");
@@ -149,6 +149,6 @@ async fn whoever_only_looks_gets_an_answer() {
     assert_eq!(looks.len(), 5, "{looks:?}");
     for look in looks {
         let words: Vec<_> = look[1..].iter().map(String::as_str).collect();
-        scene.run(&words);
+        app.run(&words);
     }
 }

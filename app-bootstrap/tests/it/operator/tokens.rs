@@ -3,7 +3,7 @@
 #[path = "../../compat/jwt.rs"]
 mod jwt;
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use jwt::{SigningKey, server_url, signing_input};
 use serde_json::{Value, json};
 use std::time::UNIX_EPOCH;
@@ -26,18 +26,18 @@ permissions = ["outbox:read"]
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accepts_only_valid_jwts_and_audits_their_subject() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let key = SigningKey::generate();
-    scene.edit("[kafka]", PROFILE);
-    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    app.edit("[kafka]", PROFILE);
+    let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(
         preflight.contains("! operators.keys: cannot load"),
         "{preflight}"
     );
-    std::fs::write(scene.path().join("jwks.json"), key.jwks().to_string()).unwrap();
-    let relay = scene.serve();
+    std::fs::write(app.path().join("jwks.json"), key.jwks().to_string()).unwrap();
+    let relay = app.serve();
     let server = server_url(&relay).await;
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     let invalid =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{}', event_id => 'e-1')";
     sqlx::query(invalid).execute(&mut connection).await.unwrap();
@@ -57,7 +57,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         key.sign(&claims.into())
     };
     let requeue = |token: &str| {
-        let mut command = scene.command(&["events", "requeue", "e-1", "--server", &server]);
+        let mut command = app.command(&["events", "requeue", "e-1", "--server", &server]);
         command.args(["--reference", "INC-1", "--reason", "a test"]);
         let output = command.env("COUNTERSIGN_TOKEN", token).output().unwrap();
         (

@@ -1,6 +1,6 @@
 //! The contract option `sequence` and the destination option `unvalidated-payloads`.
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::wire::{PAYLOAD, add_contract, configure, sql};
 use sqlx::Connection as _;
 use sqlx::postgres::PgDatabaseError;
@@ -9,7 +9,7 @@ const PLACED: &str = "shop.order.placed";
 
 /// The arguments that an append is rejected for. Nothing is kept.
 async fn rejected(
-    scene: &Scene,
+    app: &TestApp,
     contract: &str,
     sequence: Option<i64>,
     is_validated: bool,
@@ -21,7 +21,7 @@ async fn rejected(
         .bind(PAYLOAD)
         .bind(sequence)
         .bind(is_validated);
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     let mut tx = connection.begin().await.unwrap();
     let Err(error) = append.execute(&mut *tx).await else {
         return Vec::new();
@@ -38,9 +38,9 @@ async fn rejected(
 }
 
 /// Runs a command with only the privileges of a role.
-pub(crate) fn run_as(scene: &Scene, role: &str, arguments: &[&str]) -> (bool, String) {
-    let url = format!("{}?options=-c%20role%3Dcountersign_{role}", scene.url);
-    let output = scene
+pub(crate) fn run_as(app: &TestApp, role: &str, arguments: &[&str]) -> (bool, String) {
+    let url = format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
+    let output = app
         .command(arguments)
         .env("DATABASE_URL", url)
         .output()
@@ -53,43 +53,43 @@ pub(crate) fn run_as(scene: &Scene, role: &str, arguments: &[&str]) -> (bool, St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let publish = || {
-        let (succeeded, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+        let (succeeded, output) = run_as(&app, "operator", &["contracts", "publish"]);
         assert!(succeeded, "{output}");
     };
-    let file = scene
+    let file = app
         .path()
         .join(format!("messaging/contracts/{PLACED}.v1.toml"));
     let terms = std::fs::read_to_string(&file).unwrap();
     let set_sequence =
         |value: &str| std::fs::write(&file, format!("{terms}\nsequence = \"{value}\"\n")).unwrap();
     set_sequence("yes");
-    let (_, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+    let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
     assert!(
         output.contains("`sequence`: must be `required`"),
         "{output}"
     );
 
     set_sequence("required");
-    configure(&scene, "unvalidated-payloads = \"refuse\"");
-    let (_, output) = run_as(&scene, "relay", &["preflight"]);
+    configure(&app, "unvalidated-payloads = \"refuse\"");
+    let (_, output) = run_as(&app, "relay", &["preflight"]);
     let expected = "! append rules: not published: `sequence` of shop.order.placed.v1, destinations.shop-events.unvalidated-payloads;";
     assert!(output.contains(expected), "{output}");
-    assert_eq!(rejected(&scene, PLACED, None, false).await, [""; 0]);
+    assert_eq!(rejected(&app, PLACED, None, false).await, [""; 0]);
 
     publish();
     // A freeze derives the routes again, and a new contract inherits its destination's rule.
-    add_contract(&scene, "clinic.booked", "");
+    add_contract(&app, "clinic.booked", "");
     publish();
     for admission in ["FROZEN", "OPEN"] {
         sql(
-            &scene,
+            &app,
             &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'"),
         )
         .await;
     }
-    let (succeeded, output) = run_as(&scene, "relay", &["preflight"]);
+    let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
     assert!(succeeded, "{output}");
     for (contract, sequence, is_validated, expected) in [
         (PLACED, None, false, &["sequence", "schema_sha256"][..]),
@@ -100,7 +100,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         ("clinic.booked", None, true, &[]),
     ] {
         assert_eq!(
-            rejected(&scene, contract, sequence, is_validated).await,
+            rejected(&app, contract, sequence, is_validated).await,
             expected,
             "{contract}"
         );
@@ -110,17 +110,17 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         "{}orders",
         application_core::debezium::adopt::CONTRACT_PREFIX
     );
-    add_contract(&scene, &adopted, "");
-    let (_, output) = run_as(&scene, "operator", &["contracts", "publish"]);
+    add_contract(&app, &adopted, "");
+    let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
     assert!(output.contains("belongs to an adopted table"), "{output}");
 
     set_sequence("optional");
-    scene.edit("\"refuse\"", "\"allow\"");
+    app.edit("\"refuse\"", "\"allow\"");
     publish();
-    assert_eq!(rejected(&scene, PLACED, None, false).await, [""; 0]);
+    assert_eq!(rejected(&app, PLACED, None, false).await, [""; 0]);
     let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
     let audited = sqlx::query_scalar::<_, String>(audited)
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await;
     assert_eq!(
         audited.unwrap(),
@@ -130,8 +130,8 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_project_accepts_any_request_id() {
-    let scene = Scene::ready().await;
-    let mut connection = scene.connect().await;
+    let app = TestApp::ready().await;
+    let mut connection = app.connect().await;
     let append = |id| {
         let append =
             "SELECT countersign.append($1, 'a', $2, correlation_id => $3, causation_id => $3)";
@@ -149,8 +149,8 @@ async fn a_new_project_accepts_any_request_id() {
     for id in cases.iter().map(|(id, _)| *id).chain(["valid:1"]) {
         append(id).execute(&mut connection).await.unwrap();
     }
-    let _relay = scene.serve();
-    let records = scene.records(cases.len() + 1).await;
+    let _relay = app.serve();
+    let records = app.records(cases.len() + 1).await;
     for ((id, prefix), record) in cases.iter().zip(&records) {
         let hash = domain_core::hashing::Sha256Digest::of(id.as_bytes()).to_hex();
         assert_eq!(record["correlationId"], format!("{prefix}{}", &hash[..16]));
@@ -158,8 +158,8 @@ async fn a_new_project_accepts_any_request_id() {
     }
     assert_eq!(records[cases.len()]["correlationId"], "valid:1");
 
-    scene.edit("request-ids = \"normalize\"", "");
-    scene.run(&["contracts", "publish"]);
+    app.edit("request-ids = \"normalize\"", "");
+    app.run(&["contracts", "publish"]);
     let error = append("_x7Tq").execute(&mut connection).await.unwrap_err();
     assert_eq!(error.as_database_error().unwrap().code().unwrap(), "CS001");
 }

@@ -1,6 +1,6 @@
 //! What the cluster's owner vouches for, from the profile's two keys to the event in the topic.
 
-use crate::scene::{LIMIT, PARTITIONS, Scene, eventually};
+use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ring::rand::SystemRandom;
@@ -12,11 +12,11 @@ const HEAD: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let owner = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
     let owner = Ed25519KeyPair::from_pkcs8(owner.as_ref()).unwrap();
     let key = STANDARD.encode([&HEAD, owner.public_key().as_ref()].concat());
-    let cluster = tokio::task::block_in_place(|| scene.admin().inner().fetch_cluster_id(LIMIT));
+    let cluster = tokio::task::block_in_place(|| app.admin().inner().fetch_cluster_id(LIMIT));
     let sign = |partitions: i32| {
         let evidence = json!({
             "environment": "development",
@@ -25,17 +25,17 @@ async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
             "expiresAt": "2100-01-01T00:00:00Z",
             "autoCreateTopics": false,
             "refused": ["CREATE", "ALTER", "DELETE", "WRITE_OTHER_TOPIC"],
-            "topics": { &scene.topic: { "partitions": partitions, "replicationFactor": 1, "settings": {} } },
+            "topics": { &app.topic: { "partitions": partitions, "replicationFactor": 1, "settings": {} } },
         });
         let evidence = evidence.to_string();
         let signature = owner.sign(evidence.as_bytes());
-        testkit::replace_file(scene.path().join("kafka.json.sig"), signature);
-        testkit::replace_file(scene.path().join("kafka.json"), evidence);
+        testkit::replace_file(app.path().join("kafka.json.sig"), signature);
+        testkit::replace_file(app.path().join("kafka.json"), evidence);
     };
     let named = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
-    scene.edit("[kafka]", &named);
+    app.edit("[kafka]", &named);
     let told = |what: &str| {
-        let output = scene.output(&["preflight"]);
+        let output = app.output(&["preflight"]);
         let said = String::from_utf8(output.stdout).unwrap();
         assert!(said.contains(what), "{what}\n{said}");
     };
@@ -43,14 +43,14 @@ async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
     sign(PARTITIONS + 1);
     told("partitions is 7 in the evidence, but 6 in the cluster");
 
-    scene.append(0..3).await;
-    let relay = scene.serve_fast();
+    app.append(0..3).await;
+    let relay = app.serve_fast();
     relay.logged("EVIDENCE_REFUSED").await;
     // Newer evidence is found as newer secrets are.
     sign(PARTITIONS);
-    assert_eq!(scene.records(3).await.len(), 3);
+    assert_eq!(app.records(3).await.len(), 3);
     eventually("the relay is ready", async || {
-        let described = scene.described();
+        let described = app.described();
         described
             .iter()
             .any(|one| one["ready"] == true)

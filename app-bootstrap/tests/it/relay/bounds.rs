@@ -1,6 +1,6 @@
 //! Payloads that are expensive to validate do not stop the relay.
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use serde_json::{Value, json};
 
 /// A filter expression: a recursive union whose branches differ only in `op`.
@@ -14,36 +14,36 @@ fn schema() -> Value {
         "$defs": {"node": {"anyOf": [branch("and"), branch("or"), branch("not"), {"type": "string"}]}}})
 }
 
-async fn append(scene: &Scene, aggregate: &str, leaf: Value) -> String {
+async fn append(app: &TestApp, aggregate: &str, leaf: Value) -> String {
     let filter = (0..30).fold(leaf, |inner, _| json!({"op": "not", "args": [inner]}));
     sqlx::query_scalar("SELECT countersign.append('shop.search.saved', $1, $2)")
         .bind(aggregate)
         .bind(json!({"filter": filter}).to_string())
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await
         .unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered() {
-    let scene = Scene::migrated().await;
-    std::fs::write(scene.path().join("search.json"), schema().to_string()).unwrap();
+    let app = TestApp::migrated().await;
+    std::fs::write(app.path().join("search.json"), schema().to_string()).unwrap();
     let add = "contracts add --name shop.search.saved --to shop-events --aggregate search --schema search.json";
-    scene.run(&add.split(' ').collect::<Vec<_>>());
-    scene.prepare();
-    let invalid = append(&scene, "invalid", json!(1)).await;
-    append(&scene, "valid", json!("in-stock")).await;
-    scene.append(0..20).await;
+    app.run(&add.split(' ').collect::<Vec<_>>());
+    app.prepare();
+    let invalid = append(&app, "invalid", json!(1)).await;
+    append(&app, "valid", json!("in-stock")).await;
+    app.append(0..20).await;
 
-    let relay = scene.serve();
-    let records = scene.records(21).await;
+    let relay = app.serve();
+    let records = app.records(21).await;
     let delivered = |id: &str| records.iter().any(|record| record["aggregate"]["id"] == id);
     assert!(delivered("valid") && !delivered("invalid"));
     assert!((0..20).all(|number| delivered(&format!("order-{number}"))));
     relay
         .logged(&format!("event {invalid} failed (HOLD)"))
         .await;
-    let event = scene.run(&["events", "show", &invalid]);
+    let event = app.run(&["events", "show", &invalid]);
     for expected in [
         "INVALID_PAYLOAD",
         "/filter: value is not valid under any of the schemas",
@@ -55,31 +55,31 @@ async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered()
 
 /// Delivers events that each take long to validate, under the shortest lease.
 async fn deliver_slow_events(events: usize) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let codes: Vec<_> = (0..900)
         .map(|code| json!({"const": format!("c{code}")}))
         .collect();
     let schema = json!({"type": "object", "additionalProperties": false,
         "properties": {"codes": {"type": "array", "items": {"oneOf": codes}}}});
-    std::fs::write(scene.path().join("codes.json"), schema.to_string()).unwrap();
+    std::fs::write(app.path().join("codes.json"), schema.to_string()).unwrap();
     let add = "contracts add --name shop.item.coded --to shop-events --aggregate item --schema codes.json";
-    scene.run(&add.split(' ').collect::<Vec<_>>());
-    scene.edit("[kafka]", "[relay]\nlease = \"1s\"\n\n[kafka]");
-    scene.prepare();
+    app.run(&add.split(' ').collect::<Vec<_>>());
+    app.edit("[kafka]", "[relay]\nlease = \"1s\"\n\n[kafka]");
+    app.prepare();
     let payload = json!({"codes": vec!["c899"; 250]});
     let append = format!(
         "SELECT countersign.append('shop.item.coded', 'item-' || n % 9, '{payload}', sequence => n) FROM generate_series(1, {events}) AS n"
     );
-    crate::wire::sql(&scene, &append).await;
+    crate::wire::sql(&app, &append).await;
 
-    let _relay = scene.serve();
+    let _relay = app.serve();
     // The total time depends on the machine's speed, so the deadline applies to each step.
     for left in (0..events).step_by(50).rev() {
         let progress = format!("(SELECT count(*) FROM countersign.outbox_waiting) <= {left}");
-        crate::wire::wait_for(&scene, &progress).await;
+        crate::wire::wait_for(&app, &progress).await;
     }
     let mut latest = std::collections::BTreeMap::new();
-    for record in scene.records(events).await {
+    for record in app.records(events).await {
         let sequence = record["aggregate"]["sequence"].as_u64().unwrap();
         let latest = latest.entry(sequence % 9).or_insert(0);
         assert!(sequence <= *latest + 9, "{sequence} overtook an event");

@@ -1,8 +1,8 @@
 //! Brokers that disappear, move or answer as other services do. A relay and a subscription recover without a person.
 
+use crate::app::{PARTITIONS, Serving, TestApp, eventually, seen_by};
 use crate::line::Line;
 use crate::receiver::Receiver;
-use crate::scene::{PARTITIONS, Scene, Serving, eventually, seen_by};
 use crate::status::shows;
 use crate::wire::alter_topic;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 
 /// A profile that lists one broker, whose metadata names another address as the leader.
 struct Cluster {
-    scene: Scene,
+    app: TestApp,
     gateway: Arc<Gateway>,
     listed: Line,
     leader: Line,
@@ -29,18 +29,18 @@ struct Cluster {
 impl Cluster {
     /// Returns once an event has arrived.
     async fn serve() -> (Self, Serving) {
-        let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-        receiver.subscribe(&scene, "billing", "");
-        let gateway = Gateway::to(&scene.brokers).await;
+        let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+        receiver.subscribe(&app, "billing", "");
+        let gateway = Gateway::to(&app.brokers).await;
         let (listed, leader) = (
             Line::to(gateway.address).await,
             Line::to(gateway.address).await,
         );
         gateway.advertise(leader.address);
-        scene.edit(&scene.brokers, &listed.address.to_string());
-        let serving = scene.serve_fast();
+        app.edit(&app.brokers, &listed.address.to_string());
+        let serving = app.serve_fast();
         let mut cluster = Self {
-            scene,
+            app,
             gateway,
             listed,
             leader,
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     async fn delivers(&mut self) {
-        self.scene.append(self.delivered..=self.delivered).await;
+        self.app.append(self.delivered..=self.delivered).await;
         self.delivered += 1;
         self.receiver.accepts(self.delivered as usize).await;
     }
@@ -73,7 +73,7 @@ async fn resumes_after_a_network_outage_although_the_listed_broker_is_gone() {
     serving.logged("BROKER_UNAVAILABLE").await;
     cluster.leader.mend().await;
     cluster.delivers().await;
-    shows(&cluster.scene, &[]).await;
+    shows(&cluster.app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,7 +114,7 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     let mut other = Server::other_kafka();
     let (mut cluster, _serving) = Cluster::serve().await;
     let other = other.url().await;
-    Topic::new(&other, &cluster.scene.topic)
+    Topic::new(&other, &cluster.app.topic)
         .create(PARTITIONS, &[])
         .await;
     let impostor = Gateway::to(&other).await;
@@ -123,14 +123,14 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     cluster.listed.cut().await;
     cluster.leader.cut().await;
     cluster.leader.lead_to(impostor.address).await;
-    cluster.scene.append(100..120).await;
+    cluster.app.append(100..120).await;
     cluster.delivered += 20;
     pass(Duration::from_secs(13)).await;
-    assert_eq!(audited(&cluster.scene, "change_cluster").await.len(), 0);
+    assert_eq!(audited(&cluster.app, "change_cluster").await.len(), 0);
     cluster.move_leader().await;
     cluster.listed.mend().await;
     cluster.delivers().await;
-    shows(&cluster.scene, &[]).await;
+    shows(&cluster.app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -204,7 +204,7 @@ async fn closer() -> (SocketAddr, Arc<AtomicUsize>) {
 async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     const POLICY_VIOLATION: i16 = 44;
     let (mut cluster, serving) = Cluster::serve().await;
-    let topic = cluster.scene.topic.clone();
+    let topic = cluster.app.topic.clone();
     cluster.gateway.edit(move |key, response| {
         if key == PRODUCE {
             // The number of partitions and the first one's index follow the name.
@@ -212,7 +212,7 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
             response[error..][..2].copy_from_slice(&POLICY_VIOLATION.to_be_bytes());
         }
     });
-    cluster.scene.append(100..101).await;
+    cluster.app.append(100..101).await;
     cluster.delivered += 1;
     let complaints = eventually("the relay reports the rejection", async || {
         Some(serving.complaints()).filter(|text| !text.is_empty())
@@ -223,9 +223,9 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     }
     assert!(!serving.log().contains("DESTINATION_CHANGED"));
 
-    alter_topic(&cluster.scene, &[("max.message.bytes", "300")]).await;
+    alter_topic(&cluster.app, &[("max.message.bytes", "300")]).await;
     serving.logged("max.message.bytes is 300").await;
-    alter_topic(&cluster.scene, &[]).await;
+    alter_topic(&cluster.app, &[]).await;
     cluster.gateway.edit(|_, _| {});
     cluster.delivers().await;
 }

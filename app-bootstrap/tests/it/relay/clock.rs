@@ -1,7 +1,7 @@
 //! The database's clock is set back. The tests move the stored times forward, which has the same effect.
 
 use super::workers::{Worker, execute, use_documented_roles};
-use crate::scene::Scene;
+use crate::app::TestApp;
 use testkit::service::billing::{rows, texts};
 
 const LEASES_FROM_A_FAST_CLOCK: &str =
@@ -9,28 +9,28 @@ const LEASES_FROM_A_FAST_CLOCK: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_a_lease_that_was_renewed_in_the_future() {
-    let scene = Scene::ready().await;
-    use_documented_roles(&scene).await;
-    let mut killed = scene.serve();
-    rows(&scene, "outbox_lane WHERE owner IS NOT NULL", 6).await;
+    let app = TestApp::ready().await;
+    use_documented_roles(&app).await;
+    let mut killed = app.serve();
+    rows(&app, "outbox_lane WHERE owner IS NOT NULL", 6).await;
     killed.kill();
     // A renewal that was committing at the kill must not overwrite the shifted lease.
     execute(
-        &scene,
+        &app,
         &format!("LOCK countersign.outbox_worker; {LEASES_FROM_A_FAST_CLOCK}"),
     )
     .await;
 
-    let replacement = scene.serve();
-    scene.append(0..60).await;
-    assert_eq!(scene.records(60).await.len(), 60);
+    let replacement = app.serve();
+    app.append(0..60).await;
+    assert_eq!(app.records(60).await.len(), 60);
     assert_eq!(replacement.complaints(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_other_deadlines_back_once_by_the_same_step() {
-    let scene = Scene::ready().await;
-    let worker = Worker::new(&scene, 1, "a");
+    let app = TestApp::ready().await;
+    let worker = Worker::new(&app, 1, "a");
     worker.renew().await;
     let set_before_the_step = "SET search_path = countersign;
         INSERT INTO command_pending (session, sequence, command_id, owned_until, due_at)
@@ -39,8 +39,8 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
                ('retrying', 2, 'c', NULL, 'infinity');
         INSERT INTO outbox_verification (report_id, destination, topic, last_position, requested_by, lease_until)
         VALUES ('report', 'shop-events', 'shop', 0, 'ada', now() + interval '11 minutes')";
-    execute(&scene, set_before_the_step).await;
-    execute(&scene, LEASES_FROM_A_FAST_CLOCK).await;
+    execute(&app, set_before_the_step).await;
+    execute(&app, LEASES_FROM_A_FAST_CLOCK).await;
     for _ in 0..2 {
         assert_eq!(worker.renew().await, (6, vec![]));
     }
@@ -50,5 +50,5 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
             OR command_id = 'c' AND due_at = 'infinity'
          UNION ALL SELECT report_id FROM countersign.outbox_verification WHERE lease_until < now() + interval '3 minutes'
          ORDER BY 1";
-    assert_eq!(texts(&scene, corrected).await, ["a", "b", "c", "report"]);
+    assert_eq!(texts(&app, corrected).await, ["a", "b", "c", "report"]);
 }

@@ -1,7 +1,7 @@
 //! A destination is served on one Kafka cluster at a time.
 
 use super::workers::{Worker, copy_with, described, execute, use_documented_roles};
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use application_core::relay::ports::RouteProblemKind;
 use testkit::server::Server;
 use testkit::service::billing::{REASON, audited, operate, rows, texts};
@@ -15,19 +15,19 @@ fn refused(active: &str, own: &str) -> (usize, Vec<RouteProblemKind>) {
     (0, vec![RouteProblemKind::ClusterRefused { active, own }])
 }
 
-async fn expire_lease(scene: &Scene, worker: &str) {
+async fn expire_lease(app: &TestApp, worker: &str) {
     let expire = format!(
         "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = '{worker}'"
     );
-    execute(scene, &expire).await;
+    execute(app, &expire).await;
 }
 
 /// Waits until a relay has renewed its lease, and so has had the chance to take lanes.
-async fn next_renewal(scene: &Scene) {
+async fn next_renewal(app: &TestApp) {
     let query = "SELECT max(lease_until)::text FROM countersign.outbox_worker";
-    let before = texts(scene, query).await;
+    let before = texts(app, query).await;
     eventually("a lease renewal", async || {
-        (texts(scene, query).await != before).then_some(())
+        (texts(app, query).await != before).then_some(())
     })
     .await;
 }
@@ -35,30 +35,30 @@ async fn next_renewal(scene: &Scene) {
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     let mut second = Server::start("kafka", &["", "1", "", OTHER_CLUSTER]);
-    let mut scene = Scene::ready().await;
-    use_documented_roles(&scene).await;
-    let serve = |scene: &Scene, profile| scene.serve_with(profile, &[Scene::SHORT_INTERVALS]);
-    let relay = serve(&scene, MAIN);
-    described(&scene, MAIN, true, &[]).await;
-    rows(&scene, "outbox_cluster", 1).await;
+    let mut app = TestApp::ready().await;
+    use_documented_roles(&app).await;
+    let serve = |app: &TestApp, profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]);
+    let relay = serve(&app, MAIN);
+    described(&app, MAIN, true, &[]).await;
+    rows(&app, "outbox_cluster", 1).await;
 
     let mut brokers = second.url().await;
-    copy_with(&scene, MAIN, OTHER, &[(&scene.brokers, &brokers)]);
-    std::mem::swap(&mut scene.brokers, &mut brokers);
-    scene.create_topic(&scene.topic, 6).await;
-    std::mem::swap(&mut scene.brokers, &mut brokers);
-    let _other = serve(&scene, OTHER);
-    rows(&scene, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
-    scene.append(0..120).await;
-    assert_eq!(scene.records(120).await.len(), 120);
-    let reasons = described(&scene, OTHER, false, &["CLUSTER_CHANGED"]).await;
+    copy_with(&app, MAIN, OTHER, &[(&app.brokers, &brokers)]);
+    std::mem::swap(&mut app.brokers, &mut brokers);
+    app.create_topic(&app.topic, 6).await;
+    std::mem::swap(&mut app.brokers, &mut brokers);
+    let _other = serve(&app, OTHER);
+    rows(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
+    app.append(0..120).await;
+    assert_eq!(app.records(120).await.len(), 120);
+    let reasons = described(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
     assert!(
         reasons[0]["text"].as_str().unwrap().contains(&accept),
         "{reasons:?}"
     );
-    described(&scene, MAIN, true, &[]).await;
-    let preflight = scene.output(&["--profile", OTHER, "preflight"]);
+    described(&app, MAIN, true, &[]).await;
+    let preflight = app.output(&["--profile", OTHER, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
     assert!(
         !preflight.status.success() && report.contains("! cluster of shop-events"),
@@ -67,11 +67,11 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
 
     // The refusal outlasts the first relay.
     assert_eq!(relay.stop().await, Some(0));
-    scene.append(120..130).await;
-    next_renewal(&scene).await;
-    rows(&scene, "outbox_lane WHERE owner IS NULL", 6).await;
-    rows(&scene, "outbox_waiting", 10).await;
-    rows(&scene, "outbox_topic", 1).await;
+    app.append(120..130).await;
+    next_renewal(&app).await;
+    rows(&app, "outbox_lane WHERE owner IS NULL", 6).await;
+    rows(&app, "outbox_waiting", 10).await;
+    rows(&app, "outbox_topic", 1).await;
 
     let typo = [
         "outbox",
@@ -79,53 +79,53 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
         "shop-events",
         "--cluster-id=typo",
     ];
-    let typo = scene.output(&[typo, REASON].concat());
+    let typo = app.output(&[typo, REASON].concat());
     let error = String::from_utf8(typo.stderr).unwrap();
     assert!(
         !typo.status.success() && error.contains("has not been refused"),
         "{error}"
     );
-    operate(&scene, &accept);
-    scene.brokers = brokers;
-    assert_eq!(scene.records(10).await.len(), 10);
-    described(&scene, OTHER, true, &[]).await;
+    operate(&app, &accept);
+    app.brokers = brokers;
+    assert_eq!(app.records(10).await.len(), 10);
+    described(&app, OTHER, true, &[]).await;
     assert_eq!(
-        audited(&scene, "accept_cluster").await[0]["clusterId"],
+        audited(&app, "accept_cluster").await[0]["clusterId"],
         OTHER_CLUSTER
     );
-    assert_eq!(audited(&scene, "refuse_cluster").await.len(), 1);
+    assert_eq!(audited(&app, "refuse_cluster").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_one_of_two_clusters_that_start_at_once() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     for round in 0..10 {
-        let (a, b) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+        let (a, b) = (Worker::new(&app, 1, "a"), Worker::new(&app, 2, "b"));
         let ((lanes_a, _), (lanes_b, _)) = tokio::join!(a.renew(), b.renew());
         assert!(
             matches!((lanes_a, lanes_b), (6, 0) | (0, 6)),
             "round {round}: {lanes_a} and {lanes_b} lanes"
         );
-        execute(&scene, "DELETE FROM countersign.outbox_worker").await;
+        execute(&app, "DELETE FROM countersign.outbox_worker").await;
         // Every other round starts with a recorded cluster.
         let reset = match round % 2 {
             0 => "UPDATE countersign.outbox_cluster SET refused_cluster_ids = '{}'",
             _ => "DELETE FROM countersign.outbox_cluster",
         };
-        execute(&scene, reset).await;
+        execute(&app, reset).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() {
-    let scene = Scene::ready().await;
-    let (old, new) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+    let app = TestApp::ready().await;
+    let (old, new) = (Worker::new(&app, 1, "a"), Worker::new(&app, 2, "b"));
     assert_eq!(old.renew().await, (6, vec![]));
     // A lease that is never renewed delays the new cluster, but does not refuse it for good.
     for _ in 0..2 {
         assert_eq!(new.renew().await, refused("a", "b"));
     }
-    expire_lease(&scene, "worker-1").await;
+    expire_lease(&app, "worker-1").await;
     let (active, previous) = ("b".to_owned(), "a".to_owned());
     assert_eq!(
         new.renew().await,
@@ -134,27 +134,27 @@ async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() 
             vec![RouteProblemKind::ClusterChanged { active, previous }]
         )
     );
-    let changes = audited(&scene, "change_cluster").await;
+    let changes = audited(&app, "change_cluster").await;
     assert_eq!(changes.len(), 1);
     assert_eq!(
         [&changes[0]["recordedClusterId"], &changes[0]["clusterId"]],
         ["a", "b"]
     );
 
-    operate(&scene, "outbox accept-cluster shop-events --cluster-id=b");
+    operate(&app, "outbox accept-cluster shop-events --cluster-id=b");
     assert_eq!(new.renew().await, (6, vec![]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
-    let scene = Scene::ready().await;
-    let (old, new) = (Worker::new(&scene, 1, "a"), Worker::new(&scene, 2, "b"));
+    let app = TestApp::ready().await;
+    let (old, new) = (Worker::new(&app, 1, "a"), Worker::new(&app, 2, "b"));
     for _ in 0..2 {
         assert_eq!(old.renew().await, (6, vec![]));
         assert_eq!(new.renew().await, refused("a", "b"));
     }
-    operate(&scene, "outbox accept-cluster shop-events --cluster-id=b");
-    rows(&scene, "outbox_lane WHERE owner IS NULL", 6).await;
+    operate(&app, "outbox accept-cluster shop-events --cluster-id=b");
+    rows(&app, "outbox_lane WHERE owner IS NULL", 6).await;
     // No worker serves the new cluster yet, and the destination still does not move back.
     assert_eq!(old.renew().await, refused("b", "a"));
     assert_eq!(new.renew().await, (6, vec![]));
@@ -162,29 +162,29 @@ async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     // The rows that a released relay leaves, and the one that the migration derives from them.
     let released = "SET search_path = countersign;
         INSERT INTO outbox_worker (token, worker, workers, lease_until, leaving, knows_formats)
         VALUES ('released', 'released', 1, now() + interval '5 minutes', false, true);
         INSERT INTO outbox_topic (destination, incarnation, topic, cluster_id) VALUES ('shop-events', 1, 'shop', 'a');
         INSERT INTO outbox_cluster (destination, cluster_id) VALUES ('shop-events', 'a')";
-    execute(&scene, released).await;
-    assert_eq!(Worker::new(&scene, 2, "b").renew().await, refused("a", "b"));
+    execute(&app, released).await;
+    assert_eq!(Worker::new(&app, 2, "b").renew().await, refused("a", "b"));
     // A released relay reserves lanes for every worker that is not leaving.
-    rows(&scene, "outbox_worker WHERE NOT leaving", 1).await;
-    let upgraded = Worker::new(&scene, 1, "a");
+    rows(&app, "outbox_worker WHERE NOT leaving", 1).await;
+    let upgraded = Worker::new(&app, 1, "a");
     assert_eq!(upgraded.renew().await, (3, vec![]));
 
     let sees_another_cluster =
         "INSERT INTO countersign.outbox_topic (destination, incarnation, topic, cluster_id)
                                 VALUES ('shop-events', 2, 'shop', 'c')";
-    execute(&scene, sees_another_cluster).await;
+    execute(&app, sees_another_cluster).await;
     let (active, other) = ("a".to_owned(), "c".to_owned());
     assert_eq!(
         upgraded.renew().await,
         (3, vec![RouteProblemKind::ClusterSplit { active, other }])
     );
-    expire_lease(&scene, "released").await;
+    expire_lease(&app, "released").await;
     assert_eq!(upgraded.renew().await, (6, vec![]));
 }

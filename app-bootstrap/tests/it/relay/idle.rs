@@ -1,24 +1,24 @@
 //! The connections of an idle relay, which decide how many databases one server can hold.
 
 mod release_tier {
+    use crate::app::TestApp;
     use crate::inbox::topics::fixture::texts;
     use crate::receiver::Receiver;
-    use crate::scene::Scene;
     use std::time::Duration;
     use testkit::wait::pass;
 
     /// sqlx closes a connection 10 to 20 seconds after its last use. Single events keep the relay polling quickly meanwhile.
-    async fn assert_shrinks_to(scene: &Scene, most: u32) {
-        let _serving = scene.serve();
-        scene.append(0..50).await;
-        scene.records(50).await;
+    async fn assert_shrinks_to(app: &TestApp, most: u32) {
+        let _serving = app.serve();
+        app.append(0..50).await;
+        app.records(50).await;
         let count = "SELECT count(*)::text FROM pg_stat_activity WHERE datname = current_database() \
                      AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
         for event in 50..110 {
-            scene.append(event..event + 1).await;
+            app.append(event..event + 1).await;
             pass(Duration::from_secs(2)).await;
-            if texts(scene, count).await[0].parse::<u32>().unwrap() <= most {
-                scene.records(event as usize + 1).await;
+            if texts(app, count).await[0].parse::<u32>().unwrap() <= most {
+                app.records(event as usize + 1).await;
                 return;
             }
         }
@@ -27,13 +27,13 @@ mod release_tier {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn an_idle_relay_keeps_three_connections() {
-        assert_shrinks_to(&Scene::ready().await, 3).await;
+        assert_shrinks_to(&TestApp::ready().await, 3).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn subscriptions_add_one_idle_connection() {
-        let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-        receiver.subscribe(&scene, "billing", "");
-        assert_shrinks_to(&scene, 4).await;
+        let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+        receiver.subscribe(&app, "billing", "");
+        assert_shrinks_to(&app, 4).await;
     }
 }

@@ -1,31 +1,31 @@
 //! The relay with a JetStream destination and no Kafka.
 
-use crate::scene::eventually;
+use crate::app::eventually;
 use serde_json::json;
 use std::process::Command;
 use testkit::nats::Nats;
 use testkit::postgres::execute;
-use testkit::service::jetstream::{StreamScene, guide_block};
+use testkit::service::jetstream::{JetStreamApp, guide_block};
 use testkit::stream::Stream;
 
 const VERIFY: &str = "outbox verify --destination shop-events";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_verifies_and_republishes() {
-    let shop = StreamScene::ready(1).await;
+    let shop = JetStreamApp::ready(1).await;
     assert!(
-        shop.scene
+        shop.app
             .run(&["preflight"])
             .contains("stream SHOP/shop.events")
     );
     shop.append(1..=300, 7).await;
-    let relay = shop.scene.serve_fast();
+    let relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
     assert_eq!(shop.assert_ordered(), 300);
 
     // The inbox helpers parse the body as an envelope, and the history has the stream sequence.
     let first = shop.stream().messages().swap_remove(0);
-    let mut connection = shop.scene.connect().await;
+    let mut connection = shop.app.connect().await;
     let envelope = "SELECT envelope_bytes FROM countersign.outbox_event WHERE event_id = 'e-1'";
     let envelope = sqlx::query_scalar::<_, Vec<u8>>(envelope).fetch_one(&mut connection);
     assert_eq!(first.body, envelope.await.unwrap());
@@ -52,11 +52,11 @@ async fn delivers_verifies_and_republishes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
-    let shop = StreamScene::ready(1).await;
+    let shop = JetStreamApp::ready(1).await;
     shop.stream()
         .update(json!({"max_bytes": 1_u64 << 31, "max_msgs": 40}));
     shop.append(1..=50, 7).await;
-    let _relay = shop.scene.serve_fast();
+    let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
     shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')")
         .await;
@@ -70,21 +70,21 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     assert_eq!(report["missing"], 40);
     let id = report["reportId"].as_str().unwrap();
     shop.operate(&format!("events republish --report {id} --no-input"));
-    crate::status::shows(&shop.scene, &[]).await;
+    crate::status::shows(&shop.app, &[]).await;
     assert_eq!(shop.query(VERIFY)["found"], 40);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_event_fails_alone_and_can_be_requeued() {
-    let shop = StreamScene::ready(1).await;
+    let shop = JetStreamApp::ready(1).await;
     shop.append(1..=4, 2).await;
     let large = "SELECT countersign.append('shop.order.placed', 'order-1', \
                  '{\"customer\": \"Ada\", ' || repeat(' ', 20000) || '\"total\": \"1\", \"lines\": []}', event_id => 'e-5')";
-    execute(&shop.scene.url, large).await;
+    execute(&shop.app.url, large).await;
     shop.append(6..=9, 2).await;
     shop.stream().update(json!({"max_msg_size": 10_000}));
-    (shop.scene).edit("stream = ", "record-bytes = 10000\nstream = ");
-    let _relay = shop.scene.serve_fast();
+    (shop.app).edit("stream = ", "record-bytes = 10000\nstream = ");
+    let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
     let failed = "(SELECT failure_class = 'RECORD_TOO_LARGE' FROM countersign.outbox_delivery WHERE state = 'EXHAUSTED')";
     shop.wait_for(failed).await;
@@ -102,9 +102,9 @@ async fn an_oversized_event_fails_alone_and_can_be_requeued() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_missing_stream_and_resumes() {
-    let shop = StreamScene::new(1).await;
+    let shop = JetStreamApp::new(1).await;
     let fails_with = |command: &str, expected: &str| {
-        let output = shop.scene.output(&Vec::from_iter(command.split(' ')));
+        let output = shop.app.output(&Vec::from_iter(command.split(' ')));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(
             !output.status.success() && text.contains(expected),
@@ -114,11 +114,11 @@ async fn reports_a_missing_stream_and_resumes() {
     fails_with("contracts publish", "stream SHOP does not exist");
     fails_with("adopt status", "adoption needs Kafka");
     fails_with("cdc verify", "CDC needs Kafka");
-    shop.scene.run(&["contracts", "publish", "--offline"]);
+    shop.app.run(&["contracts", "publish", "--offline"]);
     fails_with("preflight", "DESTINATION_MISSING");
 
     shop.append(1..=3, 1).await;
-    let _relay = shop.scene.serve_fast();
+    let _relay = shop.app.serve_fast();
     eventually("status says how to create the stream", async || {
         let status = shop.query("status").to_string();
         (status.contains("nats stream add SHOP --subjects shop.events")).then_some(())
@@ -131,17 +131,17 @@ async fn reports_a_missing_stream_and_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_missing_publish_permission_and_logs_it_once() {
-    let mut shop = StreamScene::ready(1).await;
+    let mut shop = JetStreamApp::ready(1).await;
     shop.nats.restart("no_auth_user: u\nauthorization { users: [{ user: u, password: p, permissions { publish { deny: 'shop.events' } } }] }");
     let denied = "the NATS user may not publish to shop.events. Add the subject";
-    let preflight = shop.scene.output(&["preflight"]);
+    let preflight = shop.app.output(&["preflight"]);
     assert!(
         preflight.status.code() == Some(7)
             && String::from_utf8_lossy(&preflight.stdout).contains(denied),
         "{preflight:?}"
     );
     shop.append(1..=50, 50).await;
-    let relay = shop.scene.serve_fast();
+    let relay = shop.app.serve_fast();
     let problems = eventually("status names the permission", async || {
         Some(shop.query("status")["problems"].to_string()).filter(|text| text.contains(denied))
     })
@@ -158,7 +158,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
 /// This server gives a stream a new creation time if it is edited between two restarts.
 #[tokio::test(flavor = "multi_thread")]
 async fn expired_events_are_not_missing_after_the_creation_time_changes() {
-    let mut shop = StreamScene::new(1).await;
+    let mut shop = JetStreamApp::new(1).await;
     let nats = Nats::start(
         (
             "2.14.5",
@@ -166,12 +166,12 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
         ),
         1,
     );
-    shop.scene.edit(&shop.nats.url(), &nats.url());
+    shop.app.edit(&shop.nats.url(), &nats.url());
     shop.nats = nats;
     shop.stream()
         .create("shop.events", json!({"max_age": 1_000_000_000}));
-    shop.scene.run(&["contracts", "publish"]);
-    let relay = shop.scene.serve_fast();
+    shop.app.run(&["contracts", "publish"]);
+    let relay = shop.app.serve_fast();
     shop.wait_for("EXISTS (SELECT FROM countersign.outbox_topic)")
         .await;
     shop.append(1..=5, 5).await;
@@ -185,7 +185,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     shop.stream().update(json!({"description": "edited"}));
     shop.nats.restart("");
 
-    let _relay = shop.scene.serve_fast();
+    let _relay = shop.app.serve_fast();
     shop.wait_for("(SELECT count(*) = 2 FROM countersign.outbox_topic)")
         .await;
     let report = shop.query(VERIFY);
@@ -196,7 +196,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
 /// The `nats` CLI is not installed, so its two commands are replaced by API requests for the same stream and subject.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guides_five_commands_deliver_an_event() {
-    let (shop, commands) = (StreamScene::new(1).await, guide_block("sh"));
+    let (shop, commands) = (JetStreamApp::new(1).await, guide_block("sh"));
     assert_eq!(commands.lines().count(), 5);
     let (mut relay, mut received) = (None, None);
     for line in commands.lines() {
@@ -221,12 +221,12 @@ async fn the_guides_five_commands_deliver_an_event() {
                 .await;
                 received = shop.stream().messages().pop();
             }
-            ["countersign", "serve", "&"] => relay = Some(shop.scene.serve()),
-            ["countersign", ref arguments @ ..] => drop(shop.scene.run(arguments)),
+            ["countersign", "serve", "&"] => relay = Some(shop.app.serve()),
+            ["countersign", ref arguments @ ..] => drop(shop.app.run(arguments)),
             _ => {
                 let mut shell = Command::new("sh");
-                shell.args(["-c", line]).current_dir(shop.scene.path());
-                let status = shell.env("DATABASE_URL", &shop.scene.url).status();
+                shell.args(["-c", line]).current_dir(shop.app.path());
+                let status = shell.env("DATABASE_URL", &shop.app.url).status();
                 assert!(status.unwrap().success(), "{line}");
             }
         }
@@ -242,10 +242,10 @@ mod soak {
     #[tokio::test(flavor = "multi_thread")]
     async fn loses_and_reorders_nothing_when_the_leader_is_killed() {
         const EVENTS: u32 = 10_000;
-        let mut shop = StreamScene::ready(3).await;
+        let mut shop = JetStreamApp::ready(3).await;
         shop.append(1..=EVENTS, 20).await;
-        let relay = shop.scene.serve_fast();
-        let stored = |shop: &StreamScene| shop.stream().info()["state"]["messages"].as_u64();
+        let relay = shop.app.serve_fast();
+        let stored = |shop: &JetStreamApp| shop.stream().info()["state"]["messages"].as_u64();
         eventually("delivery has begun", async || {
             stored(&shop).filter(|count| *count > 500)
         })

@@ -1,6 +1,6 @@
 //! The commands of the guide for a database per tenant, on two databases.
 
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use std::process::{Command, Output};
 
 const GUIDE: &str = include_str!("../../../../docs/guides/deployment.md");
@@ -12,17 +12,17 @@ fn blocks(language: &str) -> Vec<&'static str> {
     Vec::from_iter(blocks.filter_map(|block| block.strip_prefix(language)))
 }
 
-fn shell(scene: &Scene, script: &str) -> Output {
+fn shell(app: &TestApp, script: &str) -> Output {
     let binary = testkit::built("countersign");
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{path}", binary.parent().unwrap().display());
     let mut command = Command::new("sh");
     command.args(["-c", script]).env("PATH", path);
-    command.current_dir(scene.path()).output().unwrap()
+    command.current_dir(app.path()).output().unwrap()
 }
 
 /// Ends the relays that the guide's loop started.
-struct Relays<'a>(&'a Scene);
+struct Relays<'a>(&'a TestApp);
 
 impl Drop for Relays<'_> {
     fn drop(&mut self) {
@@ -32,7 +32,7 @@ impl Drop for Relays<'_> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_profile_prepares_relays_and_monitors_every_database() {
-    let (ada, bob) = (Scene::migrated().await, Scene::migrated().await);
+    let (ada, bob) = (TestApp::migrated().await, TestApp::migrated().await);
     let write = |name: &str, text: &str| std::fs::write(ada.path().join(name), text).unwrap();
     let profile = blocks("toml\n")[0].replace("localhost:9092", &ada.brokers);
     write(

@@ -1,27 +1,27 @@
 //! What stands still says so at once, and goes on by itself.
 
+use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, eventually};
 use crate::line::Line;
-use crate::scene::{LIMIT, PARTITIONS, Scene, Serving, eventually};
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use testkit::server::Server;
 
-/// A scene whose relay reaches the database over a line.
-async fn behind_a_line() -> (Scene, Line) {
-    let scene = Scene::ready().await;
-    let (_, place) = scene.url.rsplit_once('@').unwrap();
+/// An app whose relay reaches the database over a line.
+async fn behind_a_line() -> (TestApp, Line) {
+    let app = TestApp::ready().await;
+    let (_, place) = app.url.rsplit_once('@').unwrap();
     let (address, _) = place.split_once('/').unwrap();
     let line = Line::to(address.parse().unwrap()).await;
-    let url = scene.url.replace(address, &line.address.to_string());
-    scene.edit("secret://env/DATABASE_URL", &url);
-    (scene, line)
+    let url = app.url.replace(address, &line.address.to_string());
+    app.edit("secret://env/DATABASE_URL", &url);
+    (app, line)
 }
 
 /// How the only relay stands, once it is so.
-async fn state(scene: &Scene, state: &str) -> serde_json::Value {
+async fn state(app: &TestApp, state: &str) -> serde_json::Value {
     eventually(state, async || {
-        let first = scene.described().first().cloned();
+        let first = app.described().first().cloned();
         first.filter(|one| one["runtimeState"] == state)
     })
     .await
@@ -30,49 +30,49 @@ async fn state(scene: &Scene, state: &str) -> serde_json::Value {
 /// The connections stay, and nobody answers: it once took a quarter of an hour to notice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_falls_silent_is_said_and_waited_for() {
-    let (scene, line) = behind_a_line().await;
-    let relay = scene.serve();
-    scene.append(0..5).await;
-    scene.records(5).await;
+    let (app, line) = behind_a_line().await;
+    let relay = app.serve();
+    app.append(0..5).await;
+    app.records(5).await;
 
     line.silence(true);
     let silent = Instant::now();
-    scene.append(5..15).await;
-    let described = state(&scene, "ACTIVE_NOT_READY").await;
+    app.append(5..15).await;
+    let described = state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
     // A transaction has ten.
     let said = silent.elapsed();
     assert!(said < Duration::from_secs(25), "said only after {said:?}");
     line.silence(false);
-    assert_eq!(scene.records(15).await.len(), 15);
-    state(&scene, "ACTIVE_READY").await;
+    assert_eq!(app.records(15).await.len(), 15);
+    state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_that_is_away_is_said_and_waited_for() {
-    let (scene, mut line) = behind_a_line().await;
+    let (app, mut line) = behind_a_line().await;
     // It is away at the start already.
     line.cut().await;
-    let relay = scene.serve_fast();
+    let relay = app.serve_fast();
     relay.logged("STORE_AWAY").await;
-    assert_eq!(scene.described()[0]["runtimeState"], "STARTING");
+    assert_eq!(app.described()[0]["runtimeState"], "STARTING");
     line.mend().await;
-    state(&scene, "ACTIVE_READY").await;
+    state(&app, "ACTIVE_READY").await;
     let logged = relay.complaints().lines().count();
 
     line.cut().await;
-    let described = state(&scene, "ACTIVE_NOT_READY").await;
+    let described = state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
-    assert_eq!(scene.output(&["describe"]).status.code(), Some(7));
+    assert_eq!(app.output(&["describe"]).status.code(), Some(7));
     eventually("the second outage is logged", async || {
         (relay.complaints().lines().count() > logged).then_some(())
     })
     .await;
-    scene.append(0..10).await;
+    app.append(0..10).await;
     line.mend().await;
-    assert_eq!(scene.records(10).await.len(), 10);
-    state(&scene, "ACTIVE_READY").await;
+    assert_eq!(app.records(10).await.len(), 10);
+    state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
     // An outage logs each of its causes once, however often the relay retries.
     let complaints = relay.complaints();
@@ -117,24 +117,24 @@ impl Broker {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     let mut broker = Broker::start().await;
-    let scene = Scene::at(format!("127.0.0.1:{}", broker.port)).await;
-    scene.prepare();
-    let relay = scene.serve_fast();
-    scene.append(0..10).await;
-    scene.records(10).await;
+    let app = TestApp::at(format!("127.0.0.1:{}", broker.port)).await;
+    app.prepare();
+    let relay = app.serve_fast();
+    app.append(0..10).await;
+    app.records(10).await;
 
     broker.server.kill().await;
     let away = Instant::now();
-    scene.append(10..60).await;
+    app.append(10..60).await;
     relay.logged("BROKER_UNAVAILABLE").await;
     let said = away.elapsed();
     // A window has thirty.
     assert!(said < Duration::from_secs(25), "said only after {said:?}");
-    let described = &scene.described()[0];
+    let described = &app.described()[0];
     assert_eq!(described["reasons"][0]["about"], "brokers");
     assert_eq!(described["roles"]["append"], true);
     eventually("the relay is not ready", async || {
-        (scene.described()[0]["ready"] == false).then_some(())
+        (app.described()[0]["ready"] == false).then_some(())
     })
     .await;
 
@@ -142,9 +142,9 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     let log = relay.log();
     assert!(log.matches("WARN").count() <= 2, "{log}");
     broker.server.start_again().await;
-    assert!(scene.records(60).await.len() >= 60);
+    assert!(app.records(60).await.len() >= 60);
     eventually("the relay is ready", async || {
-        (scene.described()[0]["ready"] == true).then_some(())
+        (app.described()[0]["ready"] == true).then_some(())
     })
     .await;
     relay.logged("brokers: warning cleared after").await;
@@ -152,10 +152,10 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     assert!(away.elapsed() < LIMIT * 2);
 
     // This broker creates topics on request, and neither the relay nor a command asks it to.
-    let admin = scene.admin();
-    scene.kafka().delete().await;
-    assert!(!scene.output(&["contracts", "publish"]).status.success());
-    scene.append(60..70).await;
+    let admin = app.admin();
+    app.kafka().delete().await;
+    assert!(!app.output(&["contracts", "publish"]).status.success());
+    app.append(60..70).await;
     relay.logged("DESTINATION_MISSING").await;
     // A request for all topics creates none.
     let metadata =
@@ -164,80 +164,80 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
         metadata
             .topics()
             .iter()
-            .all(|topic| topic.name() != scene.topic)
+            .all(|topic| topic.name() != app.topic)
     );
 }
 
 /// Both once blocked thousands of aggregates, behind a relay that said it was well.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve_fast();
-    let topic = scene.kafka();
-    scene.append(0..20).await;
-    scene.records(20).await;
+    let app = TestApp::ready().await;
+    let relay = app.serve_fast();
+    let topic = app.kafka();
+    app.append(0..20).await;
+    app.records(20).await;
 
-    let publishes = || scene.output(&["contracts", "publish"]).status.success();
+    let publishes = || app.output(&["contracts", "publish"]).status.success();
     topic.configure(&[("max.message.bytes", "300")]).await;
     assert!(!publishes());
-    scene.append(20..60).await;
-    let described = state(&scene, "ACTIVE_NOT_READY").await;
+    app.append(20..60).await;
+    let described = state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
     topic.configure(&[]).await;
     let mended = Instant::now();
-    assert!(scene.records(60).await.len() >= 60);
-    state(&scene, "ACTIVE_READY").await;
+    assert!(app.records(60).await.len() >= 60);
+    state(&app, "ACTIVE_READY").await;
     // While something is wrong the relay looks every second, and not every minute.
     let noticed = mended.elapsed();
     assert!(noticed < Duration::from_secs(30), "only after {noticed:?}");
 
     topic.delete().await;
     assert!(!publishes());
-    scene.append(60..80).await;
+    app.append(60..80).await;
     // The producer waits for the topic about as long as the relay may be silent, so SILENT can come first.
     let described = eventually("a cause other than silence", async || {
-        let described = state(&scene, "ACTIVE_NOT_READY").await;
+        let described = state(&app, "ACTIVE_NOT_READY").await;
         (described["reasons"][0]["code"] != "SILENT").then_some(described)
     })
     .await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_MISSING");
-    scene.create_topic(&scene.topic, PARTITIONS).await;
-    assert_eq!(scene.records(20).await.len(), 20);
-    state(&scene, "ACTIVE_READY").await;
+    app.create_topic(&app.topic, PARTITIONS).await;
+    assert_eq!(app.records(20).await.len(), 20);
+    state(&app, "ACTIVE_READY").await;
 
     let complaints = relay.complaints();
     for code in ["DESTINATION_CHANGED", "DESTINATION_MISSING"] {
         let lines = complaints.lines().filter(|line| line.contains(code));
         assert_eq!(lines.count(), 1, "{complaints}");
     }
-    let in_trouble = scene.run(&["events", "list"]);
+    let in_trouble = app.run(&["events", "list"]);
     assert!(!in_trouble.contains("shop.order.placed"), "{in_trouble}");
 }
 
 /// A record with its event's date was refused together with its neighbours, or recorded and then deleted by the broker.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_rule_of_a_topic_about_time_costs_an_event() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     // Whatever this topic takes is younger than its retention.
     let rules = [
         ("retention.ms", "86400000"),
         ("message.timestamp.before.max.ms", "600000"),
         ("message.timestamp.after.max.ms", "600000"),
     ];
-    scene.kafka().configure(&rules).await;
+    app.kafka().configure(&rules).await;
     let dated = r#"SELECT countersign.append('shop.order.placed', 'order-' || n,
                           '{"customer": "Ada", "total": "1", "lines": []}',
                           occurred_at => now() + (n % 3 - 1) * interval '20 years')
                      FROM generate_series(1, 60) AS n"#;
     sqlx::query(dated)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
-    let relay = scene.serve();
-    let records = scene.records(60).await;
+    let relay = app.serve();
+    let records = app.records(60).await;
     let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();
     assert_eq!(dates.len(), 3, "each document keeps its date");
-    state(&scene, "ACTIVE_READY").await;
+    state(&app, "ACTIVE_READY").await;
     assert_eq!(relay.complaints(), "");
 }
 
@@ -245,15 +245,15 @@ async fn no_rule_of_a_topic_about_time_costs_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_others() {
     let mut broker = Broker::start().await;
-    let scene = Scene::at(format!("127.0.0.1:{}", broker.port)).await;
-    scene.prepare();
-    let profile = std::fs::read_to_string(scene.path().join("countersign.toml")).unwrap();
-    let far = profile.replace(&scene.brokers, &broker.far.address.to_string());
-    std::fs::write(scene.path().join("far.toml"), far).unwrap();
-    let (near, far) = (scene.serve(), scene.serve_profile("far.toml"));
+    let app = TestApp::at(format!("127.0.0.1:{}", broker.port)).await;
+    app.prepare();
+    let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
+    let far = profile.replace(&app.brokers, &broker.far.address.to_string());
+    std::fs::write(app.path().join("far.toml"), far).unwrap();
+    let (near, far) = (app.serve(), app.serve_profile("far.toml"));
     let held = async |expected: [i64; 2]| {
         eventually("partitions are shared like this", async || {
-            let held = [lanes_of(&scene, &near).await, lanes_of(&scene, &far).await];
+            let held = [lanes_of(&app, &near).await, lanes_of(&app, &far).await];
             (held == expected).then_some(())
         })
         .await;
@@ -261,8 +261,8 @@ async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_othe
     held([3, 3]).await;
 
     broker.far.cut().await;
-    scene.append(0..60).await;
-    scene.records(60).await;
+    app.append(0..60).await;
+    app.records(60).await;
     held([6, 0]).await;
     far.logged("BROKER_UNAVAILABLE").await;
     assert_eq!(near.complaints(), "");
@@ -272,9 +272,9 @@ async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_othe
     far.logged("brokers: warning cleared after").await;
 }
 
-async fn lanes_of(scene: &Scene, relay: &Serving) -> i64 {
+async fn lanes_of(app: &TestApp, relay: &Serving) -> i64 {
     let held = "SELECT count(*) FROM countersign.outbox_lane l
                   JOIN countersign.outbox_worker w ON w.token = l.owner WHERE w.worker LIKE '%:' || $1";
     let held = sqlx::query_scalar(held).bind(relay.id().to_string());
-    held.fetch_one(&mut scene.connect().await).await.unwrap()
+    held.fetch_one(&mut app.connect().await).await.unwrap()
 }

@@ -1,6 +1,6 @@
 //! Releases beside each other: a relay of the earlier one on the schema of the later one.
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use sqlx::{AssertSqlSafe, PgConnection};
 
 /// What a later release may bring, each in a transaction of its own.
@@ -33,43 +33,43 @@ async fn schema(owner: &mut PgConnection) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_release_goes_on_beside_a_migrated_schema() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
-    scene.append(0..10).await;
-    scene.records(10).await;
-    let mut owner = scene.connect().await;
+    let app = TestApp::ready().await;
+    let relay = app.serve();
+    app.append(0..10).await;
+    app.records(10).await;
+    let mut owner = app.connect().await;
 
     // The same release again changes nothing.
     let before = schema(&mut owner).await;
-    scene.run(&["migrate"]);
+    app.run(&["migrate"]);
     assert_eq!(schema(&mut owner).await, before);
 
     for change in LATER {
         let change = sqlx::raw_sql(AssertSqlSafe(change));
         change.execute(&mut owner).await.unwrap();
     }
-    scene.append(10..30).await;
-    scene.records(30).await;
+    app.append(10..30).await;
+    app.records(30).await;
     assert_eq!(relay.complaints(), "");
     assert_eq!(relay.stop().await, Some(0));
 
     // Whoever goes back begins with the earlier release's commands.
     let migrated = schema(&mut owner).await;
-    scene.run(&["migrate"]);
+    app.run(&["migrate"]);
     assert_eq!(schema(&mut owner).await, migrated);
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
     // Whoever only relays has no contracts' files.
-    std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
-    scene.run(&["preflight"]);
-    let relay = scene.serve();
-    scene.append(30..40).await;
-    scene.records(40).await;
+    std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
+    app.run(&["preflight"]);
+    let relay = app.serve();
+    app.append(30..40).await;
+    app.records(40).await;
     assert_eq!(relay.stop().await, Some(0));
 
     // The other way round nothing is promised, and preflight says so.
     let earlier = sqlx::raw_sql("DELETE FROM countersign.migration WHERE version > 1");
     earlier.execute(&mut owner).await.unwrap();
-    let said = scene.output(&["preflight"]);
+    let said = app.output(&["preflight"]);
     let text = String::from_utf8(said.stdout).unwrap();
     assert_eq!(said.status.code(), Some(7), "{text}");
     assert!(text.contains("run `countersign migrate`"), "{text}");

@@ -2,8 +2,8 @@
 
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;
+use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, audited, operate, rows};
-use crate::scene::{Scene, eventually};
 use crate::status::{shows, status};
 use crate::wire::{PAYLOAD, append, sql, wait_for, wait_until_delivered};
 use sqlx::Executor as _;
@@ -12,39 +12,39 @@ const RETIRE: &str = "contracts retire shop.order.placed.v1";
 const APPEND: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'late')";
 
-fn assert_answer(scene: &Scene, command: &str, expected: &str) {
+fn assert_answer(app: &TestApp, command: &str, expected: &str) {
     let arguments: Vec<_> = command
         .split(' ')
         .chain(["--reference", "CHG-1", "--reason", "use v2"])
         .collect();
-    let (_, output) = run_as(scene, "operator", &arguments);
+    let (_, output) = run_as(app, "operator", &arguments);
     assert!(output.contains(expected), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretired() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     assert_answer(
-        &scene,
+        &app,
         "contracts retire shop.order.placed",
         "Give its name and version",
     );
     sql(
-        &scene,
+        &app,
         "SELECT countersign.schedule(now(), 'shop.order.placed', 'a', '{}', event_id => 's')",
     )
     .await;
-    assert_answer(&scene, RETIRE, "Scheduled events use");
-    sql(&scene, "SELECT countersign.cancel_scheduled('s')").await;
-    assert_answer(&scene, RETIRE, "was last appended or scheduled at 2");
+    assert_answer(&app, RETIRE, "Scheduled events use");
+    sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
+    assert_answer(&app, RETIRE, "was last appended or scheduled at 2");
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'",
     )
     .await;
 
     // An append that commits while the action waits for it.
-    let mut writer = scene.connect().await;
+    let mut writer = app.connect().await;
     writer
         .execute(
             "BEGIN; SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'open')",
@@ -56,83 +56,83 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
                         PERFORM pg_sleep(0.02); END LOOP; END $$; COMMIT";
         writer.execute(wait).await.unwrap();
     });
-    assert_answer(&scene, RETIRE, "Unresolved events use");
+    assert_answer(&app, RETIRE, "Unresolved events use");
     commit.await.unwrap();
-    operate(&scene, "events hold open");
-    operate(&scene, "events skip open --approval CHG-2");
-    assert_answer(&scene, RETIRE, "was last appended or scheduled at 2");
+    operate(&app, "events hold open");
+    operate(&app, "events skip open --approval CHG-2");
+    assert_answer(&app, RETIRE, "was last appended or scheduled at 2");
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'",
     )
     .await;
     assert_answer(
-        &scene,
+        &app,
         RETIRE,
         "retired; it was last appended or scheduled at 2020-01-01 00:00:00 UTC",
     );
-    assert_eq!(audited(&scene, "retire_contract").await.len(), 1);
+    assert_eq!(audited(&app, "retire_contract").await.len(), 1);
 
     assert!(
-        run_as(&scene, "operator", &["contracts", "publish"])
+        run_as(&app, "operator", &["contracts", "publish"])
             .1
             .contains("are retired, so appends fail")
     );
-    operate(&scene, "outbox freeze");
-    operate(&scene, "outbox unfreeze");
+    operate(&app, "outbox freeze");
+    operate(&app, "outbox unfreeze");
     for statement in [
         APPEND,
         "SELECT countersign.schedule(now(), 'shop.order.placed', 'a', '{}')",
         r#"SELECT countersign.append_many('[{"contract": "shop.order.placed", "aggregate_id": "a", "payload": {}}]')"#,
     ] {
-        assert_rejected(&scene, statement, "version: retired by an operator: use v2").await;
+        assert_rejected(&app, statement, "version: retired by an operator: use v2").await;
     }
     assert_answer(
-        &scene,
+        &app,
         "bulk compensate shop.order.placed --to-version 1",
         "is retired",
     );
     assert_answer(
-        &scene,
+        &app,
         "contracts unretire shop.order.placed.v1",
         "accepted again",
     );
-    sql(&scene, APPEND).await;
+    sql(&app, APPEND).await;
 }
 
 /// The steps of "Removing a destination" in the manual.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can_be_deleted() {
-    let scene = Scene::ready().await;
-    let kept = format!("{}.kept", scene.topic);
-    scene.create_topic(&kept, 1).await;
-    scene.edit(
+    let app = TestApp::ready().await;
+    let kept = format!("{}.kept", app.topic);
+    app.create_topic(&kept, 1).await;
+    app.edit(
         "[kafka]",
         &format!("[destinations.kept]\ntopic = '{kept}'\n[kafka]"),
     );
-    scene.run(&["contracts", "publish"]);
-    let billing = Billing::subscribe(&scene, "").await;
-    let serving = scene.serve_fast();
-    rows(&scene, "outbox_account WHERE consumer_id = 'billing'", 1).await;
+    app.run(&["contracts", "publish"]);
+    let billing = Billing::subscribe(&app, "").await;
+    let serving = app.serve_fast();
+    rows(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    let relay_only = || scene.serve_with("relay.toml", &[Scene::SHORT_INTERVALS]);
+    let relay_only = || app.serve_with("relay.toml", &[TestApp::SHORT_INTERVALS]);
     let serving = relay_only();
-    append(&scene, "shop.order.placed", "e-1", "a", PAYLOAD).await;
-    wait_until_delivered(&scene).await;
-    operate(&scene, &format!("{RETIRE} --force"));
+    append(&app, "shop.order.placed", "e-1", "a", PAYLOAD).await;
+    wait_until_delivered(&app).await;
+    operate(&app, &format!("{RETIRE} --force"));
     let is_listed = || {
-        status(&scene)["destinations"]
+        status(&app)["destinations"]
             .to_string()
             .contains("shop-events")
     };
     wait_for(
-        &scene,
+        &app,
         "(SELECT in_transit <> '{}' FROM countersign.outbox_account WHERE consumer_id = 'billing')",
     )
     .await;
     assert!(is_listed());
     assert_eq!(serving.stop().await, Some(0));
-    let serving = scene.serve_fast();
+    let serving = app.serve_fast();
     billing.receives(1).await;
     eventually("the destination has left", async || {
         (!is_listed()).then_some(())
@@ -141,21 +141,20 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     assert_eq!(serving.stop().await, Some(0));
 
     std::fs::rename(
-        scene.path().join("relay.toml"),
-        scene.path().join("countersign.toml"),
+        app.path().join("relay.toml"),
+        app.path().join("countersign.toml"),
     )
     .unwrap();
-    scene.edit("[destinations.shop-events]", "");
-    scene.edit(&format!("topic = \"{}\"", scene.topic), "");
+    app.edit("[destinations.shop-events]", "");
+    app.edit(&format!("topic = \"{}\"", app.topic), "");
     for ending in ["toml", "schema.json"] {
         std::fs::remove_file(
-            scene
-                .path()
+            app.path()
                 .join(format!("messaging/contracts/shop.order.placed.v1.{ending}")),
         )
         .unwrap();
     }
-    scene.run(&[
+    app.run(&[
         "contracts",
         "add",
         "--name",
@@ -166,16 +165,16 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
         "order",
         "--no-schema",
     ]);
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes'",
     )
     .await;
-    operate(&scene, "subscriptions retire billing --approval CHG-1");
-    scene.kafka().delete().await;
-    let _serving = scene.serve_fast();
-    let healthy = shows(&scene, &[]).await;
+    operate(&app, "subscriptions retire billing --approval CHG-1");
+    app.kafka().delete().await;
+    let _serving = app.serve_fast();
+    let healthy = shows(&app, &[]).await;
     assert!(
         !is_listed()
             && !healthy["reconciliation"]
@@ -183,17 +182,17 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
                 .contains("shop-events"),
         "{healthy}"
     );
-    scene.run(&["preflight"]);
+    app.run(&["preflight"]);
 
     sql(
-        &scene,
+        &app,
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
     )
     .await;
     assert!(is_listed());
-    operate(&scene, "contracts unretire shop.order.placed.v1");
+    operate(&app, "contracts unretire shop.order.placed.v1");
     assert!(
-        run_as(&scene, "operator", &["contracts", "publish"])
+        run_as(&app, "operator", &["contracts", "publish"])
             .1
             .contains("contracts retire`: shop.order.placed.v1")
     );

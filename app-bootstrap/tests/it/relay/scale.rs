@@ -1,7 +1,7 @@
 //! Much of one kind: one aggregate, partitions, aggregates in trouble.
 
-use crate::operator::actions::{door, scene};
-use crate::scene::{LIMIT, PARTITIONS, Scene, consumer, eventually, within};
+use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
+use crate::operator::actions::{app, door};
 use rdkafka::Message as _;
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use std::collections::BTreeMap;
@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 /// A release brings a destination while relays run: first the profile, then what is published.
 #[tokio::test(flavor = "multi_thread")]
 async fn running_relays_take_in_a_new_destination() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let app = TestApp::ready().await;
+    let relay = app.serve();
     relay.logged("relay started").await;
-    let topic = format!("{}.stock", scene.topic);
-    scene.create_topic(&topic, 2).await;
+    let topic = format!("{}.stock", app.topic);
+    app.create_topic(&topic, 2).await;
     let binding =
         format!("[destinations.stock-events]\ntopic = \"{topic}\"\n\n[destinations.shop-events]");
-    scene.edit("[destinations.shop-events]", &binding);
-    std::fs::write(scene.path().join("sample.json"), "{\"sku\":\"tea\"}").unwrap();
+    app.edit("[destinations.shop-events]", &binding);
+    std::fs::write(app.path().join("sample.json"), "{\"sku\":\"tea\"}").unwrap();
     let add = [
         "contracts",
         "add",
@@ -30,15 +30,15 @@ async fn running_relays_take_in_a_new_destination() {
         "--name",
         "shop.stock.changed",
     ];
-    scene.run(&[&add[..], &["--to", "stock-events", "--aggregate", "item"]].concat());
-    scene.run(&["contracts", "publish"]);
+    app.run(&[&add[..], &["--to", "stock-events", "--aggregate", "item"]].concat());
+    app.run(&["contracts", "publish"]);
     let append = "SELECT countersign.append('shop.stock.changed', 'tea', '{\"sku\":\"tea\"}')";
     sqlx::query(append)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
     eventually("it is sent", async || {
-        let status = scene.run(&["outbox", "status"]);
+        let status = app.run(&["outbox", "status"]);
         status.contains("\nunresolved events: 0\n").then_some(())
     })
     .await;
@@ -50,9 +50,9 @@ async fn running_relays_take_in_a_new_destination() {
 async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     const EVENTS: i32 = 10_000;
     const OTHERS: i32 = 100;
-    let scene = Scene::ready().await;
-    let _relay = scene.serve();
-    let mut connection = scene.connect().await;
+    let app = TestApp::ready().await;
+    let _relay = app.serve();
+    let mut connection = app.connect().await;
     // Appends in one transaction, the busy aggregate first. Returns the number of batches that delivered the events.
     let mut deliver = async |busy: i32, others: i32| {
         let append = "
@@ -91,7 +91,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     let served: i64 = connection.fetch_one(served).await.unwrap().get(0);
     assert_eq!(served, i64::from(PARTITIONS - 1));
 
-    let mut records = scene.records((2 * EVENTS + OTHERS) as usize).await;
+    let mut records = app.records((2 * EVENTS + OTHERS) as usize).await;
     records.retain(|record| record["aggregate"]["id"] == "busy");
     let mut next = 1;
     for record in &records {
@@ -105,14 +105,14 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_relay_carries_six_hundred_partitions() {
     const PARTITIONS: i32 = 600;
-    let scene = Scene::migrated().await;
-    let wide = format!("{}_wide", scene.topic);
-    scene.create_topic(&wide, PARTITIONS).await;
-    scene.edit(&format!("\"{}\"", scene.topic), &format!("\"{wide}\""));
-    scene.prepare();
-    let _relay = scene.serve();
-    scene.append(0..3_000).await;
-    let mut connection = scene.connect().await;
+    let app = TestApp::migrated().await;
+    let wide = format!("{}_wide", app.topic);
+    app.create_topic(&wide, PARTITIONS).await;
+    app.edit(&format!("\"{}\"", app.topic), &format!("\"{wide}\""));
+    app.prepare();
+    let _relay = app.serve();
+    app.append(0..3_000).await;
+    let mut connection = app.connect().await;
     eventually("everything is recorded, in every lane", async || {
         let recorded = "
             SELECT count(*), count(DISTINCT lane) FROM countersign.outbox_status \
@@ -122,7 +122,7 @@ async fn one_relay_carries_six_hundred_partitions() {
         (events == 3_000 && lanes > 550).then_some(())
     })
     .await;
-    let held = scene.described()[0]["lanes"].as_array().map(Vec::len);
+    let held = app.described()[0]["lanes"].as_array().map(Vec::len);
     assert_eq!(held, usize::try_from(PARTITIONS).ok());
 }
 
@@ -130,22 +130,22 @@ async fn one_relay_carries_six_hundred_partitions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_grows_under_load() {
     const EVENTS: u32 = 3_000;
-    let scene = Arc::new(Scene::ready().await);
-    let _relay = scene.serve();
-    let writer = Arc::clone(&scene);
+    let app = Arc::new(TestApp::ready().await);
+    let _relay = app.serve();
+    let writer = Arc::clone(&app);
     let writing = tokio::spawn(async move {
         for _ in 0..EVENTS / 30 {
             writer.append(0..30).await;
         }
     });
-    scene.records(300).await;
-    scene.kafka().grow(9).await;
-    let published = scene.run(&["contracts", "publish"]);
+    app.records(300).await;
+    app.kafka().grow(9).await;
+    let published = app.run(&["contracts", "publish"]);
     assert!(published.contains("with 9 partitions"), "{published}");
     assert!(!writing.is_finished(), "too few events");
     writing.await.unwrap();
 
-    let consumer = consumer(&scene.brokers, &scene.topic, 9);
+    let consumer = consumer(&app.brokers, &app.topic, 9);
     let mut sent = BTreeMap::new();
     let until = Instant::now() + LIMIT;
     while sent.len() < EVENTS as usize {
@@ -189,19 +189,19 @@ async fn thousands_in_trouble_keep_nobody_else_back() {
         true => (100_000, 10, Duration::from_hours(1)),
         false => (2_000, 1, LIMIT),
     };
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let app = TestApp::ready().await;
+    let relay = app.serve();
     // Each has an event that must not be sent, and others behind it.
     let append = "
         SELECT countersign.append('shop.order.placed', 'broken-' || scope,
                                   CASE place WHEN 0 THEN '{\"nonsense\": 1}'
                                   ELSE '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}' END)
           FROM generate_series(1, $1) AS scope, generate_series(0, $2) AS place";
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     let append = sqlx::query(append).bind(scopes).bind(behind);
     append.execute(&mut connection).await.unwrap();
     let appended = Instant::now();
-    scene.append(0..200).await;
+    app.append(0..200).await;
     within(limit, "the others are kept back", async || {
         let parked = "SELECT count(*) FROM countersign.outbox_parked";
         let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
@@ -210,8 +210,8 @@ async fn thousands_in_trouble_keep_nobody_else_back() {
     .await;
     println!("out of the way after {:?}", appended.elapsed());
     let late = Instant::now();
-    scene.append(200..220).await;
-    let records = scene.records(220).await;
+    app.append(200..220).await;
+    let records = app.records(220).await;
     println!("twenty more are read after {:?}", late.elapsed());
     let innocent = |id: &str| id.starts_with("order-");
     assert!(
@@ -220,7 +220,7 @@ async fn thousands_in_trouble_keep_nobody_else_back() {
             .all(|record| innocent(record["aggregate"]["id"].as_str().unwrap()))
     );
     eventually("it is told", async || {
-        let told = scene.described()[0]["inTrouble"].as_i64()?;
+        let told = app.described()[0]["inTrouble"].as_i64()?;
         (told == i64::from(scopes.min(10_000))).then_some(())
     })
     .await;
@@ -265,14 +265,14 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
         true => (10_000_000, 1_000_000, Duration::from_millis(300)),
         false => (10_000, 20_000, Duration::from_secs(5)),
     };
-    let scene = scene().await;
-    let relay = scene.serve();
+    let app = app().await;
+    let relay = app.serve();
     let door = door(&relay).await;
-    scene.append(0..1).await;
-    scene.records(1).await;
+    app.append(0..1).await;
+    app.records(1).await;
     let copies = COPIES.replace("RECORDED", &recorded.to_string());
     let copies = copies.replace("TROUBLED", &troubled.to_string());
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     connection.execute(AssertSqlSafe(copies)).await.unwrap();
     connection.execute("VACUUM ANALYZE").await.unwrap();
 

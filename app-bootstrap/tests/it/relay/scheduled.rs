@@ -1,9 +1,9 @@
 //! Scheduled events.
 
 use super::append_rules::run_as;
+use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::topics::fixture::{audited, operate, rows, texts};
-use crate::scene::Scene;
 use crate::status::shows;
 use crate::wire::{
     PAYLOAD, REASON, append, assert_fails, read, sql, wait_for, wait_until_delivered,
@@ -21,26 +21,22 @@ fn call(time: &str, id: &str) -> String {
     )
 }
 
-async fn schedule(scene: &Scene, time: &str, ids: &[&str]) {
+async fn schedule(app: &TestApp, time: &str, ids: &[&str]) {
     for id in ids {
-        sql(scene, &call(time, id)).await;
+        sql(app, &call(time, id)).await;
     }
 }
 
-async fn stored(scene: &Scene) -> Vec<String> {
+async fn stored(app: &TestApp) -> Vec<String> {
     texts(
-        scene,
+        app,
         "SELECT event_id FROM countersign.outbox_event ORDER BY position",
     )
     .await
 }
 
-pub(super) async fn assert_rejected(scene: &Scene, statement: &str, expected: &str) {
-    let result = scene
-        .connect()
-        .await
-        .execute(AssertSqlSafe(statement))
-        .await;
+pub(super) async fn assert_rejected(app: &TestApp, statement: &str, expected: &str) {
+    let result = app.connect().await.execute(AssertSqlSafe(statement)).await;
     assert!(
         result.is_err() && format!("{result:?}").contains(expected),
         "{statement}: {result:?}"
@@ -49,37 +45,37 @@ pub(super) async fn assert_rejected(scene: &Scene, statement: &str, expected: &s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_kill() {
-    let scene = Scene::ready().await;
-    let (mut killed, _survivor) = (scene.serve(), scene.serve());
-    rows(&scene, "outbox_worker", 2).await;
-    sql(&scene, &format!(
+    let app = TestApp::ready().await;
+    let (mut killed, _survivor) = (app.serve(), app.serve());
+    rows(&app, "outbox_worker", 2).await;
+    sql(&app, &format!(
         "CREATE TABLE plan AS SELECT n, 'e-' || n AS event_id, now() + interval '1 s' + n * interval '5 ms' AS due, false AS cancelled
            FROM generate_series(1, 600) AS n;
          SELECT countersign.schedule(due, 'shop.order.placed', 'a' || n % 7, '{PAYLOAD}', event_id => event_id) FROM plan;
          UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n = 1")).await;
     // Cancellations follow the due time closely and keep their locks, and every other one is rolled back.
-    let cancel = sql(&scene, "DO $$ BEGIN FOR step IN 1..60 LOOP
+    let cancel = sql(&app, "DO $$ BEGIN FOR step IN 1..60 LOOP
         PERFORM pg_sleep_until(due + interval '200 ms') FROM plan WHERE n = 10 * step;
         UPDATE plan SET cancelled = countersign.cancel_scheduled(event_id) WHERE n BETWEEN 10 * step - 4 AND 10 * step;
         PERFORM pg_sleep(0.04);
         IF step % 2 = 0 THEN COMMIT; ELSE ROLLBACK; END IF;
     END LOOP; END $$");
     tokio::join!(cancel, async {
-        wait_for(&scene, "EXISTS (TABLE countersign.outbox_event)").await;
+        wait_for(&app, "EXISTS (TABLE countersign.outbox_event)").await;
         killed.kill();
     });
-    rows(&scene, "outbox_scheduled", 0).await;
+    rows(&app, "outbox_scheduled", 0).await;
     let wrong = "SELECT event_id FROM (SELECT *, lag(position) OVER (PARTITION BY n % 7, cancelled ORDER BY n) AS previous
                                          FROM plan LEFT JOIN countersign.outbox_event USING (event_id)) AS outcome
                   WHERE cancelled = (position IS NOT NULL) OR created_at < due OR position < previous";
-    assert_eq!(texts(&scene, wrong).await, [""; 0]);
-    wait_until_delivered(&scene).await;
-    rows(&scene, "outbox_delivery", 0).await;
+    assert_eq!(texts(&app, wrong).await, [""; 0]);
+    wait_until_delivered(&app).await;
+    rows(&app, "outbox_delivery", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     for time in [
         "'2100-01-01 09:00'",
         "localtimestamp",
@@ -89,60 +85,56 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
         "'infinity'::timestamptz",
     ] {
         assert_rejected(
-            &scene,
+            &app,
             &call(time, "a1"),
             "deliver_at: must be a time with a zone",
         )
         .await;
     }
-    schedule(&scene, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
-    append(&scene, "shop.order.placed", "a2", "a", PAYLOAD).await;
+    schedule(&app, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
+    append(&app, "shop.order.placed", "a2", "a", PAYLOAD).await;
     for (id, expected) in [
         ("a1", "23505"),
         ("a2", "23505"),
         ("a b", "event_id: must be"),
     ] {
-        assert_rejected(&scene, &call("now()", id), expected).await;
+        assert_rejected(&app, &call("now()", id), expected).await;
     }
-    sql(&scene, &call("now()", "a3").replace("}'", "}'::jsonb")).await;
+    sql(&app, &call("now()", "a3").replace("}'", "}'::jsonb")).await;
     sql(
-        &scene,
+        &app,
         "SELECT countersign.require_sequence('shop.order.placed', 1, true)",
     )
     .await;
-    assert_rejected(&scene, &call("now()", "a4"), "cannot be scheduled").await;
-    sql(&scene, RELEASE).await;
-    assert_eq!(stored(&scene).await, ["a2", "a3"]);
+    assert_rejected(&app, &call("now()", "a4"), "cannot be scheduled").await;
+    sql(&app, RELEASE).await;
+    assert_eq!(stored(&app).await, ["a2", "a3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_cancelled() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     // An append does not see the id of a schedule that has not committed.
-    let mut writer = scene.connect().await;
+    let mut writer = app.connect().await;
     let open = format!("BEGIN; {}", call("now()", "a1"));
     writer.execute(AssertSqlSafe(open)).await.unwrap();
-    append(&scene, "shop.order.placed", "a1", "c", PAYLOAD).await;
+    append(&app, "shop.order.placed", "a1", "c", PAYLOAD).await;
     writer.execute("COMMIT").await.unwrap();
-    schedule(&scene, "now()", &["a2", "b1"]).await;
-    let relay = scene.serve();
+    schedule(&app, "now()", &["a2", "b1"]).await;
+    let relay = app.serve();
     relay.logged("a due event cannot enter the outbox").await;
-    shows(&scene, &["DELIVERY_STALLED"]).await;
-    assert_eq!(stored(&scene).await, ["a1", "b1"]);
-    let (_, listed) = run_as(
-        &scene,
-        "operator",
-        &["scheduled", "list", "--aggregate", "a"],
-    );
+    shows(&app, &["DELIVERY_STALLED"]).await;
+    assert_eq!(stored(&app).await, ["a1", "b1"]);
+    let (_, listed) = run_as(&app, "operator", &["scheduled", "list", "--aggregate", "a"]);
     assert!(
         listed.starts_with("a1  FAILED") && listed.contains("this id was appended\na2  DUE"),
         "{listed}"
     );
-    assert_eq!(scene.run(&["scheduled", "count", "--event", "a2"]), "1\n");
+    assert_eq!(app.run(&["scheduled", "count", "--event", "a2"]), "1\n");
 
     let cancel = || {
         run_as(
-            &scene,
+            &app,
             "operator",
             &[&["scheduled", "cancel", "a1"][..], &REASON].concat(),
         )
@@ -151,72 +143,68 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     assert!(cancel().contains("a1: cancelled"));
     assert!(cancel().contains("No scheduled event"));
     assert_eq!(
-        audited(&scene, "cancel_scheduled").await[0]["contract"],
+        audited(&app, "cancel_scheduled").await[0]["contract"],
         "shop.order.placed.v1"
     );
-    rows(&scene, "outbox_event", 3).await;
-    shows(&scene, &[]).await;
+    rows(&app, "outbox_event", 3).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
-    let scene = Scene::ready().await;
-    schedule(&scene, "now() - interval '1 year'", &["a1"]).await;
-    shows(&scene, &["DOWN"]).await;
+    let app = TestApp::ready().await;
+    schedule(&app, "now() - interval '1 year'", &["a1"]).await;
+    shows(&app, &["DOWN"]).await;
     let age = "UPDATE countersign.outbox_scheduled SET due_at = due_at - interval '3 minutes'";
-    sql(&scene, age).await;
-    shows(&scene, &["DOWN", "DELIVERY_STALLED"]).await;
+    sql(&app, age).await;
+    shows(&app, &["DOWN", "DELIVERY_STALLED"]).await;
 
-    operate(&scene, "outbox freeze");
-    assert_rejected(&scene, &call("now()", "a2"), "CS002").await;
-    sql(&scene, RELEASE).await;
-    shows(&scene, &["DOWN", "FROZEN"]).await;
-    assert_eq!(stored(&scene).await, [""; 0]);
-    operate(&scene, "outbox unfreeze");
-    sql(&scene, RELEASE).await;
+    operate(&app, "outbox freeze");
+    assert_rejected(&app, &call("now()", "a2"), "CS002").await;
+    sql(&app, RELEASE).await;
+    shows(&app, &["DOWN", "FROZEN"]).await;
+    assert_eq!(stored(&app).await, [""; 0]);
+    operate(&app, "outbox unfreeze");
+    sql(&app, RELEASE).await;
 
-    schedule(&scene, "now()", &["a2"]).await;
-    sql(&scene, age).await;
-    operate(&scene, "outbox detach --approval CHG-1");
-    schedule(&scene, "now()", &["a3"]).await;
-    sql(&scene, RELEASE).await;
-    assert_eq!(stored(&scene).await, ["a1", "a3"]);
-    assert!(
-        scene
-            .run(&["scheduled", "list"])
-            .starts_with("a2  SUSPENDED")
-    );
-    shows(&scene, &["DOWN", "TROUBLE"]).await;
+    schedule(&app, "now()", &["a2"]).await;
+    sql(&app, age).await;
+    operate(&app, "outbox detach --approval CHG-1");
+    schedule(&app, "now()", &["a3"]).await;
+    sql(&app, RELEASE).await;
+    assert_eq!(stored(&app).await, ["a1", "a3"]);
+    assert!(app.run(&["scheduled", "list"]).starts_with("a2  SUSPENDED"));
+    shows(&app, &["DOWN", "TROUBLE"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_sends_the_same_record_again() {
-    let scene = Scene::ready().await;
-    schedule(&scene, "now()", &["a1"]).await;
-    let backup = Snapshot::take(&scene.topic).await;
-    let relay = scene.serve();
-    read(&scene, &scene.topic, 1);
+    let app = TestApp::ready().await;
+    schedule(&app, "now()", &["a1"]).await;
+    let backup = Snapshot::take(&app.topic).await;
+    let relay = app.serve();
+    read(&app, &app.topic, 1);
     assert_eq!(relay.stop().await, Some(0));
     backup.restore().await;
-    sql(&scene, "SELECT nextval('countersign.outbox_position')").await;
-    let _relay = scene.serve_fast();
-    let records = read(&scene, &scene.topic, 2);
+    sql(&app, "SELECT nextval('countersign.outbox_position')").await;
+    let _relay = app.serve_fast();
+    let records = read(&app, &app.topic, 2);
     assert_eq!(
         (&records[0].key, &records[0].value),
         (&records[1].key, &records[1].value)
     );
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_deletes_scheduled_events() {
-    let scene = Scene::ready().await;
-    schedule(&scene, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
+    let app = TestApp::ready().await;
+    schedule(&app, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
     let keyed = call("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
-    sql(&scene, &keyed.replace("event_id", "tenant_id")).await;
+    sql(&app, &keyed.replace("event_id", "tenant_id")).await;
     for (subject, events) in [("--aggregate a", 2), ("--tenant b1", 1)] {
-        assert!(dump_contains(&scene, "Adä") && dump_contains(&scene, "Grace"));
-        let result = erase(&scene, subject).await;
+        assert!(dump_contains(&app, "Adä") && dump_contains(&app, "Grace"));
+        let result = erase(&app, subject).await;
         assert_eq!(
             [
                 &result["preview"]["undelivered"],
@@ -226,13 +214,13 @@ async fn an_erasure_deletes_scheduled_events() {
             "{result}"
         );
     }
-    assert!(!dump_contains(&scene, "Adä") && !dump_contains(&scene, "Grace"));
+    assert!(!dump_contains(&app, "Adä") && !dump_contains(&app, "Grace"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
-    let scene = Scene::ready().await;
-    schedule(&scene, "now()", &["a1"]).await;
+    let app = TestApp::ready().await;
+    schedule(&app, "now()", &["a1"]).await;
     for (place, rule, expected) in [
         (
             "environment =",
@@ -245,9 +233,9 @@ async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
             "were not validated",
         ),
     ] {
-        scene.edit(place, rule);
-        assert_fails(&scene, &["contracts", "publish"], expected);
-        assert_fails(&scene, &["contracts", "publish"], "One is a1");
-        scene.edit(rule, place);
+        app.edit(place, rule);
+        assert_fails(&app, &["contracts", "publish"], expected);
+        assert_fails(&app, &["contracts", "publish"], "One is a1");
+        app.edit(rule, place);
     }
 }

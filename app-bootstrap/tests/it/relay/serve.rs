@@ -1,29 +1,28 @@
 //! The main path: from an empty folder to an event in a topic.
 
-use crate::scene::{PARTITIONS, Scene, eventually};
+use crate::app::{PARTITIONS, TestApp, eventually};
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 use std::time::{Duration, Instant};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_any_client_appended_is_in_the_topic() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let app = TestApp::ready().await;
+    let relay = app.serve();
     // The file that `init` wrote, as psql would run it.
-    let example = std::fs::read_to_string(scene.path().join("append.sql")).unwrap();
-    let mut connection = scene.connect().await;
+    let example = std::fs::read_to_string(app.path().join("append.sql")).unwrap();
+    let mut connection = app.connect().await;
     sqlx::raw_sql(AssertSqlSafe(example))
         .execute(&mut connection)
         .await
         .unwrap();
 
-    let records = scene.records(1).await;
+    let records = app.records(1).await;
     assert_eq!(records[0]["contractId"], "shop.order.placed");
     assert_eq!(records[0]["aggregate"]["id"], "order-1");
     assert_eq!(records[0]["payload"]["lines"][0]["sku"], "tea");
 
     let described = eventually("the relay is ready", async || {
-        scene
-            .described()
+        app.described()
             .into_iter()
             .find(|one| one["recorded"] == 1 && one["ready"] == true)
     });
@@ -33,7 +32,7 @@ async fn what_any_client_appended_is_in_the_topic() {
         described["lanes"].as_array().map(Vec::len),
         usize::try_from(PARTITIONS).ok()
     );
-    let event = scene.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
+    let event = app.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
     assert!(event.contains("DELIVERY_RECORDED"), "{event}");
 
     assert_eq!(relay.complaints(), "");
@@ -49,10 +48,10 @@ async fn what_any_client_appended_is_in_the_topic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_killed_without_a_word_is_replaced_within_seconds() {
-    let scene = Scene::ready().await;
-    let (mut one, _other) = (scene.serve(), scene.serve());
+    let app = TestApp::ready().await;
+    let (mut one, _other) = (app.serve(), app.serve());
     eventually("both hold partitions", async || {
-        let described = scene.described();
+        let described = app.described();
         let held = described
             .iter()
             .map(|one| one["lanes"].as_array().map_or(0, Vec::len));
@@ -61,8 +60,8 @@ async fn a_relay_killed_without_a_word_is_replaced_within_seconds() {
     .await;
     one.kill();
     let killed = Instant::now();
-    scene.append(0..60).await;
-    let records = scene.records(60).await;
+    app.append(0..60).await;
+    let records = app.records(60).await;
     assert_eq!(records.len(), 60);
     assert!(
         killed.elapsed() < Duration::from_secs(30),
@@ -73,12 +72,12 @@ async fn a_relay_killed_without_a_word_is_replaced_within_seconds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disabled_profile_opens_nothing() {
-    let scene = Scene::new().await;
-    scene.edit(
+    let app = TestApp::new().await;
+    app.edit(
         "environment = \"development\"",
         "environment = \"development\"\nexpected-state = \"DISABLED\"",
     );
-    let relay = scene.serve();
+    let relay = app.serve();
     relay.logged("idles without connecting").await;
     let files = std::fs::read_dir(format!("/proc/{}/fd", relay.id())).unwrap();
     let open = files.filter_map(|file| std::fs::read_link(file.unwrap().path()).ok());
@@ -100,16 +99,16 @@ async fn a_disabled_profile_opens_nothing() {
         })
         .collect();
     assert!(network.is_empty(), "{network:?}");
-    assert!(scene.described().is_empty());
+    assert!(app.described().is_empty());
     assert_eq!(relay.stop().await, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let app = TestApp::ready().await;
+    let relay = app.serve();
     // Nobody vouched for it, and it does not satisfy its schema.
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     let nonsense =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}')";
     let id: String = sqlx::query(nonsense)
@@ -117,8 +116,8 @@ async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
         .await
         .unwrap()
         .get(0);
-    scene.append(1..21).await;
-    let records = scene.records(19).await;
+    app.append(1..21).await;
+    let records = app.records(19).await;
     assert!(
         records
             .iter()
@@ -132,18 +131,18 @@ async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
         log.contains("nonsense") && log.contains(&format!("`countersign events show {id}`")),
         "{log}"
     );
-    let event = scene.run(&["events", "show", &id]);
+    let event = app.run(&["events", "show", &id]);
     assert!(
         event.contains("HOLD") && event.contains("INVALID_PAYLOAD"),
         "{event}"
     );
-    assert!(scene.run(&["events", "list"]).starts_with(&id));
+    assert!(app.run(&["events", "list"]).starts_with(&id));
     // Whoever starts later knows it too.
     drop(relay);
-    let relay = scene.serve();
+    let relay = app.serve();
     relay.logged("TROUBLE").await;
     eventually("it is ready all the same", async || {
-        let described = &scene.described()[0];
+        let described = &app.described()[0];
         (described["ready"] == true && described["inTrouble"] == 1).then_some(())
     })
     .await;
@@ -151,33 +150,30 @@ async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
-    let scene = Scene::ready().await;
-    let mut owner = scene.connect().await;
-    let user = format!("relay_of_{}", scene.topic);
+    let app = TestApp::ready().await;
+    let mut owner = app.connect().await;
+    let user = format!("relay_of_{}", app.topic);
     let become_known = async |owner: &mut PgConnection, change: &str, password: &str| {
         let change = AssertSqlSafe(format!("{change} ROLE {user} LOGIN PASSWORD '{password}'"));
         sqlx::raw_sql(change).execute(owner).await.unwrap();
-        let (_, place) = scene.url.split_once('@').unwrap();
+        let (_, place) = app.url.split_once('@').unwrap();
         testkit::replace_file(
-            scene.path().join("url"),
+            app.path().join("url"),
             format!("postgres://{user}:{password}@{place}\n"),
         );
     };
     become_known(&mut owner, "CREATE", "first").await;
     let grant = AssertSqlSafe(format!("GRANT countersign_relay TO {user}"));
     sqlx::raw_sql(grant).execute(&mut owner).await.unwrap();
-    let file = format!("secret://file{}", scene.path().join("url").display());
-    scene.edit("secret://env/DATABASE_URL", &file);
-    let relay = scene.serve_fast();
-    scene.append(0..5).await;
-    scene.records(5).await;
+    let file = format!("secret://file{}", app.path().join("url").display());
+    app.edit("secret://env/DATABASE_URL", &file);
+    let relay = app.serve_fast();
+    app.append(0..5).await;
+    app.records(5).await;
 
     // One that nobody is let in with leaves the old one at work.
-    let right = std::fs::read_to_string(scene.path().join("url")).unwrap();
-    testkit::replace_file(
-        scene.path().join("url"),
-        right.replace(":first@", ":wrong@"),
-    );
+    let right = std::fs::read_to_string(app.path().join("url")).unwrap();
+    testkit::replace_file(app.path().join("url"), right.replace(":first@", ":wrong@"));
     relay.logged("SECRETS_REFUSED").await;
     assert!(!relay.log().contains("secrets reloaded"));
     assert!(!relay.log().contains(":wrong@"));
@@ -189,25 +185,25 @@ async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
         .execute(&mut owner)
         .await
         .unwrap();
-    scene.append(5..10).await;
-    scene.records(10).await;
+    app.append(5..10).await;
+    app.records(10).await;
     let log = relay.log();
     assert!(!log.contains("permission denied"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
+    let app = TestApp::ready().await;
+    let relay = app.serve();
     eventually("it holds partitions", async || {
-        (scene.described().first()?["lanes"].as_array()?.len() == 6).then_some(())
+        (app.described().first()?["lanes"].as_array()?.len() == 6).then_some(())
     })
     .await;
-    let published = scene.topic.clone();
-    scene.create_topic("another", PARTITIONS).await;
-    scene.edit(&format!("\"{published}\""), "\"another\"");
+    let published = app.topic.clone();
+    app.create_topic("another", PARTITIONS).await;
+    app.edit(&format!("\"{published}\""), "\"another\"");
     let refused = |arguments: &[&str], what: &str| {
-        let output = scene.output(arguments);
+        let output = app.output(arguments);
         let said = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1));
         assert!(said.contains(what), "{said}");
@@ -216,16 +212,16 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
     // The relay that runs would go on with the old one.
     refused(&["contracts", "publish"], "relays are running");
     assert_eq!(relay.stop().await, Some(0));
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn descriptor_reports_the_build_and_follows_the_database() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve_fast();
+    let app = TestApp::ready().await;
+    let relay = app.serve_fast();
     let at_epoch = async |epoch: i64| {
         let current = async || {
-            let described = scene.described().pop()?;
+            let described = app.described().pop()?;
             (described["publicationEpoch"] == epoch && described["producerGeneration"] != 0)
                 .then_some(described)
         };
@@ -248,17 +244,17 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
             .contains(&"STORE_AWAY".into())
     );
     assert!(!first.to_string().contains("postgres://"), "{first}");
-    let text = String::from_utf8(scene.output(&["describe"]).stdout).unwrap();
+    let text = String::from_utf8(app.output(&["describe"]).stdout).unwrap();
     assert!(text.contains("build: not stamped"), "{text}");
 
     let advance = "UPDATE countersign.outbox_gate SET epoch = 2 RETURNING left(store_id::text, 8)";
     let store_id: String = sqlx::query_scalar(advance)
-        .fetch_one(&mut scene.connect().await)
+        .fetch_one(&mut app.connect().await)
         .await
         .unwrap();
     relay.signal("-HUP");
     eventually("the descriptor shows the new producer", async || {
-        let generation = scene.described().pop()?["producerGeneration"].as_u64();
+        let generation = app.described().pop()?["producerGeneration"].as_u64();
         (generation > first["producerGeneration"].as_u64()).then_some(())
     })
     .await;

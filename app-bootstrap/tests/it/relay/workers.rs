@@ -1,6 +1,6 @@
 //! Helpers for tests with several relays on one database.
 
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 use application_core::relay::ports::{LeaseRequest, RelayStore as _, RouteProblemKind, Routes};
 use domain_core::identity::ClaimToken;
 use outbound_persistence_postgres::PostgresStore;
@@ -17,12 +17,12 @@ pub(super) struct Worker {
 
 impl Worker {
     /// A worker for `shop-events` on a cluster.
-    pub(super) fn new(scene: &Scene, number: u8, cluster: &str) -> Self {
+    pub(super) fn new(app: &TestApp, number: u8, cluster: &str) -> Self {
         let mut routes = Routes::default();
         routes.destinations.push("shop-events".parse().unwrap());
         routes.cluster_id = Some(cluster.to_owned());
         Self {
-            store: PostgresStore::new(scene.url.parse().unwrap(), 1),
+            store: PostgresStore::new(app.url.parse().unwrap(), 1),
             lease: LeaseRequest {
                 worker: format!("worker-{number}"),
                 workers: 1,
@@ -49,48 +49,48 @@ impl Worker {
     }
 }
 
-pub(super) async fn execute(scene: &Scene, sql: &str) {
+pub(super) async fn execute(app: &TestApp, sql: &str) {
     let sql = sqlx::raw_sql(AssertSqlSafe(sql));
-    sql.execute(&mut scene.connect().await).await.unwrap();
+    sql.execute(&mut app.connect().await).await.unwrap();
 }
 
 /// Makes `countersign.toml` use database users that have only the documented roles.
-pub(super) async fn use_documented_roles(scene: &Scene) {
-    let (name, (_, server)) = (&scene.topic, scene.url.split_once('@').unwrap());
+pub(super) async fn use_documented_roles(app: &TestApp) {
+    let (name, (_, server)) = (&app.topic, app.url.split_once('@').unwrap());
     let users = format!(
         "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay; \
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
-    execute(scene, &users).await;
-    scene.edit(
+    execute(app, &users).await;
+    app.edit(
         "secret://env/DATABASE_URL",
         &format!("postgres://{name}_relay:test@{server}"),
     );
     let operators =
         format!("[operators]\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]");
-    scene.edit("[kafka]", &operators);
+    app.edit("[kafka]", &operators);
 }
 
-/// Copies a file within the scene's folder, with replacements.
-pub(super) fn copy_with(scene: &Scene, from: &str, to: &str, replacements: &[(&str, &str)]) {
-    let mut text = std::fs::read_to_string(scene.path().join(from)).unwrap();
+/// Copies a file within the app's folder, with replacements.
+pub(super) fn copy_with(app: &TestApp, from: &str, to: &str, replacements: &[(&str, &str)]) {
+    let mut text = std::fs::read_to_string(app.path().join(from)).unwrap();
     for (old, new) in replacements {
         assert!(text.contains(old), "{old}\n{text}");
         text = text.replace(old, new);
     }
-    testkit::replace_file(scene.path().join(to), text);
+    testkit::replace_file(app.path().join(to), text);
 }
 
 /// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and returns the reasons.
 pub(super) async fn described(
-    scene: &Scene,
+    app: &TestApp,
     profile: &str,
     ready: bool,
     codes: &[&str],
 ) -> Vec<Value> {
     let condition = format!("{profile} has readiness {ready} and reports {codes:?}");
     eventually(&condition, async || {
-        let output = scene.output(&["--profile", profile, "describe", "--json"]);
+        let output = app.output(&["--profile", profile, "describe", "--json"]);
         let description: Value = serde_json::from_slice(&output.stdout).ok()?;
         let reasons = description["reasons"].as_array()?;
         let has_codes = reasons

@@ -1,10 +1,10 @@
 //! `serve` follows a changed address or credential in its profile although the old one is dead.
 
 use super::reload::secret;
+use crate::app::{PARTITIONS, TestApp, environment, eventually, seen_by};
 use crate::line::Line;
 use crate::receiver::Receiver;
 use crate::runtime::dev::execute;
-use crate::scene::{PARTITIONS, Scene, environment, eventually, seen_by};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use testkit::server::Server;
@@ -38,103 +38,103 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
         old.address, new.address
     );
     let mut server = Server::kafka_cluster(port, &settings, "b3RoZXItY2x1c3Rlci1pZA");
-    let (mut scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
+    let (mut app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     let other_cluster = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
-    scene.brokers = server.url().await;
-    scene.create_topic(&scene.topic, PARTITIONS).await;
+    app.brokers = server.url().await;
+    app.create_topic(&app.topic, PARTITIONS).await;
     let (old_address, new_address) = (old.address.to_string(), new.address.to_string());
-    scene.edit(&other_cluster, &old_address);
-    receiver.subscribe(&scene, "billing", "");
-    let relay = scene.serve_fast();
-    scene.append(0..5).await;
+    app.edit(&other_cluster, &old_address);
+    receiver.subscribe(&app, "billing", "");
+    let relay = app.serve_fast();
+    app.append(0..5).await;
     receiver.accepts(5).await;
 
     // A mistyped address does not replace a working one.
     let mistyped = loopback(unused).to_string();
-    scene.edit(&old_address, &mistyped);
+    app.edit(&old_address, &mistyped);
     relay.logged("stay in use: kafka.brokers").await;
-    scene.append(5..10).await;
+    app.append(5..10).await;
     receiver.accepts(10).await;
 
     // Neither does another cluster, also not once the current one is unavailable.
-    scene.edit(&mistyped, &other_cluster);
+    app.edit(&mistyped, &other_cluster);
     relay.logged("outbox accept-cluster shop-events").await;
     old.cut().await;
     relay.logged("BROKER_UNAVAILABLE").await;
     seen_by([&relay], "outbox accept-cluster", || relay.signal("-HUP")).await;
-    scene.append(10..15).await;
+    app.append(10..15).await;
 
-    scene.edit(&other_cluster, &new_address);
+    app.edit(&other_cluster, &new_address);
     receiver.accepts(15).await;
     receiver.assert_each_once_in_order();
-    assert!(audited(&scene, "change_cluster").await.is_empty());
+    assert!(audited(&app, "change_cluster").await.is_empty());
 
     // An operator moves the destination.
-    let refused = audited(&scene, "refuse_cluster").await;
+    let refused = audited(&app, "refuse_cluster").await;
     assert_eq!(refused.len(), 1);
     let cluster = refused[0]["clusterId"].as_str().unwrap();
     let accept = format!("outbox accept-cluster shop-events --cluster-id={cluster}");
     seen_by([&relay], "secrets reloaded", || {
-        scene.edit(&new_address, &other_cluster);
-        operate(&scene, &accept);
+        app.edit(&new_address, &other_cluster);
+        operate(&app, &accept);
     })
     .await;
-    scene.append(15..20).await;
-    scene.brokers = other_cluster;
-    assert_eq!(scene.records(5).await.len(), 5);
+    app.append(15..20).await;
+    app.brokers = other_cluster;
+    assert_eq!(app.records(5).await.len(), 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn starts_relaying_once_a_wrong_broker_address_is_corrected() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
+    receiver.subscribe(&app, "billing", "");
     let wrong = loopback(testkit::ports::reserve::<1>()[0]).to_string();
-    scene.edit(&scene.brokers, &wrong);
-    let relay = scene.serve_fast();
-    scene.append(0..5).await;
+    app.edit(&app.brokers, &wrong);
+    let relay = app.serve_fast();
+    app.append(0..5).await;
     relay.logged("relay started").await;
-    scene.edit(&wrong, &scene.brokers);
+    app.edit(&wrong, &app.brokers);
     receiver.accepts(5).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broken() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let [old, replacement, moved, other] = [(); 4].map(|()| Receiver::start(Duration::ZERO));
     let mut address = Line::to(old.address).await;
-    let headers = secret(&scene, "headers", "X-Team: archive");
-    other.subscribe(&scene, "archive", &format!("headers = '{headers}'"));
-    old.subscribe(&scene, "billing", "");
-    scene.edit(&old.address.to_string(), &address.address.to_string());
-    scene.edit(SIGNING_SECRET, &secret(&scene, "signing", SIGNING_SECRET));
-    let relay = scene.serve_fast();
-    scene.append(0..10).await;
+    let headers = secret(&app, "headers", "X-Team: archive");
+    other.subscribe(&app, "archive", &format!("headers = '{headers}'"));
+    old.subscribe(&app, "billing", "");
+    app.edit(&old.address.to_string(), &address.address.to_string());
+    app.edit(SIGNING_SECRET, &secret(&app, "signing", SIGNING_SECRET));
+    let relay = app.serve_fast();
+    app.append(0..10).await;
     old.accepts(10).await;
 
     // A new server has the address, and the old one keeps its connections open.
     old.answer(|_, _| "503 Service Unavailable");
     address.redirect(replacement.address);
-    scene.append(10..20).await;
+    app.append(10..20).await;
     replacement.accepts(10).await;
-    rows(&scene, "inbox_consumption", 40).await;
+    rows(&app, "inbox_consumption", 40).await;
 
-    std::fs::remove_file(scene.path().join("headers")).unwrap();
+    std::fs::remove_file(app.path().join("headers")).unwrap();
     relay.logged("subscriptions.archive.headers").await;
     address.cut().await;
-    scene.append(20..30).await;
-    scene.edit(&address.address.to_string(), &moved.address.to_string());
+    app.append(20..30).await;
+    app.edit(&address.address.to_string(), &moved.address.to_string());
     moved.accepts(10).await;
     other.accepts(30).await;
 
     // Secret files still reload while the profile is invalid.
-    scene.edit("[kafka]", "[kafka]\nunknown = 1");
+    app.edit("[kafka]", "[kafka]\nunknown = 1");
     relay.logged("kafka.unknown").await;
-    secret(&scene, "headers", "X-Team: storage");
+    secret(&app, "headers", "X-Team: storage");
     relay.logged("secrets reloaded").await;
     let mut numbers = 30..;
     eventually("the new header is sent", async || {
-        scene.append(numbers.by_ref().take(1)).await;
+        app.append(numbers.by_ref().take(1)).await;
         let requests = other.requests();
         requests
             .last()?
@@ -147,18 +147,18 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_kafka_connect_and_the_operators_database() {
-    let scene = Scene::ready().await;
-    let user = format!("operator_{}", scene.topic);
+    let app = TestApp::ready().await;
+    let user = format!("operator_{}", app.topic);
     let setup = format!(
         "CREATE ROLE {user} LOGIN PASSWORD 'first' IN ROLE countersign_operator;
          INSERT INTO countersign.outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated)
          VALUES ('shadow', 'shadow', '{{}}', false, false)"
     );
-    execute(&scene, &setup).await.unwrap();
+    execute(&app, &setup).await.unwrap();
     let url = |password| {
         format!(
             "postgres://{user}:{password}@{}",
-            scene.url.split_once('@').unwrap().1
+            app.url.split_once('@').unwrap().1
         )
     };
     let old = TcpListener::bind(loopback(0)).await.unwrap();
@@ -166,27 +166,27 @@ async fn follows_kafka_connect_and_the_operators_database() {
     let tables = format!(
         "[cdc]\nconnect-url = 'http://{old_address}'\nconnect-auth = '{}'\n\
          [operators]\nlisten = '127.0.0.1:0'\ndatabase = '{}'\n[kafka]",
-        secret(&scene, "connect", "ada:first"),
-        secret(&scene, "operators", &url("first"))
+        secret(&app, "connect", "ada:first"),
+        secret(&app, "operators", &url("first"))
     );
-    scene.edit("[kafka]", &tables);
-    let _relay = scene.serve_fast();
+    app.edit("[kafka]", &tables);
+    let _relay = app.serve_fast();
     assert_eq!(authorization(&old).await, "Basic YWRhOmZpcnN0");
-    rows(&scene, "outbox_audit WHERE act = 'use_profile'", 1).await;
+    rows(&app, "outbox_audit WHERE act = 'use_profile'", 1).await;
 
     let revoke = format!(
         "ALTER ROLE {user} PASSWORD 'second'; COMMIT;
          SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = '{user}'"
     );
-    execute(&scene, &revoke).await.unwrap();
-    secret(&scene, "operators", &url("second"));
+    execute(&app, &revoke).await.unwrap();
+    secret(&app, "operators", &url("second"));
     // The operators' pool writes this row.
-    rows(&scene, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
+    rows(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
 
     let new = TcpListener::bind(loopback(0)).await.unwrap();
     drop(old);
-    secret(&scene, "connect", "ada:second");
-    scene.edit(&old_address, &new.local_addr().unwrap().to_string());
+    secret(&app, "connect", "ada:second");
+    app.edit(&old_address, &new.local_addr().unwrap().to_string());
     assert_eq!(authorization(&new).await, "Basic YWRhOnNlY29uZA==");
 }
 
@@ -201,7 +201,5 @@ async fn authorization(listener: &TcpListener) -> String {
             }
         }
     };
-    tokio::time::timeout(crate::scene::LIMIT, read)
-        .await
-        .unwrap()
+    tokio::time::timeout(crate::app::LIMIT, read).await.unwrap()
 }

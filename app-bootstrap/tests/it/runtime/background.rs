@@ -1,21 +1,21 @@
 //! Background jobs run in every `serve` process, whatever else its profile enables.
 
-use crate::scene::{Scene, eventually};
+use crate::app::{TestApp, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn finishes_a_bulk_action_without_an_operator_endpoint() {
-    let scene = Scene::ready().await;
-    let mut database = scene.connect().await;
+    let app = TestApp::ready().await;
+    let mut database = app.connect().await;
     let invalid = "SELECT countersign.append('shop.order.placed', 'order-' || n, '{}') FROM generate_series(1, 60) n";
     sqlx::query(invalid).execute(&mut database).await.unwrap();
-    let _relay = scene.serve();
+    let _relay = app.serve();
     eventually("all events have failed", async || {
-        (scene.run(&["--json", "events", "list"]).lines().count() == 60).then_some(())
+        (app.run(&["--json", "events", "list"]).lines().count() == 60).then_some(())
     })
     .await;
     let select =
         "events skip --all --key many --no-input --reference INC-1 --reason test --approval CHG-1";
-    let preview = scene.output(&select.split(' ').collect::<Vec<_>>());
+    let preview = app.output(&select.split(' ').collect::<Vec<_>>());
     assert_eq!(preview.status.code(), Some(10), "{preview:?}");
 
     // As if `bulk apply` had been killed right after starting the approved action.

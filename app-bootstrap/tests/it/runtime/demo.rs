@@ -1,6 +1,6 @@
 //! The demo accounts for everything, also after it was killed.
 
-use crate::scene::{LIMIT, Scene};
+use crate::app::{LIMIT, TestApp};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 use std::path::Path;
@@ -141,12 +141,12 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_server_the_topic_is_read_back() {
-    let scene = Scene::new().await;
-    scene.edit(
+    let app = TestApp::new().await;
+    app.edit(
         "[destinations.shop-events]",
         "[destinations.portfolio-events]",
     );
-    let output = scene.output(&["demo", "--json", "--profile", "countersign.toml"]);
+    let output = app.output(&["demo", "--json", "--profile", "countersign.toml"]);
     assert!(output.status.success(), "{output:?}");
     let account: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(counts(&account), json!([12, 12, 1, 0, 0, 12, 0]));

@@ -1,16 +1,15 @@
 //! The operator endpoint, client certificates and rebalances in `describe` and the metrics.
 
+use crate::app::{TestApp, eventually, get};
 use crate::receiver::Receiver;
-use crate::scene::{Scene, eventually, get};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use serde_json::{Value, json};
 use std::time::Duration;
 use testkit::replace_file;
 
-async fn described(scene: &Scene) -> Value {
+async fn described(app: &TestApp) -> Value {
     eventually("the relay starts", async || {
-        scene
-            .described()
+        app.described()
             .pop()
             .filter(|it| it["runtimeState"] != "STARTING")
     })
@@ -18,11 +17,11 @@ async fn described(scene: &Scene) -> Value {
 }
 
 /// Adds a subscription and a metrics endpoint. Returns the receiver's URL and the endpoint's address.
-fn subscribe(scene: &Scene, settings: &str) -> (String, String) {
+fn subscribe(app: &TestApp, settings: &str) -> (String, String) {
     let (receiver, [port]) = (Receiver::start(Duration::ZERO), testkit::ports::reserve());
-    receiver.subscribe(scene, "billing", settings);
+    receiver.subscribe(app, "billing", settings);
     let metrics = format!("127.0.0.1:{port}");
-    scene.edit(
+    app.edit(
         "[kafka]",
         &format!("[metrics]\nlisten = '{metrics}'\n[kafka]"),
     );
@@ -31,20 +30,20 @@ fn subscribe(scene: &Scene, settings: &str) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn says_whether_the_operator_endpoint_is_served() {
-    let scene = Scene::ready().await;
-    let serving = scene.serve();
-    assert_eq!(described(&scene).await["operatorEndpoint"], false);
+    let app = TestApp::ready().await;
+    let serving = app.serve();
+    assert_eq!(described(&app).await["operatorEndpoint"], false);
     serving.stop().await;
-    scene.edit("[kafka]", "[operators]\nlisten = '127.0.0.1:0'\n[kafka]");
-    let _serving = scene.serve();
-    assert_eq!(described(&scene).await["operatorEndpoint"], true);
+    app.edit("[kafka]", "[operators]\nlisten = '127.0.0.1:0'\n[kafka]");
+    let _serving = app.serve();
+    assert_eq!(described(&app).await["operatorEndpoint"], true);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_rebalances() {
-    let scene = Scene::ready().await;
-    let (_, metrics) = subscribe(&scene, "");
-    let serving = scene.serve();
+    let app = TestApp::ready().await;
+    let (_, metrics) = subscribe(&app, "");
+    let serving = app.serve();
     serving.logged("partitions assigned").await;
     let page = get(&metrics, "/metrics").unwrap();
     let counter =
@@ -54,27 +53,22 @@ async fn counts_rebalances() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_the_expiry_of_the_client_certificate_in_use() {
-    let (scene, key) = (Scene::ready().await, KeyPair::generate().unwrap());
+    let (app, key) = (TestApp::ready().await, KeyPair::generate().unwrap());
     let issue = |year, key: &KeyPair| {
         let mut parameters = CertificateParams::default();
         parameters.not_after = date_time_ymd(year, 1, 1);
         replace_file(
-            scene.path().join("certificate"),
+            app.path().join("certificate"),
             parameters.self_signed(key).unwrap().pem(),
         );
     };
     issue(2100, &key);
-    replace_file(scene.path().join("key"), key.serialize_pem());
-    let setting = |name| {
-        format!(
-            "{name} = 'secret://file{}/{name}'\n",
-            scene.path().display()
-        )
-    };
-    let (url, metrics) = subscribe(&scene, &["certificate", "key"].map(setting).concat());
-    scene.edit(&url, &url.replace("http", "https"));
-    let serving = scene.serve_fast();
-    let expiry = async || described(&scene).await["clientCertificates"].take();
+    replace_file(app.path().join("key"), key.serialize_pem());
+    let setting = |name| format!("{name} = 'secret://file{}/{name}'\n", app.path().display());
+    let (url, metrics) = subscribe(&app, &["certificate", "key"].map(setting).concat());
+    app.edit(&url, &url.replace("http", "https"));
+    let serving = app.serve_fast();
+    let expiry = async || described(&app).await["clientCertificates"].take();
     let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
     eventually("the certificate is listed", async || {
         (expiry().await == until(2100)).then_some(())

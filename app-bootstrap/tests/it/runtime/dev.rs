@@ -1,7 +1,7 @@
 //! Working without Kafka: `countersign dev`, `contracts publish --offline` and `migrate --sql`.
 
+use crate::app::{PARTITIONS, TestApp, eventually, signal};
 use crate::receiver::{self, Receiver};
-use crate::scene::{PARTITIONS, Scene, eventually, signal};
 use serde_json::{Value, json};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::fs::{self, File};
@@ -31,8 +31,8 @@ impl Dev {
         dev
     }
 
-    async fn start(scene: &Scene) -> Self {
-        Self::spawn(scene.command(&["dev", "--port", "0"]), scene.path()).await
+    async fn start(app: &TestApp) -> Self {
+        Self::spawn(app.command(&["dev", "--port", "0"]), app.path()).await
     }
 
     fn read(&self, file: &str) -> String {
@@ -108,54 +108,53 @@ impl Drop for Dev {
 }
 
 /// Points the profile at a port of our own that no client may connect to.
-fn replace_kafka(scene: &Scene) -> TcpListener {
+fn replace_kafka(app: &TestApp) -> TcpListener {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    scene.edit(&scene.brokers.replace(',', "\", \""), &address);
+    app.edit(&app.brokers.replace(',', "\", \""), &address);
     listener
 }
 
-async fn append(scene: &Scene, aggregate: &str, payload: &str) {
+async fn append(app: &TestApp, aggregate: &str, payload: &str) {
     let append = sqlx::query("SELECT countersign.append('shop.order.placed', $1, $2::text)");
     let append = append.bind(aggregate).bind(payload);
-    append.execute(&mut scene.connect().await).await.unwrap();
+    append.execute(&mut app.connect().await).await.unwrap();
 }
 
 fn order(customer: &str) -> String {
     json!({"customer": customer, "total": "1", "lines": []}).to_string()
 }
 
-fn edit_schema(scene: &Scene, edit: impl FnOnce(&mut Value)) {
-    let file = scene.path().join(SCHEMA);
+fn edit_schema(app: &TestApp, edit: impl FnOnce(&mut Value)) {
+    let file = app.path().join(SCHEMA);
     let mut schema = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     edit(&mut schema);
     testkit::replace_file(file, schema.to_string());
 }
 
-pub(crate) async fn execute(scene: &Scene, sql: &str) -> sqlx::Result<()> {
-    scene
-        .connect()
+pub(crate) async fn execute(app: &TestApp, sql: &str) -> sqlx::Result<()> {
+    app.connect()
         .await
         .execute(AssertSqlSafe(sql))
         .await
         .map(drop)
 }
 
-pub(crate) async fn count(scene: &Scene, rows: &str) -> i64 {
+pub(crate) async fn count(app: &TestApp, rows: &str) -> i64 {
     let query = sqlx::query_scalar(AssertSqlSafe(format!("SELECT count(*) FROM {rows}")));
-    query.fetch_one(&mut scene.connect().await).await.unwrap()
+    query.fetch_one(&mut app.connect().await).await.unwrap()
 }
 
 /// Everything that a failing command prints.
-fn failure(scene: &Scene, arguments: &[&str]) -> String {
-    let output = scene.output(arguments);
+fn failure(app: &TestApp, arguments: &[&str]) -> String {
+    let output = app.output(arguments);
     assert!(!output.status.success(), "{arguments:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 
-pub(crate) fn assert_migrate_changes_nothing(scene: &Scene) {
-    let output = scene.run(&["migrate"]);
+pub(crate) fn assert_migrate_changes_nothing(app: &TestApp) {
+    let output = app.run(&["migrate"]);
     assert!(
         output.starts_with("Schema `countersign` is up to date"),
         "{output}"
@@ -164,7 +163,7 @@ pub(crate) fn assert_migrate_changes_nothing(scene: &Scene) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     let directory = tempfile::tempdir().unwrap();
     let (binary, project) = (
         directory.path().join("countersign"),
@@ -183,7 +182,7 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
             .args(arguments)
             .current_dir(&project)
             .env_clear()
-            .env("DATABASE_URL", &scene.url);
+            .env("DATABASE_URL", &app.url);
         command
     };
     for step in ["init", "migrate"] {
@@ -192,7 +191,7 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     }
     let dev = Dev::spawn(command(&["dev", "--port", "0"]), &project).await;
     execute(
-        &scene,
+        &app,
         &fs::read_to_string(project.join("append.sql")).unwrap(),
     )
     .await
@@ -203,79 +202,73 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reloads_an_edited_version_and_locks_nothing() {
-    let scene = Scene::new().await;
-    let kafka = replace_kafka(&scene);
-    let dev = Dev::start(&scene).await;
+    let app = TestApp::new().await;
+    let kafka = replace_kafka(&app);
+    let dev = Dev::start(&app).await;
     let log = dev.read("dev.err");
     assert_eq!(log.matches("migrat").count(), 1, "{log}");
-    append(&scene, "before", &order("Ada")).await;
+    append(&app, "before", &order("Ada")).await;
     dev.prints("v1 before").await;
 
-    edit_schema(&scene, |schema| {
+    edit_schema(&app, |schema| {
         schema["properties"]["note"] = json!({"type": "string"});
         schema["required"] = json!(["note"]);
     });
     dev.logs("loaded contracts", 2).await;
-    append(&scene, "outdated", &order("Ada")).await;
-    append(
-        &scene,
-        "edited",
-        "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}",
-    )
-    .await;
+    append(&app, "outdated", &order("Ada")).await;
+    append(&app, "edited", "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}").await;
     dev.prints(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#)
         .await;
     dev.logs("/note", 1).await;
     assert!(!dev.read("dev.out").contains("outdated"));
-    let schema = fs::read_to_string(scene.path().join(SCHEMA)).unwrap();
+    let schema = fs::read_to_string(app.path().join(SCHEMA)).unwrap();
     let prevalidated = "SELECT countersign.append('shop.order.placed', 'client', '{\"note\": \"\"}', \
                         schema_sha256 => countersign.json_sha256($1::jsonb))";
     sqlx::query(prevalidated)
         .bind(&schema)
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
 
-    testkit::replace_file(scene.path().join(SCHEMA), "{");
+    testkit::replace_file(app.path().join(SCHEMA), "{");
     dev.logs("cannot load the contracts", 1).await;
-    append(&scene, "meanwhile", r#"{"note": ""}"#).await;
+    append(&app, "meanwhile", r#"{"note": ""}"#).await;
     dev.prints("v1 meanwhile").await;
-    testkit::replace_file(scene.path().join(SCHEMA), schema);
-    scene.edit(
+    testkit::replace_file(app.path().join(SCHEMA), schema);
+    app.edit(
         "[kafka]",
         "[destinations.billing]\ntopic = \"billing\"\n[kafka]",
     );
     let add =
         "contracts add --sample order.json --name shop.bill.sent --to billing --aggregate bill";
-    scene.run(&add.split(' ').collect::<Vec<_>>());
+    app.run(&add.split(' ').collect::<Vec<_>>());
     dev.logs("loaded contracts: shop.bill.sent.v1", 1).await;
     dev.stop().await;
 
     assert!(
-        !scene
-            .path()
+        !app.path()
             .join("messaging/contracts/contracts.lock")
             .exists()
     );
     assert!(kafka.accept().is_err());
-    let immutable = execute(&scene, "DELETE FROM countersign.outbox_contract").await;
+    let immutable = execute(&app, "DELETE FROM countersign.outbox_contract").await;
     let error = immutable.unwrap_err().into_database_error().unwrap();
     assert_eq!(error.code().unwrap(), "23001");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prints_parked_events_with_commands_that_free_them() {
-    let scene = Scene::migrated().await;
-    let dev = Dev::start(&scene).await;
+    let app = TestApp::migrated().await;
+    let dev = Dev::start(&app).await;
     let block = async |aggregate: &str| {
         append(
-            &scene,
+            &app,
             aggregate,
             r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#,
         )
         .await;
         dev.logs(&format!("order {aggregate} is blocked"), 1).await;
-        append(&scene, aggregate, &order("Ada")).await;
+        append(&app, aggregate, &order("Ada")).await;
         dev.logs(&format!("shop.order.placed {aggregate} (event"), 1)
             .await;
     };
@@ -284,7 +277,7 @@ async fn prints_parked_events_with_commands_that_free_them() {
         let line = log.lines().rfind(|line| line.starts_with(&start)).unwrap();
         line.split_whitespace().skip(1).map(str::to_owned).collect()
     };
-    let run = |words: &[String]| scene.output(&Vec::from_iter(words.iter().map(String::as_str)));
+    let run = |words: &[String]| app.output(&Vec::from_iter(words.iter().map(String::as_str)));
 
     block("skipped").await;
     assert!(run(&printed("skip")).status.success());
@@ -292,22 +285,22 @@ async fn prints_parked_events_with_commands_that_free_them() {
 
     block("requeued").await;
     let requeue = printed("requeue");
-    let shown = scene.run(&["events", "show", &requeue[2]]);
+    let shown = app.run(&["events", "show", &requeue[2]]);
     assert!(
         shown.contains("events requeue") && !shown.contains("compensate"),
         "{shown}"
     );
     dev.logs("edit the schema while", 2).await;
-    edit_schema(&scene, |schema| schema["properties"]["total"] = json!(true));
+    edit_schema(&app, |schema| schema["properties"]["total"] = json!(true));
     dev.logs("loaded contracts", 2).await;
 
-    execute(&scene, "DELETE FROM countersign.outbox_development")
+    execute(&app, "DELETE FROM countersign.outbox_development")
         .await
         .unwrap();
     let refusal = String::from_utf8(run(&requeue).stderr).unwrap();
     assert!(refusal.contains("would fail again"), "{refusal}");
     execute(
-        &scene,
+        &app,
         "INSERT INTO countersign.outbox_development DEFAULT VALUES",
     )
     .await
@@ -322,26 +315,25 @@ async fn prints_parked_events_with_commands_that_free_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_webhooks_of_any_size_across_restarts() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
-    edit_schema(&scene, |schema| {
+    receiver.subscribe(&app, "billing", "");
+    edit_schema(&app, |schema| {
         schema["properties"]["customer"] = json!({"type": "string"})
     });
-    let dev = Dev::start(&scene).await;
-    receiver::append(&scene, "small", 30, 3).await;
+    let dev = Dev::start(&app).await;
+    receiver::append(&app, "small", 30, 3).await;
     let large = "é".repeat(50_000);
-    append(&scene, "large", &order(&large)).await;
+    append(&app, "large", &order(&large)).await;
     dev.prints(&large).await;
     let recorded = async |expected| {
-        let all = async || {
-            (count(&scene, "countersign.inbox_consumption").await == expected).then_some(())
-        };
+        let all =
+            async || (count(&app, "countersign.inbox_consumption").await == expected).then_some(());
         eventually("the deliveries are recorded", all).await;
     };
     recorded(31).await;
     let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
-    for id in ids.fetch_all(&mut scene.connect().await).await.unwrap() {
+    for id in ids.fetch_all(&mut app.connect().await).await.unwrap() {
         dev.logs(
             &format!("billing: delivered shop.order.placed v1, event {id}"),
             1,
@@ -350,10 +342,10 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     }
 
     receiver.answer(|_, _| "503 Service Unavailable");
-    append(&scene, "late", &order(&large)).await;
+    append(&app, "late", &order(&large)).await;
     dev.prints("v1 late").await;
     dev.stop().await;
-    let journals = fs::read_dir(scene.path().join(".countersign")).unwrap();
+    let journals = fs::read_dir(app.path().join(".countersign")).unwrap();
     let mut journals = journals.map(|entry| entry.unwrap().path());
     let journal = journals.find(|path| path.extension().is_some()).unwrap();
     let bytes = fs::read(&journal).unwrap();
@@ -361,52 +353,52 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     fs::write(&journal, [&bytes, &bytes[..20]].concat()).unwrap();
 
     receiver.answer(|_, _| "200 OK");
-    let _dev = Dev::start(&scene).await;
+    let _dev = Dev::start(&app).await;
     recorded(32).await;
     receiver.assert_each_once_in_order();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_held_records_apart_after_the_journal_is_deleted() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
+    receiver.subscribe(&app, "billing", "");
     receiver.answer(|_, _| "422 Unprocessable Content");
     for (aggregate, held) in [("first", 1), ("second", 2)] {
-        let dev = Dev::start(&scene).await;
-        append(&scene, aggregate, &order("Ada")).await;
+        let dev = Dev::start(&app).await;
+        append(&app, aggregate, &order("Ada")).await;
         dev.logs("held a record", 1).await;
-        assert_eq!(count(&scene, "countersign.inbox_hold").await, held);
+        assert_eq!(count(&app, "countersign.inbox_hold").await, held);
         dev.stop().await;
-        fs::remove_dir_all(scene.path().join(".countersign")).unwrap();
+        fs::remove_dir_all(app.path().join(".countersign")).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaves_an_unmarked_outbox_in_use_alone() {
-    let scene = Scene::ready().await;
-    let relay = scene.serve();
-    let running = async || (count(&scene, "countersign.outbox_worker").await > 0).then_some(());
+    let app = TestApp::ready().await;
+    let relay = app.serve();
+    let running = async || (count(&app, "countersign.outbox_worker").await > 0).then_some(());
     eventually("the relay runs", running).await;
-    assert!(failure(&scene, &["dev", "--port", "0"]).contains("has a running relay"));
+    assert!(failure(&app, &["dev", "--port", "0"]).contains("has a running relay"));
     relay.stop().await;
-    scene.append(0..1).await;
-    execute(&scene, "DELETE FROM countersign.installation")
+    app.append(0..1).await;
+    execute(&app, "DELETE FROM countersign.installation")
         .await
         .unwrap();
-    assert!(failure(&scene, &["dev", "--port", "0"]).contains("already has events"));
+    assert!(failure(&app, &["dev", "--port", "0"]).contains("already has events"));
     for table in ["outbox_development", "installation"] {
-        assert_eq!(count(&scene, &format!("countersign.{table}")).await, 0);
+        assert_eq!(count(&app, &format!("countersign.{table}")).await, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn production_rejects_the_mark_until_it_is_removed() {
-    let mut scene = Scene::new().await;
+    let mut app = TestApp::new().await;
     // Production permits this on loopback.
-    scene.url += "?sslmode=disable";
-    Dev::start(&scene).await.stop().await;
-    scene.run(&["contracts", "lock"]);
+    app.url += "?sslmode=disable";
+    Dev::start(&app).await.stop().await;
+    app.run(&["contracts", "lock"]);
     let authority = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let mut login = "[kafka]".to_owned();
     for (key, value) in [
@@ -414,48 +406,47 @@ async fn production_rejects_the_mark_until_it_is_removed() {
         ("password", "secret"),
         ("ca", &authority.cert.pem()),
     ] {
-        let file = scene.path().join(key);
+        let file = app.path().join(key);
         fs::write(&file, value).unwrap();
         login += &format!("\n{key} = \"secret://file{}\"", file.display());
     }
-    scene.edit("[kafka]", &login);
-    scene.edit("\"development\"", "\"production\"");
-    assert!(failure(&scene, &["dev"]).contains("is a production profile"));
+    app.edit("[kafka]", &login);
+    app.edit("\"development\"", "\"production\"");
+    assert!(failure(&app, &["dev"]).contains("is a production profile"));
     let remedy = "DELETE FROM countersign.outbox_development";
     let publish = ["contracts", "publish", "--offline"];
     for command in [&["serve"][..], &["preflight"], &publish[..2], &publish] {
-        let output = failure(&scene, command);
+        let output = failure(&app, command);
         assert!(output.contains(remedy), "{command:?}: {output}");
     }
-    execute(&scene, remedy).await.unwrap();
-    scene.run(&publish);
+    execute(&app, remedy).await.unwrap();
+    app.run(&publish);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions() {
-    let scene = Scene::new().await;
-    Receiver::start(Duration::ZERO).subscribe(&scene, "billing", "");
-    let profile = fs::read(scene.path().join("countersign.toml")).unwrap();
-    let kafka = replace_kafka(&scene);
-    scene.run(&["migrate"]);
+    let app = TestApp::new().await;
+    Receiver::start(Duration::ZERO).subscribe(&app, "billing", "");
+    let profile = fs::read(app.path().join("countersign.toml")).unwrap();
+    let kafka = replace_kafka(&app);
+    app.run(&["migrate"]);
     let offline = ["contracts", "publish", "--offline"];
-    assert!(scene.run(&offline).contains("with 1 partitions"));
-    receiver::append(&scene, "order", 60, 20).await;
+    assert!(app.run(&offline).contains("with 1 partitions"));
+    receiver::append(&app, "order", 60, 20).await;
     assert!(kafka.accept().is_err());
 
-    testkit::replace_file(scene.path().join("countersign.toml"), profile);
+    testkit::replace_file(app.path().join("countersign.toml"), profile);
     for command in [&offline[..2], &offline] {
         assert!(
-            scene
-                .run(command)
+            app.run(command)
                 .contains(&format!("with {PARTITIONS} partitions"))
         );
     }
-    receiver::append(&scene, "order", 60, 20).await;
-    let _relay = scene.serve();
+    receiver::append(&app, "order", 60, 20).await;
+    let _relay = app.serve();
     // Only the order within a partition is defined, so this fails if an aggregate is spread over two.
     let mut last = std::collections::BTreeMap::new();
-    for record in scene.records(120).await {
+    for record in app.records(120).await {
         let (id, sequence) = (
             &record["aggregate"]["id"],
             record["aggregate"]["sequence"].as_u64(),
@@ -463,86 +454,84 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
         assert!(last.insert(id.to_string(), sequence).flatten() < sequence);
     }
     let on_assumed_lane = "countersign.outbox_window JOIN countersign.outbox_lane USING (lane) WHERE binding_revision = 1";
-    assert_eq!(count(&scene, on_assumed_lane).await, 0);
+    assert_eq!(count(&app, on_assumed_lane).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_delivers_after_only_an_offline_publish() {
-    let scene = Scene::new().await;
+    let app = TestApp::new().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
-    scene.run(&["migrate"]);
-    scene.run(&["contracts", "publish", "--offline"]);
-    let _relay = scene.serve();
-    receiver::append(&scene, "order", 20, 10).await;
+    receiver.subscribe(&app, "billing", "");
+    app.run(&["migrate"]);
+    app.run(&["contracts", "publish", "--offline"]);
+    let _relay = app.serve();
+    receiver::append(&app, "order", 20, 10).await;
     receiver.accepts(20).await;
-    scene.run(&["contracts", "publish"]);
-    receiver::append(&scene, "order", 20, 10).await;
+    app.run(&["contracts", "publish"]);
+    receiver::append(&app, "order", 20, 10).await;
     receiver.accepts(40).await;
     receiver.assert_each_once_in_order();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_migration_script_installs_upgrades_and_repeats() {
-    let scene = Scene::new().await;
-    let script = scene.run(&["--profile", "missing.toml", "migrate", "--sql"]);
-    execute(&scene, &script).await.unwrap();
-    assert_migrate_changes_nothing(&scene);
+    let app = TestApp::new().await;
+    let script = app.run(&["--profile", "missing.toml", "migrate", "--sql"]);
+    execute(&app, &script).await.unwrap();
+    assert_migrate_changes_nothing(&app);
     let downgrade = "DROP TABLE countersign.outbox_development; DELETE FROM countersign.migration WHERE description = 'development'";
     for sql in [downgrade, &script, &script] {
-        execute(&scene, sql).await.unwrap();
+        execute(&app, sql).await.unwrap();
     }
-    assert_migrate_changes_nothing(&scene);
+    assert_migrate_changes_nothing(&app);
 
     let later_release = "INSERT INTO countersign.migration VALUES (9999, 'later', now(), true, '', 0); \
                          UPDATE countersign.installation SET source_digest = 'later'";
     for sql in [later_release, &script] {
-        execute(&scene, sql).await.unwrap();
+        execute(&app, sql).await.unwrap();
     }
     assert_eq!(
         count(
-            &scene,
+            &app,
             "countersign.installation WHERE source_digest = 'later'"
         )
         .await,
         1
     );
-    execute(&scene, "UPDATE countersign.migration SET checksum = ''")
+    execute(&app, "UPDATE countersign.migration SET checksum = ''")
         .await
         .unwrap();
     assert!(
-        execute(&scene, &script)
+        execute(&app, &script)
             .await
             .unwrap_err()
             .to_string()
             .contains("different content")
     );
-    assert!(
-        failure(&scene, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME")
-    );
+    assert!(failure(&app, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME"));
     let java = ["migrate", "--sql", "flyway-java", "--after"];
-    assert!(failure(&scene, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));
-    let class = scene.run(&[&java[..], &["2.1"]].concat());
+    assert!(failure(&app, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));
+    let class = app.run(&[&java[..], &["2.1"]].concat());
     assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_does_not_owe_the_events_that_dev_delivered() {
-    let scene = Scene::migrated().await;
-    let dev = Dev::start(&scene).await;
-    append(&scene, "order-1", &order("Ada")).await;
+    let app = TestApp::migrated().await;
+    let dev = Dev::start(&app).await;
+    append(&app, "order-1", &order("Ada")).await;
     dev.console_page().await;
     dev.stop().await;
 
-    scene.run(&["contracts", "publish"]);
-    let billing = testkit::service::billing::Billing::subscribe(&scene, "").await;
-    scene.append(0..12).await;
-    let _serving = scene.serve_fast();
+    app.run(&["contracts", "publish"]);
+    let billing = testkit::service::billing::Billing::subscribe(&app, "").await;
+    app.append(0..12).await;
+    let _serving = app.serve_fast();
     billing.receives(12).await;
-    let report = scene.run(&["--json", "outbox", "verify", "--destination", "shop-events"]);
+    let report = app.run(&["--json", "outbox", "verify", "--destination", "shop-events"]);
     assert!(report.contains("\"otherTopic\":1"), "{report}");
     let checked = "(SELECT count(*) = 2 FROM countersign.reconciliation_status() \
                     WHERE not_checked IS NULL AND behind IS NULL AND in_transit = 0)";
-    crate::wire::wait_for(&scene, checked).await;
-    crate::status::shows(&scene, &[]).await;
+    crate::wire::wait_for(&app, checked).await;
+    crate::status::shows(&app, &[]).await;
 }

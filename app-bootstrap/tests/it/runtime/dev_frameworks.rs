@@ -1,7 +1,7 @@
 //! Runs the output of `migrate --sql` in the real tools, and docs/guides/development.md in real projects.
 
+use crate::app::TestApp;
 use crate::runtime::dev::{Dev, assert_migrate_changes_nothing, count};
-use crate::scene::Scene;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,9 +36,9 @@ fn run(command: &mut Command) {
     assert!(output.status.success(), "{printed}");
 }
 
-/// A shell in the scene's `project` directory, with the binary, the Python tools and the database at hand.
-fn shell(scene: &Scene, script: &str) -> Command {
-    let project = scene.path().join("project");
+/// A shell in the app's `project` directory, with the binary, the Python tools and the database at hand.
+fn shell(app: &TestApp, script: &str) -> Command {
+    let project = app.path().join("project");
     fs::create_dir_all(&project).unwrap();
     let binary = Path::new(env!("CARGO_BIN_EXE_countersign"))
         .parent()
@@ -49,11 +49,11 @@ fn shell(scene: &Scene, script: &str) -> Command {
         PYTHON.display(),
         std::env::var("PATH").unwrap()
     );
-    let url = url::Url::parse(&scene.url).unwrap();
+    let url = url::Url::parse(&app.url).unwrap();
     let mut command = Command::new("sh");
     command.args(["-ec", script]).current_dir(project).envs([
         ("PATH", path.as_str()),
-        ("DATABASE_URL", &scene.url),
+        ("DATABASE_URL", &app.url),
         ("PGHOST", url.host_str().unwrap()),
         ("PGPORT", &url.port().unwrap_or(5432).to_string()),
         ("PGUSER", url.username()),
@@ -64,11 +64,11 @@ fn shell(scene: &Scene, script: &str) -> Command {
 }
 
 async fn assert_migrates(tool: &str) {
-    let scene = Scene::new().await;
-    run(&mut shell(&scene, &format!("'{TOOLS}/migrate.sh' {tool}")));
-    assert_migrate_changes_nothing(&scene);
+    let app = TestApp::new().await;
+    run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
+    assert_migrate_changes_nothing(&app);
     assert_eq!(
-        count(&scene, "public.after_countersign WHERE lock_timeout = '0'").await,
+        count(&app, "public.after_countersign WHERE lock_timeout = '0'").await,
         1
     );
 }
@@ -111,12 +111,12 @@ class Orders(TestCase):
 PYTHON
 python manage.py test shop.tests.Orders.test_appends"#
     );
-    let scene = Scene::new().await;
-    run(&mut shell(&scene, &script));
-    assert_migrate_changes_nothing(&scene);
+    let app = TestApp::new().await;
+    run(&mut shell(&app, &script));
+    assert_migrate_changes_nothing(&app);
     let lock = "project/messaging/contracts/contracts.lock";
-    assert!(!scene.path().join(lock).exists());
-    assert_eq!(count(&scene, "countersign.outbox_contract").await, 0);
+    assert!(!app.path().join(lock).exists());
+    assert_eq!(count(&app, "countersign.outbox_contract").await, 0);
 }
 
 /// Creates a project with `existing`, and runs the commands of the guide's section in it.
@@ -142,18 +142,18 @@ async fn assert_guide_shows_an_event(section: &str, existing: &str) {
     }
     assert!(commands.len() <= 5, "{commands:?}");
 
-    let scene = Scene::new().await;
-    run(&mut shell(&scene, existing));
+    let app = TestApp::new().await;
+    run(&mut shell(&app, existing));
     let mut dev = None;
     for command in commands {
         // The binary is the one under test, and the project has its own virtual environment, if any.
         let script = |command: &str| {
-            let mut shell = shell(&scene, &format!("PATH=$PWD/.venv/bin:$PATH\n{command}"));
+            let mut shell = shell(&app, &format!("PATH=$PWD/.venv/bin:$PATH\n{command}"));
             shell.env("COUNTERSIGN_SOURCE", checkout());
             shell
         };
         if command.starts_with("countersign dev") {
-            dev = Some(Dev::spawn(script("exec countersign dev --port 0"), scene.path()).await);
+            dev = Some(Dev::spawn(script("exec countersign dev --port 0"), app.path()).await);
         } else if !command.starts_with("cargo install") {
             run(&mut script(&command));
         }

@@ -1,19 +1,19 @@
 //! `countersign prepare`, and the profile check that precedes it.
 
+use crate::app::TestApp;
 use crate::inbox::topics::fixture::texts;
-use crate::scene::Scene;
 use crate::wire::sql;
 use serde_json::Value;
 use std::process::Output;
 
-fn prepare(scene: &Scene, owner: &str) -> Output {
-    let mut prepare = scene.command(&["--json", "prepare", "--database", "secret://env/OWNER_URL"]);
+fn prepare(app: &TestApp, owner: &str) -> Output {
+    let mut prepare = app.command(&["--json", "prepare", "--database", "secret://env/OWNER_URL"]);
     prepare.env("OWNER_URL", owner).output().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_the_owner_url_of_another_deployment() {
-    let (scene, other) = (Scene::migrated().await, Scene::ready().await);
+    let (app, other) = (TestApp::migrated().await, TestApp::ready().await);
     sql(
         &other,
         "DELETE FROM countersign.migration WHERE version = 43",
@@ -21,7 +21,7 @@ async fn refuses_the_owner_url_of_another_deployment() {
     .await;
     let state = "SELECT topic || (SELECT count(*) FROM countersign.migration) FROM countersign.outbox_destination";
     let before = texts(&other, state).await;
-    let output = prepare(&scene, &other.url);
+    let output = prepare(&app, &other.url);
     assert_eq!(texts(&other, state).await, before);
     assert_eq!(output.status.code(), Some(7));
     let message = String::from_utf8(output.stderr).unwrap();
@@ -30,18 +30,18 @@ async fn refuses_the_owner_url_of_another_deployment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_to_a_noinherit_user_and_prints_only_json() {
-    let mut scene = Scene::migrated().await;
-    let (owner, user) = (scene.url.clone(), &scene.topic);
+    let mut app = TestApp::migrated().await;
+    let (owner, user) = (app.url.clone(), &app.topic);
     sql(
-        &scene,
+        &app,
         &format!("CREATE ROLE {user} LOGIN NOINHERIT PASSWORD 'test'"),
     )
     .await;
-    scene.url = format!(
+    app.url = format!(
         "postgres://{user}:test@{}",
         owner.split_once('@').unwrap().1
     );
-    let output = prepare(&scene, &owner);
+    let output = prepare(&app, &owner);
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     let is_json = |line| serde_json::from_str::<Value>(line).is_ok();
@@ -53,27 +53,27 @@ async fn grants_to_a_noinherit_user_and_prints_only_json() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn config_check_rejects_token_keys_at_a_plain_http_url() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let operators = "[operators]\nlisten = '127.0.0.1:0'\nissuer = 'https://id.invalid'\nkeys = 'http://id.invalid/keys'\n[kafka]";
-    scene.edit("[kafka]", operators);
-    let output = scene.output(&["config", "check"]);
+    app.edit("[kafka]", operators);
+    let output = app.output(&["config", "check"]);
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(
         !output.status.success() && message.contains("operators.keys: must be"),
         "{message}"
     );
     // A relay with this profile still starts after an upgrade.
-    scene.run(&["config", "show"]);
-    scene.edit("http://id.invalid", "https://id.invalid");
-    scene.run(&["config", "check"]);
+    app.run(&["config", "show"]);
+    app.edit("http://id.invalid", "https://id.invalid");
+    app.run(&["config", "check"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn says_when_it_starts_using_added_partitions() {
-    let scene = Scene::ready().await;
-    scene.kafka().grow(8).await;
+    let app = TestApp::ready().await;
+    app.kafka().grow(8).await;
     for is_change in [true, false] {
-        let output = prepare(&scene, &scene.url);
+        let output = prepare(&app, &app.url);
         assert!(output.status.success(), "{output:?}");
         let message = String::from_utf8(output.stderr).unwrap();
         assert_eq!(

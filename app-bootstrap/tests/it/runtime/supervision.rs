@@ -1,9 +1,9 @@
 //! A task that dies stops `serve` and `dev` with its cause. The faults are those of `src/runtime/fault.rs`.
 
+use crate::app::{TestApp, eventually, get, signal};
 use crate::health::watch;
 use crate::receiver::Receiver;
 use crate::runtime::dev::count;
-use crate::scene::{Scene, eventually, get, signal};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -22,18 +22,18 @@ struct Process {
 
 impl Process {
     /// Starts the command and waits until its relay owns lanes.
-    async fn start(scene: &Scene, arguments: &[&str]) -> Self {
+    async fn start(app: &TestApp, arguments: &[&str]) -> Self {
         testkit::require_qualification();
-        let (fault, log) = (scene.path().join("fault"), scene.path().join("log"));
+        let (fault, log) = (app.path().join("fault"), app.path().join("log"));
         fs::write(&fault, "").unwrap();
-        let mut command = scene.command(arguments);
+        let mut command = app.command(arguments);
         command
             .env("COUNTERSIGN_TEST_FAULT_FILE", &fault)
             .stdout(Stdio::null())
             .stderr(File::create(&log).unwrap());
         let child = command.spawn().unwrap();
         let process = Self { child, fault, log };
-        let owns_lanes = async || (count(scene, OWNED_LANES).await > 0).then_some(());
+        let owns_lanes = async || (count(app, OWNED_LANES).await > 0).then_some(());
         eventually("the relay owns lanes", owns_lanes).await;
         process
     }
@@ -72,9 +72,9 @@ impl Drop for Process {
 
 /// Injects each kind of fault into a new process, which must release its lanes and exit.
 async fn exits_for_each_fault(arguments: &[&str]) {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "");
+    receiver.subscribe(&app, "billing", "");
     let panicked = "panicked at app-bootstrap/src/runtime/fault.rs:";
     for (fault, task, cause) in [
         ("panic:background jobs", "background jobs", panicked),
@@ -85,10 +85,10 @@ async fn exits_for_each_fault(arguments: &[&str]) {
             "returned before shutdown",
         ),
     ] {
-        let process = Process::start(&scene, arguments).await;
+        let process = Process::start(&app, arguments).await;
         let log = process.dies(fault, task, cause).await;
         assert!(!log.contains(fault), "a panic's data was logged: {log}");
-        assert_eq!(count(&scene, OWNED_LANES).await, 0, "{log}");
+        assert_eq!(count(&app, OWNED_LANES).await, 0, "{log}");
     }
 }
 
@@ -104,15 +104,15 @@ async fn dev_releases_its_lanes_and_exits_when_a_task_dies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_survives_a_panic_in_an_http_request() {
-    let scene = Scene::ready().await;
-    let address = watch(&scene);
-    let mut process = Process::start(&scene, SERVE).await;
+    let app = TestApp::ready().await;
+    let address = watch(&app);
+    let mut process = Process::start(&app, SERVE).await;
 
     assert_eq!(get(&address, "/panic").unwrap_or_default(), "");
     assert!(process.log().contains("HTTP request panicked at "));
 
-    scene.append(0..1).await;
-    scene.records(1).await;
+    app.append(0..1).await;
+    app.records(1).await;
     assert!(get(&address, "/livez").unwrap().starts_with("HTTP/1.0 200"));
     signal(process.child.id(), "-TERM");
     assert_eq!(process.exit_code().await, Some(0));

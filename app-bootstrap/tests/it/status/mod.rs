@@ -4,19 +4,19 @@ mod administration;
 mod progress;
 mod recovery;
 
+use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{operate, texts};
 use crate::operator::actions::door;
 use crate::relay::scale::look;
-use crate::scene::{Scene, eventually};
 use crate::wire::{append, sql};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 /// The status as JSON. Its exit code always agrees with it.
-pub(crate) fn status(scene: &Scene) -> Value {
-    let output = scene.output(&["status", "--json"]);
+pub(crate) fn status(app: &TestApp) -> Value {
+    let output = app.output(&["status", "--json"]);
     let status: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
     let exit = if codes(&status).is_empty() { 0 } else { 7 };
@@ -31,9 +31,9 @@ fn codes(status: &Value) -> Vec<&str> {
 }
 
 /// Waits until the status has exactly these problems, and no relay is starting.
-pub(crate) async fn shows(scene: &Scene, wanted: &[&str]) -> Value {
+pub(crate) async fn shows(app: &TestApp, wanted: &[&str]) -> Value {
     eventually(&format!("status shows {wanted:?}"), async || {
-        let status = status(scene);
+        let status = status(app);
         println!("{:?}", codes(&status));
         let is_starting = status["notices"].to_string().contains("RELAY_STARTING");
         (codes(&status) == wanted && !is_starting).then_some(status)
@@ -43,23 +43,23 @@ pub(crate) async fn shows(scene: &Scene, wanted: &[&str]) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    scene.append(0..2).await;
-    let down = status(&scene);
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    app.append(0..2).await;
+    let down = status(&app);
     assert_eq!(codes(&down), ["DOWN"]);
     assert_eq!(down["destinations"][0]["state"], "UNSERVED");
     assert_eq!(down["destinations"][0]["pending"], 2);
-    assert!(scene.run(&["outbox", "status"]).starts_with("! DOWN"));
+    assert!(app.run(&["outbox", "status"]).starts_with("! DOWN"));
 
-    let mut serving = scene.serve_fast();
+    let mut serving = app.serve_fast();
     let door = door(&serving).await;
-    let healthy = shows(&scene, &[]).await;
+    let healthy = shows(&app, &[]).await;
     let name = healthy["relays"][0]["name"].as_str().unwrap();
     assert!(name.ends_with(&format!(":{}", serving.id())), "{healthy}");
 
     // A watch prints one line per second, and ends with its reader.
-    let mut watch = scene.command(&["status", "--json", "--watch", "1"]);
+    let mut watch = app.command(&["status", "--json", "--watch", "1"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     for line in lines.take(2) {
@@ -71,16 +71,16 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     let version = "SELECT xmin::text FROM countersign.outbox_process";
     let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
     eventually("an unchanged report writes nothing", async || {
-        let before = texts(&scene, version).await.pop()?;
-        sql(&scene, repeat).await;
-        (texts(&scene, version).await == [before]).then_some(())
+        let before = texts(&app, version).await.pop()?;
+        sql(&app, repeat).await;
+        (texts(&app, version).await == [before]).then_some(())
     })
     .await;
 
-    append(&scene, "shop.order.placed", "bad", "a", "{}").await;
-    let failed = shows(&scene, &["TROUBLE"]).await;
+    append(&app, "shop.order.placed", "bad", "a", "{}").await;
+    let failed = shows(&app, &["TROUBLE"]).await;
     assert_eq!(failed["destinations"][0]["failed"], 1);
-    let mut remote = scene.command(&["status", "--server", &door[0].1]);
+    let mut remote = app.command(&["status", "--server", &door[0].1]);
     let remote = remote.env(&door[1].0, &door[1].1).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
     println!("{text}");
@@ -106,12 +106,12 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         assert!(!page.contains("countersign events list"), "{page}");
     }
     let page = look(&door, "/console/deployment");
-    for part in [name, &scene.topic, "shop.order.placed"] {
+    for part in [name, &app.topic, "shop.order.placed"] {
         assert!(page.contains(part), "{part}: {page}");
     }
 
     // `release` is the released name of `remove-legal-hold`, which does not resolve an event.
-    let release = scene.output(&[
+    let release = app.output(&[
         "events",
         "release",
         "bad",
@@ -126,7 +126,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         "{message}"
     );
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
-    scene.run(&[
+    app.run(&[
         "events",
         "skip",
         "bad",
@@ -137,29 +137,29 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         "--approval",
         url,
     ]);
-    let audit = scene.run(&["audit", "list", "--reference", "#4711"]);
+    let audit = app.run(&["audit", "list", "--reference", "#4711"]);
     assert!(
         audit.contains("a test (#4711)") && audit.contains(url),
         "{audit}"
     );
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 
-    operate(&scene, "outbox freeze");
-    shows(&scene, &["FROZEN"]).await;
-    operate(&scene, "outbox unfreeze");
+    operate(&app, "outbox freeze");
+    shows(&app, &["FROZEN"]).await;
+    operate(&app, "outbox unfreeze");
     serving.kill();
-    assert_eq!(shows(&scene, &["DOWN"]).await["relays"], json!([]));
+    assert_eq!(shows(&app, &["DOWN"]).await["relays"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_a_relay_that_cannot_start_without_its_brokers() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let brokers = scene.brokers.replace(',', "\", \"");
-    scene.edit(&brokers, &silent.local_addr().unwrap().to_string());
-    let _serving = scene.serve_fast();
+    let brokers = app.brokers.replace(',', "\", \"");
+    app.edit(&brokers, &silent.local_addr().unwrap().to_string());
+    let _serving = app.serve_fast();
     let status = eventually("the outage is shown", async || {
-        let status = status(&scene);
+        let status = status(&app);
         codes(&status)
             .contains(&"BROKER_UNAVAILABLE")
             .then_some(status)
@@ -174,14 +174,14 @@ async fn shows_a_relay_that_cannot_start_without_its_brokers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn is_not_healthy_about_parts_that_it_cannot_read() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let user = |role: &str| format!("{}_{role}:", scene.topic);
-    scene.edit(&user("operator"), &user("relay"));
-    assert_eq!(codes(&status(&scene)), ["DOWN", "STORE_REFUSED"]);
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let user = |role: &str| format!("{}_{role}:", app.topic);
+    app.edit(&user("operator"), &user("relay"));
+    assert_eq!(codes(&status(&app)), ["DOWN", "STORE_REFUSED"]);
 
-    scene.edit(&format!("/{}\"", scene.topic), "/no_such_database\"");
-    let output = scene.output(&["status"]);
+    app.edit(&format!("/{}\"", app.topic), "/no_such_database\"");
+    let output = app.output(&["status"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stdout.is_empty());
 }

@@ -1,10 +1,10 @@
 //! Whatever has work and makes no progress is named, although it reports no outage.
 
 use super::{shows, status};
+use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, operate, recreate, texts};
 use crate::receiver::Receiver;
-use crate::scene::{LIMIT, Scene, Serving, environment, eventually, get};
 use crate::wire::{sql, wait_for, wait_until_delivered};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -37,18 +37,18 @@ const PRIVILEGES: [(&str, &str); 15] = [
     ),
 ];
 
-fn serve(scene: &Scene, interval_ms: &str, stall_limit_ms: &str) -> Serving {
+fn serve(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
     let variables = [
-        (Scene::SHORT_INTERVALS.0, interval_ms),
+        (TestApp::SHORT_INTERVALS.0, interval_ms),
         ("COUNTERSIGN_TEST_STALL_LIMIT_MS", stall_limit_ms),
     ];
-    scene.serve_with("countersign.toml", &variables)
+    app.serve_with("countersign.toml", &variables)
 }
 
 /// Waits for a problem with this code whose JSON has all these parts.
-async fn names(scene: &Scene, code: &str, parts: &[&str]) {
+async fn names(app: &TestApp, code: &str, parts: &[&str]) {
     eventually(&format!("{code} with {parts:?}"), async || {
-        let status = status(scene);
+        let status = status(app);
         let mut problems = status["problems"].as_array()?.iter();
         let has_parts = |text: String| parts.iter().all(|part| text.contains(part));
         problems
@@ -59,31 +59,31 @@ async fn names(scene: &Scene, code: &str, parts: &[&str]) {
 }
 
 /// Takes a privilege from the relay, but not from the operator who runs `status`.
-async fn revoke(scene: &Scene, privilege: &str) {
+async fn revoke(app: &TestApp, privilege: &str) {
     let revoke = format!(
         "SET search_path = countersign; GRANT {privilege} TO countersign_operator; \
          REVOKE {privilege} FROM PUBLIC, countersign_relay"
     );
-    sql(scene, &revoke).await;
+    sql(app, &revoke).await;
 }
 
-async fn grant(scene: &Scene, privilege: &str) {
+async fn grant(app: &TestApp, privilege: &str) {
     let grant = format!("SET search_path = countersign; GRANT {privilege} TO PUBLIC");
-    sql(scene, &grant).await;
+    sql(app, &grant).await;
 }
 
 /// Withholds a job's privilege until the status names the job and its error.
-async fn stall(scene: &Scene, job: &str, privilege: &str) {
-    revoke(scene, privilege).await;
+async fn stall(app: &TestApp, job: &str, privilege: &str) {
+    revoke(app, privilege).await;
     let summary = format!("stalled: {job}.");
-    names(scene, "JOB_STALLED", &[&summary, "SQLSTATE 42501"]).await;
-    grant(scene, privilege).await;
+    names(app, "JOB_STALLED", &[&summary, "SQLSTATE 42501"]).await;
+    grant(app, privilege).await;
 }
 
 /// Waits for each job separately, because on a busy machine some job is always late for a short limit.
-async fn recover(scene: &Scene, mut jobs: Vec<&str>) {
+async fn recover(app: &TestApp, mut jobs: Vec<&str>) {
     eventually("each job has recovered", async || {
-        let status = status(scene);
+        let status = status(app);
         status["relays"].get(0)?;
         let problems = status["problems"].to_string();
         jobs.retain(|job| problems.contains(&format!("stalled: {job}.")));
@@ -94,14 +94,14 @@ async fn recover(scene: &Scene, mut jobs: Vec<&str>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_each_stalled_job_until_it_recovers() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    let serving = serve(&scene, "100", "250");
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    let serving = serve(&app, "100", "250");
     for (job, privilege) in PRIVILEGES {
-        stall(&scene, job, privilege).await;
+        stall(&app, job, privilege).await;
     }
     // These two are idle without their privileges, so their requests hang instead.
-    let mut session = scene.connect().await;
+    let mut session = app.connect().await;
     for (job, lock) in [
         (
             "bulk actions",
@@ -113,54 +113,54 @@ async fn names_each_stalled_job_until_it_recovers() {
         ),
     ] {
         session.execute(lock).await.unwrap();
-        names(&scene, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
+        names(&app, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
         session.execute("ROLLBACK").await.unwrap();
     }
     let mut stalled = vec!["bulk actions", "erasure"];
     stalled.extend(PRIVILEGES.map(|(job, _)| job));
-    recover(&scene, stalled).await;
+    recover(&app, stalled).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // The CDC monitor always waits two seconds, so it needs a longer limit. Without a connector it never calls Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
     let cdc = format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]");
-    scene.edit("[kafka]", &cdc);
-    let serving = serve(&scene, "300", "2500");
-    shows(&scene, &[]).await;
-    stall(&scene, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
-    shows(&scene, &[]).await;
+    app.edit("[kafka]", &cdc);
+    let serving = serve(&app, "300", "2500");
+    shows(&app, &[]).await;
+    stall(&app, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
+    shows(&app, &[]).await;
 
     // This job cannot report its own stall, so `status` goes by the age of the last report.
     let privilege = "EXECUTE ON FUNCTION report_process";
-    revoke(&scene, privilege).await;
+    revoke(&app, privilege).await;
     // A call that is in progress can still succeed and reset the age.
     let age = "UPDATE countersign.outbox_process SET findings = '[]', confirmed_at = now() - interval '11 minutes'";
     let relay = format!(":{}.", serving.id());
     eventually("the status report is stalled", async || {
-        sql(&scene, age).await;
-        let problems = status(&scene)["problems"].to_string();
+        sql(&app, age).await;
+        let problems = status(&app)["problems"].to_string();
         (problems.contains("stalled: status report.") && problems.contains(&relay)).then_some(())
     })
     .await;
-    grant(&scene, privilege).await;
-    shows(&scene, &[]).await;
+    grant(&app, privilege).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let times_out_above = async |events: u32| {
         let replace = format!(
             "CREATE OR REPLACE FUNCTION countersign.forget_selections(older_than interval, most bigint) RETURNS void \
              LANGUAGE plpgsql AS 'BEGIN IF most > {events} THEN RAISE query_canceled; END IF; END'"
         );
-        sql(&scene, &replace).await;
+        sql(&app, &replace).await;
     };
     times_out_above(0).await;
-    let address = crate::health::watch(&scene);
-    let serving = serve(&scene, "200", "2000");
-    names(&scene, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
+    let address = crate::health::watch(&app);
+    let serving = serve(&app, "200", "2000");
+    names(&app, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
     let line = "retention: a background job failed";
     serving.logged(line).await;
     assert!(
@@ -176,96 +176,91 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     .await;
     assert_eq!(serving.log().matches(line).count(), 1);
     times_out_above(100).await;
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let stuck = "INSERT INTO countersign.outbox_worker (token, worker, workers, leaving, lease_until) \
                  VALUES ('stuck', 'stuck', 1, false, now() + interval '1 hour'); \
                  UPDATE countersign.outbox_lane SET owner = 'stuck', owned_since = now()";
-    sql(&scene, stuck).await;
-    scene.append(0..3).await;
-    let _serving = serve(&scene, "200", "1500");
-    names(&scene, "DELIVERY_STALLED", &["shop-events"]).await;
-    operate(&scene, "outbox pause --all");
-    shows(&scene, &["FENCED"]).await;
-    operate(&scene, "outbox unpause --all");
+    sql(&app, stuck).await;
+    app.append(0..3).await;
+    let _serving = serve(&app, "200", "1500");
+    names(&app, "DELIVERY_STALLED", &["shop-events"]).await;
+    operate(&app, "outbox pause --all");
+    shows(&app, &["FENCED"]).await;
+    operate(&app, "outbox unpause --all");
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = 'stuck'",
     )
     .await;
-    wait_until_delivered(&scene).await;
-    shows(&scene, &[]).await;
+    wait_until_delivered(&app).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_subscription_behind_an_open_kafka_transaction() {
-    let scene = Scene::migrated().await;
-    recreate(&scene, 1).await;
-    scene.prepare();
-    let billing = Billing::subscribe(&scene, "").await;
+    let app = TestApp::migrated().await;
+    recreate(&app, 1).await;
+    app.prepare();
+    let billing = Billing::subscribe(&app, "").await;
     let producer: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
-        .set("transactional.id", &scene.topic)
+        .set("bootstrap.servers", &app.brokers)
+        .set("transactional.id", &app.topic)
         .create()
         .unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
     producer
-        .send(BaseRecord::to(&scene.topic).key("other").payload("{}"))
+        .send(BaseRecord::to(&app.topic).key("other").payload("{}"))
         .unwrap();
     producer.flush(LIMIT).unwrap();
-    scene.append(0..3).await;
-    let _serving = serve(&scene, "300", "2000");
-    names(
-        &scene,
-        "OPEN_TRANSACTION",
-        &["billing", "ticket", "offset 0"],
-    )
-    .await;
-    assert!(!status(&scene).to_string().contains("CONSUMER_WAITS"));
+    app.append(0..3).await;
+    let _serving = serve(&app, "300", "2000");
+    names(&app, "OPEN_TRANSACTION", &["billing", "ticket", "offset 0"]).await;
+    assert!(!status(&app).to_string().contains("CONSUMER_WAITS"));
     eventually("the process is ready", async || {
-        (scene.described().first()?["ready"] == true).then_some(())
+        (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
     producer.abort_transaction(LIMIT).unwrap();
     billing.receives(3).await;
     wait_for(
-        &scene,
+        &app,
         "(SELECT next_offset = end_offset FROM countersign.inbox_partition)",
     )
     .await;
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_for_a_subscription_that_hangs_beyond_its_timeout() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "timeout = '100ms'");
-    scene.append(0..1).await;
-    let mut session = scene.connect().await;
+    receiver.subscribe(&app, "billing", "timeout = '100ms'");
+    app.append(0..1).await;
+    let mut session = app.connect().await;
     let lock = "BEGIN; LOCK countersign.inbox_consumption IN EXCLUSIVE MODE";
     session.execute(lock).await.unwrap();
-    let _serving = serve(&scene, "300", "1000");
-    names(&scene, "CONSUMER_WAITS", &["page", "none for over 1.1s"]).await;
+    let _serving = serve(&app, "300", "1000");
+    names(&app, "CONSUMER_WAITS", &["page", "none for over 1.1s"]).await;
 }
 
 /// Sends one request at a time, with a stall limit of one second.
 async fn assert_no_stall(timeout: &str, latency: Duration, events: u32) {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let settings = format!("timeout = '{timeout}'\nconcurrency = 1");
-    Receiver::start(latency).subscribe(&scene, "billing", &settings);
-    scene.append(0..events).await;
-    let _serving = serve(&scene, "300", "1000");
+    Receiver::start(latency).subscribe(&app, "billing", &settings);
+    app.append(0..events).await;
+    let _serving = serve(&app, "300", "1000");
     let applied = "SELECT count(*)::text FROM countersign.inbox_consumption";
     eventually("every event is applied", async || {
-        let problems = status(&scene)["problems"].to_string();
+        let problems = status(&app)["problems"].to_string();
         assert!(!problems.contains("has finished none"), "{problems}");
-        (texts(&scene, applied).await == [events.to_string()]).then_some(())
+        (texts(&app, applied).await == [events.to_string()]).then_some(())
     })
     .await;
 }
@@ -283,38 +278,38 @@ async fn does_not_page_for_partitions_that_wait_for_a_slow_receiver() {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() {
     let mut server = Server::start("postgres", &["-c", "max_prepared_transactions=1"]);
-    let scene = Scene::on(
+    let app = TestApp::on(
         server.url().await,
         environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
     )
     .await;
-    scene.prepare();
-    let mut writer = scene.connect().await;
+    app.prepare();
+    let mut writer = app.connect().await;
     let open = "SET application_name = 'importer'; BEGIN; SELECT countersign.append('shop.order.placed', 'open', '{}')";
     writer.execute(open).await.unwrap();
     let backend = sqlx::query_scalar("SELECT 'backend ' || pg_backend_pid()");
     let backend: String = backend.fetch_one(&mut writer).await.unwrap();
-    scene.append(0..3).await;
-    sql(&scene, "DELETE FROM countersign.outbox_waiting").await;
-    let _serving = serve(&scene, "300", "600000");
+    app.append(0..3).await;
+    sql(&app, "DELETE FROM countersign.outbox_waiting").await;
+    let _serving = serve(&app, "300", "600000");
     wait_for(
-        &scene,
+        &app,
         "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
     )
     .await;
-    shows(&scene, &[]).await;
+    shows(&app, &[]).await;
 
     let later = "UPDATE countersign.outbox_event SET created_at = created_at - interval '2 hours'; \
                  UPDATE countersign.outbox_account SET advanced_at = advanced_at - interval '2 hours'";
-    sql(&scene, later).await;
-    names(&scene, "RECONCILIATION_STALLED", &[&backend, "importer"]).await;
+    sql(&app, later).await;
+    names(&app, "RECONCILIATION_STALLED", &[&backend, "importer"]).await;
     writer.execute("PREPARE TRANSACTION 'xa-7'").await.unwrap();
     names(
-        &scene,
+        &app,
         "RECONCILIATION_STALLED",
         &["prepared transaction 'xa-7'"],
     )
     .await;
-    sql(&scene, "ROLLBACK PREPARED 'xa-7'").await;
-    shows(&scene, &["EVENTS_MISSING"]).await;
+    sql(&app, "ROLLBACK PREPARED 'xa-7'").await;
+    shows(&app, &["EVENTS_MISSING"]).await;
 }

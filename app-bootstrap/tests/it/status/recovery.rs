@@ -1,9 +1,9 @@
 //! Incidents that an operator resolves with nothing but the commands that `countersign status` prints.
 
 use super::shows;
+use crate::app::{Serving, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, listed, recreate, rows};
-use crate::scene::{Scene, Serving, eventually};
 use crate::wire::append;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
 /// Runs the printed commands, with its own values for their placeholders.
 struct OnCall<'a> {
-    scene: &'a Scene,
+    app: &'a TestApp,
     /// The relay that a step has started.
     relay: Option<Serving>,
     /// What the steps printed.
@@ -21,9 +21,9 @@ struct OnCall<'a> {
 }
 
 impl<'a> OnCall<'a> {
-    fn new(scene: &'a Scene) -> Self {
+    fn new(app: &'a TestApp) -> Self {
         Self {
-            scene,
+            app,
             relay: None,
             output: String::new(),
         }
@@ -32,10 +32,10 @@ impl<'a> OnCall<'a> {
     /// Runs the first problem's steps until `status` exits with 0. It waits while they only show progress, and for a
     /// problem whose steps it has just run to clear.
     async fn resolve(&mut self) {
-        let (scene, mut done) = (self.scene, Vec::<String>::new());
+        let (app, mut done) = (self.app, Vec::<String>::new());
         loop {
             let steps = eventually("a step or a healthy status", async || {
-                let output = scene.output(&["status"]);
+                let output = app.output(&["status"]);
                 let text = String::from_utf8(output.stdout).unwrap();
                 println!("{text}");
                 if output.status.success() {
@@ -76,11 +76,11 @@ impl<'a> OnCall<'a> {
                 "--partitions",
                 count,
             ] => {
-                self.scene.create_topic(topic, count.parse().unwrap()).await;
+                self.app.create_topic(topic, count.parse().unwrap()).await;
             }
-            ["countersign", "serve"] => self.relay = Some(self.scene.serve_fast()),
+            ["countersign", "serve"] => self.relay = Some(self.app.serve_fast()),
             ["countersign", ref arguments @ ..] => {
-                let output = self.scene.output(arguments);
+                let output = self.app.output(arguments);
                 // A verification exits with 7 for a loss, and a repair with 10 if its events have arrived meanwhile.
                 let allowed = match arguments {
                     ["outbox", "verify", ..] => 7,
@@ -106,13 +106,13 @@ fn command(line: &str) -> Option<String> {
 }
 
 /// A destination with one partition and a webhook subscription. The product runs with its documented roles.
-async fn scene() -> (Scene, Billing) {
-    let scene = Scene::migrated().await;
-    recreate(&scene, 1).await;
-    scene.prepare();
-    use_least_privilege(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    (scene, billing)
+async fn app() -> (TestApp, Billing) {
+    let app = TestApp::migrated().await;
+    recreate(&app, 1).await;
+    app.prepare();
+    use_least_privilege(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    (app, billing)
 }
 
 fn ids(numbers: RangeInclusive<u32>) -> BTreeSet<String> {
@@ -120,79 +120,69 @@ fn ids(numbers: RangeInclusive<u32>) -> BTreeSet<String> {
 }
 
 /// Appends events to one aggregate.
-async fn append_all(scene: &Scene, numbers: RangeInclusive<u32>) {
+async fn append_all(app: &TestApp, numbers: RangeInclusive<u32>) {
     for number in numbers {
-        append(
-            scene,
-            "shop.order.placed",
-            &format!("e-{number}"),
-            "a",
-            ORDER,
-        )
-        .await;
+        append(app, "shop.order.placed", &format!("e-{number}"), "a", ORDER).await;
     }
 }
 
 /// The last step of every runbook.
-async fn is_accounted_for(scene: &Scene) {
-    shows(scene, &[]).await;
-    scene.run(&["reconciliation", "status"]);
+async fn is_accounted_for(app: &TestApp) {
+    shows(app, &[]).await;
+    app.run(&["reconciliation", "status"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_topic_is_restored_with_the_printed_commands() {
-    let (scene, billing) = scene().await;
-    let _serving = scene.serve_fast();
-    append_all(&scene, 1..=3).await;
+    let (app, billing) = app().await;
+    let _serving = app.serve_fast();
+    append_all(&app, 1..=3).await;
     billing.receives(3).await;
-    listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
-    rows(&scene, "outbox_account WHERE incarnation = 1", 1).await;
+    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
 
-    scene.kafka().delete().await;
-    append_all(&scene, 4..=6).await;
-    let broken = shows(&scene, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
+    app.kafka().delete().await;
+    append_all(&app, 4..=6).await;
+    let broken = shows(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
-    listed(&scene, json!({"state": "STALLED"})).await;
+    listed(&app, json!({"state": "STALLED"})).await;
     // A Rust consumer has only this way to report it.
-    rows(&scene, "inbox_partition WHERE reason IS NOT NULL", 1).await;
+    rows(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
-    OnCall::new(&scene).resolve().await;
+    OnCall::new(&app).resolve().await;
     billing.receives(6).await;
     billing.assert_order();
-    rows(&scene, "outbox_waiting", 0).await;
-    let verified = scene.run(&["outbox", "verify", "--destination", "shop-events"]);
+    rows(&app, "outbox_waiting", 0).await;
+    let verified = app.run(&["outbox", "verify", "--destination", "shop-events"]);
     assert!(verified.contains(" 6  found"), "{verified}");
-    is_accounted_for(&scene).await;
+    is_accounted_for(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_database_is_resolved_with_the_printed_commands() {
-    let (mut scene, billing) = scene().await;
-    let serving = scene.serve_fast();
-    append_all(&scene, 1..=2).await;
+    let (mut app, billing) = app().await;
+    let serving = app.serve_fast();
+    append_all(&app, 1..=2).await;
     billing.receives(2).await;
-    rows(&scene, "outbox_account WHERE incarnation = 1", 1).await;
+    rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // Two events are pending in the backup, and two more are committed after it.
-    append_all(&scene, 3..=4).await;
-    let (server, backup) = (
-        testkit::postgres::server(),
-        format!("{}_backup", scene.topic),
-    );
-    testkit::postgres::create(&server, &backup, &scene.topic).await;
+    append_all(&app, 3..=4).await;
+    let (server, backup) = (testkit::postgres::server(), format!("{}_backup", app.topic));
+    testkit::postgres::create(&server, &backup, &app.topic).await;
     // The receiver is down meanwhile, so these four events are stored only in the database that is lost.
     billing.respond(|_| 503);
-    append_all(&scene, 5..=6).await;
-    let serving = scene.serve_fast();
-    rows(&scene, "outbox_waiting", 0).await;
-    rows(&scene, "inbox_hold", 4).await;
+    append_all(&app, 5..=6).await;
+    let serving = app.serve_fast();
+    rows(&app, "outbox_waiting", 0).await;
+    rows(&app, "inbox_hold", 4).await;
     assert_eq!(serving.stop().await, Some(0));
     billing.respond(|_| 200);
-    scene.edit(&format!("/{}\"", scene.topic), &format!("/{backup}\""));
-    scene.url = testkit::postgres::url(&server, &backup);
+    app.edit(&format!("/{}\"", app.topic), &format!("/{backup}\""));
+    app.url = testkit::postgres::url(&server, &backup);
 
-    let mut on_call = OnCall::new(&scene);
+    let mut on_call = OnCall::new(&app);
     on_call.resolve().await;
     let unexplained = on_call.output.lines().filter_map(|line| {
         let mut words = line.strip_prefix("UNEXPLAINED ")?.split_whitespace();
@@ -202,5 +192,5 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     billing.receives(6).await;
     assert_eq!(billing.ids(), ids(1..=6));
     billing.assert_order();
-    is_accounted_for(&scene).await;
+    is_accounted_for(&app).await;
 }

@@ -1,7 +1,7 @@
 //! Webhook subscriptions on topics in every wire format: deduplication, holds, dead letters and replays.
 
+use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{Billing, operate, rows, texts};
-use crate::scene::{LIMIT, Scene};
 use crate::wire::{
     REASON, Sent, add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
 };
@@ -31,58 +31,58 @@ pub(crate) fn accept(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
     bodies
 }
 
-async fn subscribed_scene(settings: &str) -> (Scene, Billing) {
-    let scene = Scene::migrated().await;
+async fn subscribed_app(settings: &str) -> (TestApp, Billing) {
+    let app = TestApp::migrated().await;
     configure(
-        &scene,
+        &app,
         "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
     );
-    add_contract(&scene, "clinic.booked", "");
-    add_contract(&scene, "clinic.erased", "tombstone = true");
-    scene.prepare();
-    let dead_letters = format!("{}_dead", scene.topic);
-    scene.create_topic(&dead_letters, 1).await;
-    let billing = Billing::subscribe(&scene, &settings.replace("DEAD", &dead_letters)).await;
-    scene.edit(
+    add_contract(&app, "clinic.booked", "");
+    add_contract(&app, "clinic.erased", "tombstone = true");
+    app.prepare();
+    let dead_letters = format!("{}_dead", app.topic);
+    app.create_topic(&dead_letters, 1).await;
+    let billing = Billing::subscribe(&app, &settings.replace("DEAD", &dead_letters)).await;
+    app.edit(
         SUBSCRIBED,
         r#"contracts = ["clinic.booked", "clinic.erased"]"#,
     );
-    (scene, billing)
+    (app, billing)
 }
 
-async fn append_in_each_format(scene: &Scene) {
+async fn append_in_each_format(app: &TestApp) {
     for (pair, number) in FORMATS.windows(2).zip(1..) {
-        append_full(scene, &format!("e-{number}"), number).await;
-        switch_format(scene, pair[0], pair[1]).await;
+        append_full(app, &format!("e-{number}"), number).await;
+        switch_format(app, pair[0], pair[1]).await;
     }
 }
 
-async fn stored_envelopes(scene: &Scene) -> Vec<Value> {
+async fn stored_envelopes(app: &TestApp) -> Vec<Value> {
     let query = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position";
-    let envelopes = texts(scene, query).await.into_iter();
+    let envelopes = texts(app, query).await.into_iter();
     envelopes
         .map(|text| serde_json::from_str(&text).unwrap())
         .collect()
 }
 
-pub(crate) async fn wait_for_offset(scene: &Scene, records: usize) {
+pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
     wait_for(
-        scene,
+        app,
         &format!("(SELECT sum(next_offset) = {records} FROM countersign.inbox_partition)"),
     )
     .await;
 }
 
 /// Retries or skips the one held record that has a failure.
-pub(crate) async fn resolve(scene: &Scene, action: &str, class: &str) {
+pub(crate) async fn resolve(app: &TestApp, action: &str, class: &str) {
     rows(
-        scene,
+        app,
         &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"),
         1,
     )
     .await;
-    let listed = scene.run(&["inbox", "list"]);
-    scene.run(
+    let listed = app.run(&["inbox", "list"]);
+    app.run(
         &[
             &["inbox", action, listed.split_once(' ').unwrap().0][..],
             &REASON,
@@ -91,19 +91,19 @@ pub(crate) async fn resolve(scene: &Scene, action: &str, class: &str) {
     );
 }
 
-pub(crate) async fn replay(scene: &Scene, topic: &str, events: usize) {
+pub(crate) async fn replay(app: &TestApp, topic: &str, events: usize) {
     operate(
-        scene,
+        app,
         &format!("replay count billing --topic {topic} --key again"),
     );
-    rows(scene, &format!("inbox_replay WHERE matched = {events}"), 1).await;
-    operate(scene, "replay begin again");
-    rows(scene, "inbox_replay WHERE state = 'DONE'", 1).await;
+    rows(app, &format!("inbox_replay WHERE matched = {events}"), 1).await;
+    operate(app, "replay begin again");
+    rows(app, "inbox_replay WHERE state = 'DONE'", 1).await;
 }
 
-async fn produce(scene: &Scene, key: &str, value: Option<&str>, headers: &[(&str, &str)]) {
+async fn produce(app: &TestApp, key: &str, value: Option<&str>, headers: &[(&str, &str)]) {
     let producer: FutureProducer = ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
     let headers = headers
@@ -114,7 +114,7 @@ async fn produce(scene: &Scene, key: &str, value: Option<&str>, headers: &[(&str
                 value: Some(*value),
             })
         });
-    let mut record = FutureRecord::to(&scene.topic)
+    let mut record = FutureRecord::to(&app.topic)
         .partition(0)
         .key(key)
         .headers(headers);
@@ -124,56 +124,55 @@ async fn produce(scene: &Scene, key: &str, value: Option<&str>, headers: &[(&str
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
-    let (scene, billing) = subscribed_scene("").await;
+    let (app, billing) = subscribed_app("").await;
     billing.respond(|_| 422);
-    let _serving = scene.serve();
-    append_in_each_format(&scene).await;
+    let _serving = app.serve();
+    append_in_each_format(&app).await;
     rows(
-        &scene,
+        &app,
         "inbox_hold WHERE tenant_scope = 'acme' AND contract_id = 'clinic.booked'",
         4,
     )
     .await;
-    rows(&scene, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
+    rows(&app, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
     let bodies = accept(&billing);
-    resolve(&scene, "retry", "HANDLER_FAILED").await;
-    rows(&scene, "inbox_hold", 0).await;
+    resolve(&app, "retry", "HANDLER_FAILED").await;
+    rows(&app, "inbox_hold", 0).await;
     // The inbox has the hashes of the stored envelopes, so they were rebuilt byte for byte.
     rows(
-        &scene,
+        &app,
         "inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)",
         4,
     )
     .await;
 
     sql(
-        &scene,
+        &app,
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
     )
     .await;
     for pair in FORMATS.windows(2) {
-        append(&scene, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
-        switch_format(&scene, pair[0], pair[1]).await;
+        append(&app, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
+        switch_format(&app, pair[0], pair[1]).await;
     }
-    wait_for_offset(&scene, 12).await;
-    let stored = stored_envelopes(&scene).await;
+    wait_for_offset(&app, 12).await;
+    let stored = stored_envelopes(&app).await;
     assert_eq!(*bodies.lock().unwrap(), stored);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
-    let (scene, billing) =
-        subscribed_scene("dead-letter-topic = \"DEAD\"\ndefault-contract = \"clinic.erased\"")
-            .await;
+    let (app, billing) =
+        subscribed_app("dead-letter-topic = \"DEAD\"\ndefault-contract = \"clinic.erased\"").await;
     billing.respond(|_| 422);
-    let _serving = scene.serve();
-    append_in_each_format(&scene).await;
-    let dead_letters = format!("{}_dead", scene.topic);
-    read(&scene, &dead_letters, 4);
-    produce(&scene, "k", None, &[("id", "foreign"), ("region", "eu")]).await;
+    let _serving = app.serve();
+    append_in_each_format(&app).await;
+    let dead_letters = format!("{}_dead", app.topic);
+    read(&app, &dead_letters, 4);
+    produce(&app, "k", None, &[("id", "foreign"), ("region", "eu")]).await;
 
-    let mut letters = read(&scene, &dead_letters, 5);
-    let originals = read(&scene, &scene.topic, 5);
+    let mut letters = read(&app, &dead_letters, 5);
+    let originals = read(&app, &app.topic, 5);
     for letter in &mut letters {
         assert!(
             letter
@@ -190,8 +189,8 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
         assert!(originals.iter().any(same), "{letter:?}");
     }
     let bodies = accept(&billing);
-    replay(&scene, &dead_letters, 5).await;
-    let stored = stored_envelopes(&scene).await;
+    replay(&app, &dead_letters, 5).await;
+    let stored = stored_envelopes(&app).await;
     let bodies = bodies.lock().unwrap();
     assert_eq!(bodies[..4], stored);
     assert_eq!(
@@ -202,14 +201,14 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract() {
-    let (scene, billing) = subscribed_scene("").await;
+    let (app, billing) = subscribed_app("").await;
     let bodies = accept(&billing);
     let payload = Some(r#"{"tenantId": "not-the-tenant", "n": 1}"#);
     let booked = |id| [("id", id), ("kind", "Booked")];
-    produce(&scene, "a-1", payload, &booked("1")).await;
-    let serving = scene.serve();
+    produce(&app, "a-1", payload, &booked("1")).await;
+    let serving = app.serve();
     rows(
-        &scene,
+        &app,
         "inbox_hold WHERE trouble = 'UNKNOWN_CONTRACT' AND tenant_scope = 'system'",
         1,
     )
@@ -217,29 +216,29 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     assert_eq!(serving.stop().await, Some(0));
 
     // The held record still has its type header.
-    scene.edit(
+    app.edit(
         "[subscriptions.billing]",
         "[subscriptions.billing]\ntype-header = \"kind\"\ntypes = \
          [\"Booked=clinic.booked.v3\"]\ntombstone-contract = \"clinic.erased\"",
     );
-    let _serving = scene.serve();
-    resolve(&scene, "retry", "UNKNOWN_CONTRACT").await;
-    rows(&scene, "inbox_hold", 0).await;
+    let _serving = app.serve();
+    resolve(&app, "retry", "UNKNOWN_CONTRACT").await;
+    rows(&app, "inbox_hold", 0).await;
     produce(
-        &scene,
+        &app,
         "a-1",
         payload,
         &[("id", "1"), ("kind", "Booked"), ("traceparent", "other")],
     )
     .await;
-    produce(&scene, "a-1", payload, &[("id", "2"), ("kind", "Unmapped")]).await;
-    produce(&scene, " odd key", Some("[1]"), &booked("odd id")).await;
-    produce(&scene, "a-1", None, &booked("3")).await;
+    produce(&app, "a-1", payload, &[("id", "2"), ("kind", "Unmapped")]).await;
+    produce(&app, " odd key", Some("[1]"), &booked("odd id")).await;
+    produce(&app, "a-1", None, &booked("3")).await;
     for (key, value) in [("a-1", Some("{}")), ("a-2", payload)] {
-        produce(&scene, key, value, &booked("1")).await;
-        resolve(&scene, "skip", "IDENTITY_COLLISION").await;
+        produce(&app, key, value, &booked("1")).await;
+        resolve(&app, "skip", "IDENTITY_COLLISION").await;
     }
-    wait_for_offset(&scene, 7).await;
+    wait_for_offset(&app, 7).await;
     {
         let bodies = bodies.lock().unwrap();
         let find = |id: &str| bodies.iter().find(|body| body["eventId"] == id).unwrap();
@@ -260,13 +259,13 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
             json!([1])
         );
     }
-    let timestamp = read(&scene, &scene.topic, 1)[0].timestamp;
+    let timestamp = read(&app, &app.topic, 1)[0].timestamp;
     let occurred = bodies.lock().unwrap()[0]["occurredAt"]
         .as_str()
         .unwrap()
         .to_owned();
     wait_for(
-        &scene,
+        &app,
         &format!("extract(epoch FROM timestamptz '{occurred}') * 1000 = {timestamp}"),
     )
     .await;
@@ -274,9 +273,9 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
-    let (scene, _billing) = subscribed_scene("").await;
+    let (app, _billing) = subscribed_app("").await;
     produce(
-        &scene,
+        &app,
         "1",
         Some("{}"),
         &[
@@ -286,17 +285,17 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
     )
     .await;
     produce(
-        &scene,
+        &app,
         "2",
         Some("\0countersign.captured.v1\0E"),
         &[("contract-id", "clinic.booked")],
     )
     .await;
-    let _serving = scene.serve();
-    rows(&scene, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
+    let _serving = app.serve();
+    rows(&app, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
     assert_eq!(
         texts(
-            &scene,
+            &app,
             "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset"
         )
         .await,
@@ -304,8 +303,8 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
     );
 
     let table = "[subscriptions.billing]";
-    scene.edit(table, &format!("{table}\ntypes = [\"Booked\"]\ndefault-contract = \"clinic.other\"\ntombstone-contract = \"Erased\""));
-    let message = String::from_utf8(scene.output(&["config", "check"]).stderr).unwrap();
+    app.edit(table, &format!("{table}\ntypes = [\"Booked\"]\ndefault-contract = \"clinic.other\"\ntombstone-contract = \"Erased\""));
+    let message = String::from_utf8(app.output(&["config", "check"]).stderr).unwrap();
     for expected in [
         "types: each entry must have the form TYPE=CONTRACT",
         "default-contract: clinic.other version 1 is mapped, but the consumer does not subscribe to it",

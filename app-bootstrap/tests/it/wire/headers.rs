@@ -4,26 +4,26 @@ use super::{
     add_contract, append, assert_fails, configure, read, resend, sql, wait_for_state,
     wait_until_delivered,
 };
+use crate::app::TestApp;
 use crate::relay::append_rules::run_as;
-use crate::scene::Scene;
 use sqlx::Executor as _;
-use testkit::service::jetstream::StreamScene;
+use testkit::service::jetstream::JetStreamApp;
 
 const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_keeps_the_headers_that_it_was_appended_under() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     configure(
-        &scene,
+        &app,
         r#"format = "payload"
         headers = { __TypeId__ = "{event-type}", "app.source" = "shop: one", region = "{/to/region}", cause = "{causation-id}" }"#,
     );
-    add_contract(&scene, "clinic.booked", "event-type = \"Booked\"");
-    scene.run(&PUBLISH);
+    add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
+    app.run(&PUBLISH);
     append(
-        &scene,
+        &app,
         "clinic.booked",
         "old",
         "a",
@@ -31,29 +31,29 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     )
     .await;
     append(
-        &scene,
+        &app,
         "clinic.booked",
         "bad",
         "b",
         r#"{"to": {"region": []}}"#,
     )
     .await;
-    scene.edit("shop: one", "shop: two");
-    let (_, preflight) = run_as(&scene, "relay", &["preflight"]);
+    app.edit("shop: one", "shop: two");
+    let (_, preflight) = run_as(&app, "relay", &["preflight"]);
     assert!(
         preflight.contains("another value of `headers`"),
         "{preflight}"
     );
-    let (published, output) = run_as(&scene, "operator", &PUBLISH);
+    let (published, output) = run_as(&app, "operator", &PUBLISH);
     assert!(published, "{output}");
-    append(&scene, "clinic.booked", "new", "a", "{}").await;
+    append(&app, "clinic.booked", "new", "a", "{}").await;
 
-    let _relay = scene.serve();
-    wait_for_state(&scene, "bad", "HOLD").await;
-    wait_until_delivered(&scene).await;
-    assert!(scene.run(&VERIFY).contains(" 2  found"));
-    resend(&scene, "old").await;
-    let records = read(&scene, &scene.topic, 3);
+    let _relay = app.serve();
+    wait_for_state(&app, "bad", "HOLD").await;
+    wait_until_delivered(&app).await;
+    assert!(app.run(&VERIFY).contains(" 2  found"));
+    resend(&app, "old").await;
+    let records = read(&app, &app.topic, 3);
     assert!(
         records[0]
             .header_lines()
@@ -70,10 +70,10 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payload_cannot_start_another_nats_header() {
-    let shop = StreamScene::ready(1).await;
-    configure(&shop.scene, "headers.note = \"{/note}\"");
-    add_contract(&shop.scene, "clinic.booked", "");
-    shop.scene.run(&PUBLISH);
+    let shop = JetStreamApp::ready(1).await;
+    configure(&shop.app, "headers.note = \"{/note}\"");
+    add_contract(&shop.app, "clinic.booked", "");
+    shop.app.run(&PUBLISH);
     // The server searches the header block for its own headers' names.
     let notes = [
         r"a\r\nNats-Rollup: all",
@@ -83,7 +83,7 @@ async fn a_payload_cannot_start_another_nats_header() {
     ];
     for (number, note) in notes.iter().enumerate() {
         append(
-            &shop.scene,
+            &shop.app,
             "clinic.booked",
             &format!("e-{number}"),
             "a",
@@ -91,46 +91,46 @@ async fn a_payload_cannot_start_another_nats_header() {
         )
         .await;
     }
-    let _relay = shop.scene.serve();
+    let _relay = shop.app.serve();
     shop.wait_until_delivered().await;
     let messages = shop.stream().messages();
     assert_eq!(messages[0].headers["note"], "a  Nats-Rollup: all");
     assert!(!messages[0].headers.contains_key("Nats-Rollup"));
-    assert!(shop.scene.run(&VERIFY).contains(" 4  found"));
+    assert!(shop.app.run(&VERIFY).contains(" 4  found"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_releases_can_neither_serve_nor_change_the_destination() {
-    let scene = Scene::ready().await;
+    let app = TestApp::ready().await;
     let renew = |destinations| {
         format!(
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"
         )
     };
     sql(
-        &scene,
+        &app,
         "SELECT countersign.publish_destination('other', 'other', 1, 1000)",
     )
     .await;
-    sql(&scene, &renew("NULL")).await;
-    configure(&scene, "headers.source = \"shop\"");
-    assert_fails(&scene, &PUBLISH, "a relay of an earlier release");
-    sql(&scene, "DELETE FROM countersign.outbox_worker").await;
-    scene.run(&PUBLISH);
-    append(&scene, "shop.order.placed", "e-1", "a", super::PAYLOAD).await;
+    sql(&app, &renew("NULL")).await;
+    configure(&app, "headers.source = \"shop\"");
+    assert_fails(&app, &PUBLISH, "a relay of an earlier release");
+    sql(&app, "DELETE FROM countersign.outbox_worker").await;
+    app.run(&PUBLISH);
+    append(&app, "shop.order.placed", "e-1", "a", super::PAYLOAD).await;
     // The stored event still needs its headers.
-    scene.edit("headers.source = \"shop\"", "");
-    scene.run(&PUBLISH);
+    app.edit("headers.source = \"shop\"", "");
+    app.run(&PUBLISH);
 
-    let mut connection = scene.connect().await;
+    let mut connection = app.connect().await;
     for destinations in ["NULL", "'{shop-events,other}'"] {
-        sql(&scene, &renew(destinations)).await;
+        sql(&app, &renew(destinations)).await;
         let served = sqlx::query_scalar::<_, Vec<String>>(
             "SELECT destinations FROM countersign.outbox_worker",
         );
         assert_eq!(served.fetch_one(&mut connection).await.unwrap(), ["other"]);
     }
-    let (healthy, status) = run_as(&scene, "operator", &["status"]);
+    let (healthy, status) = run_as(&app, "operator", &["status"]);
     assert!(
         !healthy && status.contains("No relay serves destination shop-events"),
         "{status}"
@@ -152,7 +152,7 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_invalid_headers_and_partitioners() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     for (settings, expected) in [
         ("headers.id = 'x'", "the name is reserved"),
         ("headers.app.source = 'x'", "is quoted if it has a dot"),
@@ -163,8 +163,8 @@ async fn rejects_invalid_headers_and_partitioners() {
         ),
         ("partitioner = 'crc32'", "needs key = \"aggregate-id\""),
     ] {
-        configure(&scene, settings);
-        assert_fails(&scene, &["config", "check"], expected);
-        scene.edit(settings, "");
+        configure(&app, settings);
+        assert_fails(&app, &["config", "check"], expected);
+        app.edit(settings, "");
     }
 }

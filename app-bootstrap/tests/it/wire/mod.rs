@@ -10,7 +10,7 @@ mod rejections;
 mod sdks;
 mod settings;
 
-use crate::scene::{LIMIT, Scene, consumer, eventually, leaders};
+use crate::app::{LIMIT, TestApp, consumer, eventually, leaders};
 use domain_core::lane::partition_of;
 use rdkafka::message::{Headers as _, Message as _};
 use sqlx::{AssertSqlSafe, Executor as _};
@@ -62,9 +62,9 @@ impl Sent {
 }
 
 /// Waits for `count` records of a topic. Each partition's records are in order.
-pub(crate) fn read(scene: &Scene, topic: &str, count: usize) -> Vec<Sent> {
-    let partitions = leaders(&scene.admin(), topic).unwrap().len();
-    let consumer = consumer(&scene.brokers, topic, partitions.try_into().unwrap());
+pub(crate) fn read(app: &TestApp, topic: &str, count: usize) -> Vec<Sent> {
+    let partitions = leaders(&app.admin(), topic).unwrap().len();
+    let consumer = consumer(&app.brokers, topic, partitions.try_into().unwrap());
     let text = |bytes: Option<&[u8]>| bytes.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
     let (deadline, mut records) = (Instant::now() + LIMIT, Vec::new());
     while records.len() < count {
@@ -91,35 +91,34 @@ pub(crate) fn read(scene: &Scene, topic: &str, count: usize) -> Vec<Sent> {
     records
 }
 
-pub(crate) fn configure(scene: &Scene, settings: &str) {
-    scene.edit(DESTINATION, &format!("{DESTINATION}\n{settings}"));
+pub(crate) fn configure(app: &TestApp, settings: &str) {
+    app.edit(DESTINATION, &format!("{DESTINATION}\n{settings}"));
 }
 
 /// Adds and locks version 1 of a contract that accepts any object.
-pub(crate) fn add_contract(scene: &Scene, name: &str, terms: &str) {
+pub(crate) fn add_contract(app: &TestApp, name: &str, terms: &str) {
     let file = |ending| {
-        scene
-            .path()
+        app.path()
             .join(format!("messaging/contracts/{name}.v1.{ending}"))
     };
     let terms = format!("destination = \"shop-events\"\naggregate = \"appointment\"\n{terms}");
     std::fs::write(file("toml"), terms).unwrap();
     std::fs::write(file("schema.json"), ANY_OBJECT).unwrap();
-    scene.run(&["contracts", "lock"]);
+    app.run(&["contracts", "lock"]);
 }
 
 /// Replaces the topic's own settings, and waits until the broker reports them.
-pub(crate) async fn alter_topic(scene: &Scene, settings: &[(&str, &str)]) {
-    scene.kafka().configure(settings).await;
+pub(crate) async fn alter_topic(app: &TestApp, settings: &[(&str, &str)]) {
+    app.kafka().configure(settings).await;
 }
 
-pub(crate) async fn sql(scene: &Scene, statements: &str) {
+pub(crate) async fn sql(app: &TestApp, statements: &str) {
     let statements = AssertSqlSafe(statements.to_owned());
-    scene.connect().await.execute(statements).await.unwrap();
+    app.connect().await.execute(statements).await.unwrap();
 }
 
-pub(crate) async fn wait_for(scene: &Scene, condition: &str) {
-    let mut connection = scene.connect().await;
+pub(crate) async fn wait_for(app: &TestApp, condition: &str) {
+    let mut connection = app.connect().await;
     eventually(condition, async || {
         let query =
             sqlx::query_scalar::<_, Option<bool>>(AssertSqlSafe(format!("SELECT {condition}")));
@@ -132,19 +131,19 @@ pub(crate) async fn wait_for(scene: &Scene, condition: &str) {
     .await;
 }
 
-pub(crate) async fn wait_until_delivered(scene: &Scene) {
-    wait_for(scene, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
+pub(crate) async fn wait_until_delivered(app: &TestApp) {
+    wait_for(app, "NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
 }
 
-async fn wait_for_state(scene: &Scene, id: &str, state: &str) {
+async fn wait_for_state(app: &TestApp, id: &str, state: &str) {
     let status = format!(
         "(SELECT state = '{state}' FROM countersign.outbox_status WHERE event_id = '{id}')"
     );
-    wait_for(scene, &status).await;
+    wait_for(app, &status).await;
 }
 
 pub(crate) async fn append(
-    scene: &Scene,
+    app: &TestApp,
     contract: &str,
     id: &str,
     aggregate: &str,
@@ -152,31 +151,31 @@ pub(crate) async fn append(
 ) {
     let append = sqlx::query("SELECT countersign.append($1, $2, $3, event_id => $4)");
     let append = append.bind(contract).bind(aggregate).bind(payload).bind(id);
-    append.execute(&mut scene.connect().await).await.unwrap();
+    append.execute(&mut app.connect().await).await.unwrap();
 }
 
 /// Appends an event of `clinic.booked` with every optional field.
-pub(crate) async fn append_full(scene: &Scene, id: &str, sequence: u32) {
+pub(crate) async fn append_full(app: &TestApp, id: &str, sequence: u32) {
     let append = format!(
         "SELECT countersign.append('clinic.booked', 'a \"ö\"', '{PAYLOAD}', {sequence}, 2, event_id => '{id}', \
          occurred_at => '2026-07-28T05:10:30.123Z', correlation_id => 'c-1', causation_id => 'e-0', tenant_id => 'acme', \
          traceparent => '{TRACEPARENT}', tracestate => 'a=b')"
     );
-    sql(scene, &append).await;
+    sql(app, &append).await;
 }
 
 /// Switches the profile's format and publishes it once everything is delivered.
-pub(crate) async fn switch_format(scene: &Scene, from: &str, to: &str) {
-    wait_until_delivered(scene).await;
-    scene.edit(
+pub(crate) async fn switch_format(app: &TestApp, from: &str, to: &str) {
+    wait_until_delivered(app).await;
+    app.edit(
         &format!("format = \"{from}\""),
         &format!("format = \"{to}\""),
     );
-    scene.run(&["contracts", "publish"]);
+    app.run(&["contracts", "publish"]);
 }
 
-pub(crate) fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
-    let output = scene.output(arguments);
+pub(crate) fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
+    let output = app.output(arguments);
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(
         !output.status.success() && message.contains(expected),
@@ -184,9 +183,9 @@ pub(crate) fn assert_fails(scene: &Scene, arguments: &[&str], expected: &str) {
     );
 }
 
-async fn resend(scene: &Scene, id: &str) {
+async fn resend(app: &TestApp, id: &str) {
     let resend = format!(
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event WHERE event_id = '{id}'"
     );
-    sql(scene, &resend).await;
+    sql(app, &resend).await;
 }

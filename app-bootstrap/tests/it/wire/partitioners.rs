@@ -3,18 +3,18 @@
 use super::{
     PAYLOAD, REASON, add_contract, assert_fails, configure, read, sql, wait_until_delivered,
 };
+use crate::app::{LIMIT, TestApp};
 use crate::relay::append_rules::run_as;
-use crate::scene::{LIMIT, Scene};
 use domain_core::lane::Partitioner;
 use futures_util::future::join_all;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use std::collections::BTreeMap;
 
 /// Writes each key with one of librdkafka's partitioners, and returns its partition.
-async fn fill(scene: &Scene, topic: &str, partitioner: &str, keys: u32) -> BTreeMap<String, i32> {
+async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTreeMap<String, i32> {
     let mut config = rdkafka::ClientConfig::new();
     let producer: FutureProducer = config
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .set("partitioner", partitioner)
         .create()
         .unwrap();
@@ -33,31 +33,31 @@ async fn fill(scene: &Scene, topic: &str, partitioner: &str, keys: u32) -> BTree
 }
 
 async fn takes_over_from(theirs: &str, ours: Partitioner) {
-    let scene = Scene::migrated().await;
-    let topic = format!("{}.seven", scene.topic);
-    scene.create_topic(&topic, 7).await;
-    scene.edit(&scene.topic, &topic);
-    let partitions = fill(&scene, &topic, theirs, 1_000).await;
+    let app = TestApp::migrated().await;
+    let topic = format!("{}.seven", app.topic);
+    app.create_topic(&topic, 7).await;
+    app.edit(&app.topic, &topic);
+    let partitions = fill(&app, &topic, theirs, 1_000).await;
     let setting = format!("partitioner = \"{}\"", ours.as_str());
-    let (_, preflight) = run_as(&scene, "relay", &["preflight"]);
+    let (_, preflight) = run_as(&app, "relay", &["preflight"]);
     for advice in ["shop-events.format", "key = \"aggregate-id\"", &setting] {
         assert!(preflight.contains(advice), "{preflight}");
     }
-    configure(&scene, "format = \"payload\"\nkey = \"aggregate-id\"");
-    add_contract(&scene, "clinic.booked", "");
-    let publish = || run_as(&scene, "operator", &["contracts", "publish"]);
+    configure(&app, "format = \"payload\"\nkey = \"aggregate-id\"");
+    add_contract(&app, "clinic.booked", "");
+    let publish = || run_as(&app, "operator", &["contracts", "publish"]);
     assert!(matches!(publish(), (true, output) if output.contains(&setting)));
-    configure(&scene, &setting);
+    configure(&app, &setting);
     assert!(matches!(publish(), (true, output) if !output.contains("warning")));
 
     let append = "SELECT countersign.append('clinic.booked', key, '{}', event_id => 'e-' || n) FROM unnest($1) WITH ORDINALITY AS k (key, n)";
     sqlx::query(append)
         .bind(Vec::from_iter(partitions.keys().cloned()))
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
     for action in ["hold", "requeue"] {
-        scene.run(
+        app.run(
             &[
                 &["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..],
                 &REASON[..4],
@@ -65,14 +65,14 @@ async fn takes_over_from(theirs: &str, ours: Partitioner) {
             .concat(),
         );
     }
-    let _relay = scene.serve();
-    wait_until_delivered(&scene).await;
+    let _relay = app.serve();
+    wait_until_delivered(&app).await;
     sql(
-        &scene,
+        &app,
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
     )
     .await;
-    for record in read(&scene, &topic, 3_000) {
+    for record in read(&app, &topic, 3_000) {
         let key = record.key.unwrap();
         assert_eq!(record.partition, partitions[&key], "{key}");
         assert_eq!(
@@ -81,9 +81,9 @@ async fn takes_over_from(theirs: &str, ours: Partitioner) {
             "{key}"
         );
     }
-    scene.edit(&setting, "");
+    app.edit(&setting, "");
     assert_fails(
-        &scene,
+        &app,
         &["contracts", "publish"],
         "while the destination has stored events",
     );
@@ -101,12 +101,12 @@ async fn fnv1a_keeps_the_partitions_of_librdkafka() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_adopted_table_keeps_its_partitioner() {
-    let scene = Scene::ready().await;
-    let topic = format!("{}.rows", scene.topic);
-    scene.create_topic(&topic, 7).await;
-    let partitions = fill(&scene, &topic, "consistent_random", 40).await;
-    sql(&scene, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb)").await;
-    scene.run(&[
+    let app = TestApp::ready().await;
+    let topic = format!("{}.rows", app.topic);
+    app.create_topic(&topic, 7).await;
+    let partitions = fill(&app, &topic, "consistent_random", 40).await;
+    sql(&app, "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype text NOT NULL, aggregateid text NOT NULL, payload jsonb)").await;
+    app.run(&[
         "adopt",
         "plan",
         "outbox",
@@ -117,16 +117,16 @@ async fn an_adopted_table_keeps_its_partitioner() {
         "--partitioner",
         "crc32",
     ]);
-    let _relay = scene.serve();
-    scene.run(&[&["adopt", "apply", "outbox"][..], &REASON].concat());
+    let _relay = app.serve();
+    app.run(&[&["adopt", "apply", "outbox"][..], &REASON].concat());
     let insert = sqlx::query("INSERT INTO outbox SELECT gen_random_uuid(), $1, unnest($2), '{}'");
     insert
         .bind(&topic)
         .bind(Vec::from_iter(partitions.keys().cloned()))
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
-    for record in read(&scene, &topic, 80) {
+    for record in read(&app, &topic, 80) {
         assert_eq!(record.partition, partitions[&record.key.unwrap()]);
     }
 }

@@ -4,21 +4,17 @@ use super::{
     PAYLOAD, REASON, Sent, TRACEPARENT, add_contract, append, append_full, assert_fails, configure,
     read, resend, sql, switch_format, wait_for, wait_for_state,
 };
-use crate::scene::{PARTITIONS, Scene};
+use crate::app::{PARTITIONS, TestApp};
 use serde_json::{Value, json};
 use sqlx::Executor as _;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_each_format_and_resends_in_the_original_one() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "format = \"envelope\"\nkey = \"aggregate-id\"");
-    add_contract(
-        &scene,
-        "clinic.booked",
-        "event-type = \"AppointmentBooked\"",
-    );
-    scene.prepare();
-    let _relay = scene.serve();
+    let app = TestApp::migrated().await;
+    configure(&app, "format = \"envelope\"\nkey = \"aggregate-id\"");
+    add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
+    app.prepare();
+    let _relay = app.serve();
     let formats = [
         "envelope",
         "payload",
@@ -27,14 +23,14 @@ async fn writes_each_format_and_resends_in_the_original_one() {
         "envelope",
     ];
     for (pair, number) in formats.windows(2).zip(1..) {
-        append_full(&scene, &format!("e-{number}"), number).await;
-        switch_format(&scene, pair[0], pair[1]).await;
+        append_full(&app, &format!("e-{number}"), number).await;
+        switch_format(&app, pair[0], pair[1]).await;
     }
     for number in 1..=4 {
-        resend(&scene, &format!("e-{number}")).await;
+        resend(&app, &format!("e-{number}")).await;
     }
 
-    let records = read(&scene, &scene.topic, 8);
+    let records = read(&app, &app.topic, 8);
     for (first, again) in records.iter().zip(&records[4..]) {
         assert_eq!(first.key.as_deref(), Some("a \"ö\""));
         first.assert_placed_by("a \"ö\"", PARTITIONS);
@@ -93,10 +89,10 @@ async fn writes_each_format_and_resends_in_the_original_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn record_format_sends_exactly_the_payloads_record() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "format = \"record\"");
-    add_contract(&scene, "legacy.row", "");
-    scene.prepare();
+    let app = TestApp::migrated().await;
+    configure(&app, "format = \"record\"");
+    add_contract(&app, "legacy.row", "");
+    app.prepare();
     let long_key = "ключ\n".repeat(500);
     let headers = json!([["id", "1"], ["none", null], ["empty", ""], ["id", "2"]]);
     let recent =
@@ -111,14 +107,14 @@ async fn record_format_sends_exactly_the_payloads_record() {
         ("malformed", json!({"key": "k", "value": {"secret": 1}})),
         ("behind", json!({"key": "k", "value": "behind"})),
     ] {
-        append(&scene, "legacy.row", id, id, &payload.to_string()).await;
+        append(&app, "legacy.row", id, id, &payload.to_string()).await;
     }
     let bad_key = r#"SELECT countersign.append('legacy.row', 'a', '{"key": 7}')"#;
-    let error = scene.connect().await.execute(bad_key).await.unwrap_err();
+    let error = app.connect().await.execute(bad_key).await.unwrap_err();
     assert_eq!(error.as_database_error().unwrap().code().unwrap(), "CS001");
 
-    let _relay = scene.serve();
-    let mut records = read(&scene, &scene.topic, 3);
+    let _relay = app.serve();
+    let mut records = read(&app, &app.topic, 3);
     records.sort_by_key(|record| record.key.clone());
     let [nulls, empty, full] = records.try_into().unwrap();
     assert_eq!(
@@ -140,18 +136,14 @@ async fn record_format_sends_exactly_the_payloads_record() {
     full.assert_placed_by(&long_key, PARTITIONS);
 
     // Another aggregate with the same key waits behind the malformed record.
-    wait_for(
-        &scene,
-        "(SELECT count(*) = 2 FROM countersign.outbox_parked)",
-    )
-    .await;
-    let shown = scene.run(&["events", "show", "malformed"]);
+    wait_for(&app, "(SELECT count(*) = 2 FROM countersign.outbox_parked)").await;
+    let shown = app.run(&["events", "show", "malformed"]);
     assert!(
         shown.contains("/value: must be a string or null") && !shown.contains("secret"),
         "{shown}"
     );
-    scene.run(&[&["events", "skip", "malformed"][..], &REASON].concat());
-    let records = read(&scene, &scene.topic, 4);
+    app.run(&[&["events", "skip", "malformed"][..], &REASON].concat());
+    let records = read(&app, &app.topic, 4);
     let behind = records
         .iter()
         .find(|record| record.value.as_deref() == Some("behind"));
@@ -161,19 +153,19 @@ async fn record_format_sends_exactly_the_payloads_record() {
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_topics_and_tombstones_need_the_opt_in() {
     let publish = ["contracts", "publish"];
-    let scene = Scene::migrated().await;
-    let topic = format!("{}_compacted", scene.topic);
+    let app = TestApp::migrated().await;
+    let topic = format!("{}_compacted", app.topic);
     let compacted = [("cleanup.policy", "compact")];
-    scene.topic_named(&topic).create(1, &compacted).await;
-    scene.edit(&scene.topic, &topic);
-    scene.run(&["migrate"]);
-    assert_fails(&scene, &publish, "cleanup.policy is compact");
-    add_contract(&scene, "clinic.erased", "tombstone = true");
-    assert_fails(&scene, &publish, "destinations.shop-events.compaction");
-    configure(&scene, "format = \"envelope\"\ncompaction = \"allowed\"");
-    scene.run(&publish);
+    app.topic_named(&topic).create(1, &compacted).await;
+    app.edit(&app.topic, &topic);
+    app.run(&["migrate"]);
+    assert_fails(&app, &publish, "cleanup.policy is compact");
+    add_contract(&app, "clinic.erased", "tombstone = true");
+    assert_fails(&app, &publish, "destinations.shop-events.compaction");
+    configure(&app, "format = \"envelope\"\ncompaction = \"allowed\"");
+    app.run(&publish);
 
-    let _relay = scene.serve();
+    let _relay = app.serve();
     for pair in [
         "envelope",
         "payload",
@@ -182,10 +174,10 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
     ]
     .windows(2)
     {
-        append(&scene, "clinic.erased", pair[0], "a-1", "{}").await;
-        switch_format(&scene, pair[0], pair[1]).await;
+        append(&app, "clinic.erased", pair[0], "a-1", "{}").await;
+        switch_format(&app, pair[0], pair[1]).await;
     }
-    let records = read(&scene, &topic, 3);
+    let records = read(&app, &topic, 3);
     assert!(
         records
             .iter()
@@ -200,17 +192,13 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_operator_and_relay_roles_suffice() {
-    let scene = Scene::migrated().await;
-    configure(&scene, "format = \"cloudevents\"\nkey = \"aggregate-id\"");
-    add_contract(
-        &scene,
-        "clinic.booked",
-        "event-type = \"AppointmentBooked\"",
-    );
-    scene.run(&["migrate"]);
-    let as_role = |role: &str| format!("{}?options=-c%20role%3Dcountersign_{role}", scene.url);
+    let app = TestApp::migrated().await;
+    configure(&app, "format = \"cloudevents\"\nkey = \"aggregate-id\"");
+    add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
+    app.run(&["migrate"]);
+    let as_role = |role: &str| format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
     let operate = |arguments: &[&str]| {
-        let output = scene
+        let output = app
             .command(arguments)
             .env("DATABASE_URL", as_role("operator"))
             .output()
@@ -223,17 +211,17 @@ async fn the_operator_and_relay_roles_suffice() {
     };
     operate(&["contracts", "publish"]);
     sql(
-        &scene,
+        &app,
         "SET ROLE countersign_business; \
          SELECT countersign.append('shop.order.placed', '7', '{}', event_id => 'bad'), \
          countersign.append('clinic.booked', '7', '{}')",
     )
     .await;
-    let _relay = scene.serve_with("countersign.toml", &[("DATABASE_URL", &as_role("relay"))]);
-    wait_for_state(&scene, "bad", "HOLD").await;
+    let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &as_role("relay"))]);
+    wait_for_state(&app, "bad", "HOLD").await;
     operate(&[&["events", "skip", "bad"][..], &REASON].concat());
     assert_eq!(
-        read(&scene, &scene.topic, 1)[0].header("ce_type"),
+        read(&app, &app.topic, 1)[0].header("ce_type"),
         Some("AppointmentBooked")
     );
 }

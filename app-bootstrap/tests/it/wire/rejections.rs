@@ -4,7 +4,7 @@ use super::{
     REASON, add_contract, alter_topic, append, configure, read, sql, wait_for_state,
     wait_until_delivered,
 };
-use crate::scene::{PARTITIONS, Scene};
+use crate::app::{PARTITIONS, TestApp};
 use domain_core::lane::partition_of;
 use serde_json::json;
 
@@ -16,24 +16,24 @@ fn keys_of_one_partition() -> impl Iterator<Item = String> {
     keys.filter(|key| partition_of(key.as_bytes(), PARTITIONS) == 0)
 }
 
-async fn assert_rejected(scene: &Scene, id: &str, class: &str, reason: &str) {
-    wait_for_state(scene, id, "EXHAUSTED").await;
-    let shown = scene.run(&["events", "show", id]);
+async fn assert_rejected(app: &TestApp, id: &str, class: &str, reason: &str) {
+    wait_for_state(app, id, "EXHAUSTED").await;
+    let shown = app.run(&["events", "show", id]);
     assert!(shown.contains(class) && shown.contains(reason), "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_only_the_invalid_records_of_a_partition() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let limits = [
         ("cleanup.policy", "compact"),
         ("message.timestamp.before.max.ms", "3600000"),
         ("message.timestamp.after.max.ms", "3600000"),
     ];
-    alter_topic(&scene, &limits).await;
-    configure(&scene, "format = \"record\"\ncompaction = \"allowed\"");
-    add_contract(&scene, "legacy.row", "");
-    scene.run(&["contracts", "publish"]);
+    alter_topic(&app, &limits).await;
+    configure(&app, "format = \"record\"\ncompaction = \"allowed\"");
+    add_contract(&app, "legacy.row", "");
+    app.run(&["contracts", "publish"]);
 
     let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let mut keys = keys_of_one_partition();
@@ -71,40 +71,40 @@ async fn fails_only_the_invalid_records_of_a_partition() {
         let (key, mut payload) = (keys.next().unwrap(), members.clone());
         let members = payload.as_object_mut().unwrap();
         members.entry("key").or_insert(json!(key));
-        append(&scene, "legacy.row", id, &key, &payload.to_string()).await;
+        append(&app, "legacy.row", id, &key, &payload.to_string()).await;
         let (id, key) = (format!("after-{id}"), keys.next().unwrap());
         let valid =
             json!({"key": key, "value": id, "timestamp": now, "headers": [["", ""], ["ü", null]]});
-        append(&scene, "legacy.row", &id, &key, &valid.to_string()).await;
+        append(&app, "legacy.row", &id, &key, &valid.to_string()).await;
     }
 
-    let relay = scene.serve();
-    let records = read(&scene, &scene.topic, rejected.len());
+    let relay = app.serve();
+    let records = read(&app, &app.topic, rejected.len());
     for ((id, _, class, reason), record) in rejected.iter().zip(records) {
         assert_eq!(record.value, Some(format!("after-{id}")));
-        assert_rejected(&scene, id, class, reason).await;
+        assert_rejected(&app, id, class, reason).await;
     }
     assert!(!relay.log().contains("DESTINATION_CHANGED"));
 
-    alter_topic(&scene, &[("message.timestamp.after.max.ms", "86400000")]).await;
-    scene.run(&[&["events", "requeue", "ahead"][..], &REASON[..4]].concat());
-    let records = read(&scene, &scene.topic, rejected.len() + 1);
+    alter_topic(&app, &[("message.timestamp.after.max.ms", "86400000")]).await;
+    app.run(&[&["events", "requeue", "ahead"][..], &REASON[..4]].concat());
+    let records = read(&app, &app.topic, rejected.len() + 1);
     assert_eq!(records.last().unwrap().timestamp, now + 2 * HOUR);
 }
 
 /// A record that is larger than a log segment passes every size check before the broker's.
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_only_the_oversized_record_in_each_format() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let limits = [
         ("segment.bytes", "1048576"),
         ("max.message.bytes", "2000000"),
     ];
-    alter_topic(&scene, &limits).await;
-    configure(&scene, "key = \"aggregate-id\"\nrecord-bytes = 2000000");
-    add_contract(&scene, "clinic.booked", "");
-    scene.run(&["contracts", "publish"]);
-    let _relay = scene.serve();
+    alter_topic(&app, &limits).await;
+    configure(&app, "key = \"aggregate-id\"\nrecord-bytes = 2000000");
+    add_contract(&app, "clinic.booked", "");
+    app.run(&["contracts", "publish"]);
+    let _relay = app.serve();
     let large = json!({"text": "x".repeat(1_100_000)}).to_string();
     let mut keys = keys_of_one_partition();
     for format in [
@@ -117,20 +117,13 @@ async fn fails_only_the_oversized_record_in_each_format() {
             "SELECT countersign.publish_binding(destination, topic, partitions, maximum_payload_bytes, tenants, \
              '{format}', NULL) FROM countersign.outbox_destination"
         );
-        sql(&scene, &publish).await;
+        sql(&app, &publish).await;
         let after = format!("after-{format}");
-        append(
-            &scene,
-            "clinic.booked",
-            format,
-            &keys.next().unwrap(),
-            &large,
-        )
-        .await;
-        append(&scene, "clinic.booked", &after, &keys.next().unwrap(), "{}").await;
-        wait_for_state(&scene, &after, "DELIVERY_RECORDED").await;
-        assert_rejected(&scene, format, "RECORD_TOO_LARGE", "segment").await;
-        scene.run(&[&["events", "skip", format][..], &REASON].concat());
-        wait_until_delivered(&scene).await;
+        append(&app, "clinic.booked", format, &keys.next().unwrap(), &large).await;
+        append(&app, "clinic.booked", &after, &keys.next().unwrap(), "{}").await;
+        wait_for_state(&app, &after, "DELIVERY_RECORDED").await;
+        assert_rejected(&app, format, "RECORD_TOO_LARGE", "segment").await;
+        app.run(&[&["events", "skip", format][..], &REASON].concat());
+        wait_until_delivered(&app).await;
     }
 }

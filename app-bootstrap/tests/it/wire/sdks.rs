@@ -1,6 +1,6 @@
 //! The `CloudEvents` SDKs for Python and Java read the relay's records from Kafka, in both content modes.
 
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::wire::{
     PAYLOAD, TRACEPARENT, add_contract, append, append_full, configure, switch_format,
 };
@@ -9,29 +9,25 @@ use std::process::Command;
 
 /// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line of JSON.
 async fn assert_sdk_reads_both_modes(language: &str) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     configure(
-        &scene,
+        &app,
         "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
     );
-    add_contract(
-        &scene,
-        "clinic.booked",
-        "event-type = \"AppointmentBooked\"",
-    );
-    add_contract(&scene, "clinic.erased", "tombstone = true");
-    scene.prepare();
-    let _relay = scene.serve();
-    append_full(&scene, "e-1", 1).await;
-    switch_format(&scene, "cloudevents", "cloudevents-structured").await;
-    append_full(&scene, "e-2", 2).await;
-    append(&scene, "clinic.erased", "e-3", "a \"ö\"", "{}").await;
+    add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
+    add_contract(&app, "clinic.erased", "tombstone = true");
+    app.prepare();
+    let _relay = app.serve();
+    append_full(&app, "e-1", 1).await;
+    switch_format(&app, "cloudevents", "cloudevents-structured").await;
+    append_full(&app, "e-2", 2).await;
+    append(&app, "clinic.erased", "e-3", "a \"ö\"", "{}").await;
 
     let output = Command::new(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/tests/cloudevents/read.sh"
     ))
-    .args([language, &scene.brokers, &scene.topic, "3"])
+    .args([language, &app.brokers, &app.topic, "3"])
     .output()
     .unwrap();
     assert!(

@@ -4,7 +4,7 @@ use super::{
     PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,
     wait_for, wait_for_state, wait_until_delivered,
 };
-use crate::scene::{PARTITIONS, Scene};
+use crate::app::{PARTITIONS, TestApp};
 use application_core::relay::ports::{Catalog as _, Publication};
 use application_core::wire::{DestinationFormat, Format, Formats};
 use outbound_persistence_sqlite::SqliteStore;
@@ -13,62 +13,62 @@ use std::collections::BTreeMap;
 #[tokio::test(flavor = "multi_thread")]
 async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() {
     let publish = ["contracts", "publish"];
-    let scene = Scene::ready().await;
-    append(&scene, "shop.order.placed", "good", "o-1", PAYLOAD).await;
-    append(&scene, "shop.order.placed", "bad", "o-2", "{}").await;
-    configure(&scene, "format = \"payload\"");
-    assert_fails(&scene, &publish, "pending, parked or failed");
-    let preflight = String::from_utf8(scene.output(&["preflight"]).stdout).unwrap();
+    let app = TestApp::ready().await;
+    append(&app, "shop.order.placed", "good", "o-1", PAYLOAD).await;
+    append(&app, "shop.order.placed", "bad", "o-2", "{}").await;
+    configure(&app, "format = \"payload\"");
+    assert_fails(&app, &publish, "pending, parked or failed");
+    let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(
         preflight.contains("but is published with envelope and hash"),
         "{preflight}"
     );
-    let relay = scene.serve();
-    wait_for_state(&scene, "bad", "HOLD").await;
-    wait_until_delivered(&scene).await;
-    assert_fails(&scene, &publish, "pending, parked or failed");
-    scene.run(&[&["events", "skip", "bad"][..], &REASON].concat());
+    let relay = app.serve();
+    wait_for_state(&app, "bad", "HOLD").await;
+    wait_until_delivered(&app).await;
+    assert_fails(&app, &publish, "pending, parked or failed");
+    app.run(&[&["events", "skip", "bad"][..], &REASON].concat());
 
     // This is how a relay of the previous release registers.
     let old_relay = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
                      VALUES ('old', 'old', 1, now() + interval '1 hour', false)";
-    sql(&scene, old_relay).await;
-    assert_fails(&scene, &publish, "a relay of an earlier release");
+    sql(&app, old_relay).await;
+    assert_fails(&app, &publish, "a relay of an earlier release");
     sql(
-        &scene,
+        &app,
         "DELETE FROM countersign.outbox_worker WHERE worker = 'old'",
     )
     .await;
-    scene.run(&publish);
+    app.run(&publish);
     assert_eq!(relay.stop().await, Some(0));
 
-    configure(&scene, "key = \"aggregate-id\"");
-    assert_fails(&scene, &publish, "needs a new topic");
-    let topic = format!("{}_keyed", scene.topic);
-    scene.create_topic(&topic, PARTITIONS).await;
-    scene.edit(&scene.topic, &topic);
+    configure(&app, "key = \"aggregate-id\"");
+    assert_fails(&app, &publish, "needs a new topic");
+    let topic = format!("{}_keyed", app.topic);
+    app.create_topic(&topic, PARTITIONS).await;
+    app.edit(&app.topic, &topic);
     wait_for(
-        &scene,
+        &app,
         "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())",
     )
     .await;
-    scene.run(&publish);
+    app.run(&publish);
     // The released function keeps the format and key.
     sql(
-        &scene,
+        &app,
         &format!(
             "SELECT countersign.publish_destination('shop-events', '{topic}', {PARTITIONS}, 5000)"
         ),
     )
     .await;
-    append(&scene, "shop.order.placed", "new", "o-1", PAYLOAD).await;
-    resend(&scene, "good").await;
-    let _relay = scene.serve();
-    let records = read(&scene, &topic, 2).into_iter();
+    append(&app, "shop.order.placed", "new", "o-1", PAYLOAD).await;
+    resend(&app, "good").await;
+    let _relay = app.serve();
+    let records = read(&app, &topic, 2).into_iter();
     let records: BTreeMap<_, _> = records
         .map(|one| (one.header("id").unwrap().to_owned(), one))
         .collect();
-    let original = read(&scene, &scene.topic, 1).remove(0);
+    let original = read(&app, &app.topic, 1).remove(0);
     assert_eq!(
         original,
         Sent {
@@ -82,22 +82,16 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wire_settings_of_a_locked_contract_cannot_change() {
-    let scene = Scene::new().await;
-    scene.run(&["contracts", "lock"]);
+    let app = TestApp::new().await;
+    app.run(&["contracts", "lock"]);
     let lock =
-        std::fs::read_to_string(scene.path().join("messaging/contracts/contracts.lock")).unwrap();
+        std::fs::read_to_string(app.path().join("messaging/contracts/contracts.lock")).unwrap();
     assert!(
         !lock.contains("event-type") && !lock.contains("tombstone"),
         "{lock}"
     );
-    add_contract(
-        &scene,
-        "clinic.booked",
-        "event-type = \"AppointmentBooked\"",
-    );
-    let file = scene
-        .path()
-        .join("messaging/contracts/clinic.booked.v1.toml");
+    add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
+    let file = app.path().join("messaging/contracts/clinic.booked.v1.toml");
     let terms = std::fs::read_to_string(&file).unwrap();
     for (replacement, expected) in [
         ("", "event-type changed from AppointmentBooked to unset"),
@@ -113,9 +107,9 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
             terms.replace("event-type = \"AppointmentBooked\"", replacement),
         )
         .unwrap();
-        assert_fails(&scene, &["contracts", "check"], expected);
+        assert_fails(&app, &["contracts", "check"], expected);
     }
-    let order = scene
+    let order = app
         .path()
         .join("messaging/contracts/shop.order.placed.v1.toml");
     std::fs::write(
@@ -123,13 +117,9 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
         std::fs::read_to_string(&order).unwrap() + "tombstone = true",
     )
     .unwrap();
-    assert_fails(&scene, &["contracts", "check"], "must accept `{}`");
-    configure(&scene, "format = \"record\"\nkey = \"hash\"");
-    assert_fails(
-        &scene,
-        &["config", "check"],
-        "takes the key from the payload",
-    );
+    assert_fails(&app, &["contracts", "check"], "must accept `{}`");
+    configure(&app, "format = \"record\"\nkey = \"hash\"");
+    assert_fails(&app, &["config", "check"], "takes the key from the payload");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,8 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use testkit::service::app::TestApp;
 use testkit::service::billing::{rows, texts};
-use testkit::service::scene::Scene;
 use tokio::sync::oneshot;
 
 /// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
@@ -27,22 +27,22 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
         HOOK_RAN.store(true, Ordering::Relaxed);
         default(info);
     }));
-    let scene = Scene::ready().await;
-    let secret = scene.path().join("database");
-    std::fs::write(&secret, &scene.url).unwrap();
-    scene.edit(
+    let app = TestApp::ready().await;
+    let secret = app.path().join("database");
+    std::fs::write(&secret, &app.url).unwrap();
+    app.edit(
         "secret://env/DATABASE_URL",
         &format!("secret://file{}", secret.display()),
     );
     let (stop, stopped) = oneshot::channel::<()>();
     let relay = tokio::spawn(countersign_relay::run(
-        scene.path().join("countersign.toml"),
+        app.path().join("countersign.toml"),
         async {
             let _ = stopped.await;
         },
     ));
-    scene.append(0..3).await;
-    scene.records(3).await;
+    app.append(0..3).await;
+    app.records(3).await;
 
     // The service's own panic reaches its own hook, and does not stop the relay.
     assert!(
@@ -54,14 +54,14 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
     let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
                                                   '{"customer": "Ada", "total": "1", "lines": []}')"#;
-    texts(&scene, schedule).await;
-    scene.records(4).await;
-    rows(&scene, "outbox_account", 1).await;
+    texts(&app, schedule).await;
+    app.records(4).await;
+    rows(&app, "outbox_account", 1).await;
 
     drop(stop);
     relay.await.unwrap().unwrap();
     let leases = "SELECT '' FROM countersign.outbox_worker WHERE lease_until > now()";
-    assert!(texts(&scene, leases).await.is_empty());
+    assert!(texts(&app, leases).await.is_empty());
 }
 
 #[tokio::test]

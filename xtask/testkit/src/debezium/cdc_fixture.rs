@@ -1,7 +1,7 @@
 //! An outbox with a `[cdc]` profile, and a direct switch of its authority for tests that are not about cutovers.
 
 use super::connect::{CONNECT_LIMIT, Connect, read, records};
-use crate::service::scene::{Scene, within};
+use crate::service::app::{TestApp, within};
 use application_core::debezium::cdc::{Cdc, CdcStatus, Settings};
 use application_core::debezium::ports::cdc::Policy;
 use application_core::debezium::ports::connect::{
@@ -22,12 +22,12 @@ const PASSWORD: &str = "cdc-s3cr3t";
 
 /// Adds `[cdc]` to the profile and creates the heartbeat and shadow topics. Debezium gets a database user that has the
 /// REPLICATION attribute and no other privilege.
-pub async fn configure(scene: &Scene, connect: &Connect, extra: &str) {
-    let name = &scene.topic;
+pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
+    let name = &app.topic;
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
-    execute(scene, &create).await.unwrap();
-    let file = scene.path().join("connector.properties");
-    let lines = login(scene)
+    execute(app, &create).await.unwrap();
+    let file = app.path().join("connector.properties");
+    let lines = login(app)
         .0
         .into_iter()
         .map(|(key, value)| format!("{key}={value}\n"));
@@ -36,29 +36,28 @@ pub async fn configure(scene: &Scene, connect: &Connect, extra: &str) {
     let table = format!(
         "[cdc]\nconnect-url = '{url}'\nname = '{name}'\nproperties = 'secret://file{file}'\n{extra}\n\n[kafka]"
     );
-    scene.edit("[kafka]", &table);
-    scene.create_topic(&format!("{name}.heartbeat"), 1).await;
-    scene
-        .create_topic(&format!("{name}.shadow"), crate::service::scene::PARTITIONS)
+    app.edit("[kafka]", &table);
+    app.create_topic(&format!("{name}.heartbeat"), 1).await;
+    app.create_topic(&format!("{name}.shadow"), crate::service::app::PARTITIONS)
         .await;
 }
 
-fn login(scene: &Scene) -> ConnectorConfig {
-    let url = url::Url::parse(&scene.url).unwrap();
+fn login(app: &TestApp) -> ConnectorConfig {
+    let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([
         ("database.hostname", url.host_str().unwrap()),
         (
             "database.port",
             url.port().unwrap_or(5432).to_string().as_str(),
         ),
-        ("database.dbname", &scene.topic),
-        ("database.user", &format!("{}_debezium", scene.topic)),
+        ("database.dbname", &app.topic),
+        ("database.user", &format!("{}_debezium", app.topic)),
         ("database.password", PASSWORD),
     ])
 }
 
-async fn execute(scene: &Scene, sql: &str) -> sqlx::Result<()> {
-    let mut connection = scene.connect().await;
+async fn execute(app: &TestApp, sql: &str) -> sqlx::Result<()> {
+    let mut connection = app.connect().await;
     sqlx::raw_sql(AssertSqlSafe(sql))
         .execute(&mut connection)
         .await?;
@@ -67,7 +66,7 @@ async fn execute(scene: &Scene, sql: &str) -> sqlx::Result<()> {
 
 pub struct CdcOutbox {
     pub connect: Connect,
-    pub scene: Scene,
+    pub app: TestApp,
     /// Runs as a user with the operator role and the REPLICATION attribute.
     pub cdc: Cdc,
 }
@@ -75,28 +74,28 @@ pub struct CdcOutbox {
 impl CdcOutbox {
     /// A published outbox under polling, without a connector.
     pub async fn new(extra: &str) -> Self {
-        let scene = Scene::migrated().await;
-        let connect = Connect::new(&scene).await;
-        Self::on(scene, connect, extra).await
+        let app = TestApp::migrated().await;
+        let connect = Connect::new(&app).await;
+        Self::on(app, connect, extra).await
     }
 
-    pub async fn on(scene: Scene, connect: Connect, extra: &str) -> Self {
-        scene.prepare();
-        configure(&scene, &connect, extra).await;
-        let name = &scene.topic;
+    pub async fn on(app: TestApp, connect: Connect, extra: &str) -> Self {
+        app.prepare();
+        configure(&app, &connect, extra).await;
+        let name = &app.topic;
         let users = format!(
             "CREATE ROLE {name}_operator LOGIN REPLICATION PASSWORD '{PASSWORD}' IN ROLE countersign_operator; \
              CREATE ROLE {name}_relay LOGIN PASSWORD '{PASSWORD}' IN ROLE countersign_relay"
         );
-        execute(&scene, &users).await.unwrap();
-        let store = PostgresStore::at(&user_url(&scene, "operator"), false, 2).unwrap();
+        execute(&app, &users).await.unwrap();
+        let store = PostgresStore::at(&user_url(&app, "operator"), false, 2).unwrap();
         let cdc = Cdc {
             store: Arc::new(store),
             connect: Arc::new(connect.client.clone()),
-            topics: Arc::new(super::connect::reader(&scene)),
+            topics: Arc::new(super::connect::reader(&app)),
             settings: Settings {
                 prefix: name.clone(),
-                source: Ok(login(&scene)),
+                source: Ok(login(&app)),
                 heartbeat_topic: format!("{name}.heartbeat"),
                 shadow_topic: format!("{name}.shadow"),
                 record_bytes: 1_048_588,
@@ -110,17 +109,13 @@ impl CdcOutbox {
                 maximum_retained_wal: u64::MAX,
             },
         };
-        Self {
-            connect,
-            scene,
-            cdc,
-        }
+        Self { connect, app, cdc }
     }
 
     /// Starts `serve` as a user that has only the relay role.
-    pub fn serve(&self) -> crate::service::scene::Serving {
-        let url = user_url(&self.scene, "relay");
-        self.scene
+    pub fn serve(&self) -> crate::service::app::Serving {
+        let url = user_url(&self.app, "relay");
+        self.app
             .serve_with("countersign.toml", &[("DATABASE_URL", &url)])
     }
 
@@ -183,7 +178,7 @@ impl CdcOutbox {
     }
 
     pub async fn try_sql(&self, sql: &str) -> sqlx::Result<()> {
-        execute(&self.scene, sql).await
+        execute(&self.app, sql).await
     }
 
     pub async fn sql(&self, sql: &str) {
@@ -196,7 +191,7 @@ impl CdcOutbox {
             "SELECT coalesce(({query})::text, '')"
         )));
         query
-            .fetch_one(&mut self.scene.connect().await)
+            .fetch_one(&mut self.app.connect().await)
             .await
             .unwrap()
     }
@@ -210,8 +205,8 @@ impl CdcOutbox {
 
     /// The sorted event ids in the production topic, once it has at least `count` records.
     pub async fn published(&self, count: usize) -> Vec<String> {
-        records(&self.scene, &self.scene.topic, count).await;
-        let records = read(&self.scene, &self.scene.topic, ReadFrom::Beginning).await;
+        records(&self.app, &self.app.topic, count).await;
+        let records = read(&self.app, &self.app.topic, ReadFrom::Beginning).await;
         let mut ids: Vec<_> = records
             .iter()
             .map(|one| one.header("id").unwrap().to_owned())
@@ -222,7 +217,7 @@ impl CdcOutbox {
 
     /// Runs a command that must exit with `code`, and returns both of its outputs.
     pub fn expect(&self, code: i32, command: &str) -> String {
-        let output = self.scene.output(&command.split(' ').collect::<Vec<_>>());
+        let output = self.app.output(&command.split(' ').collect::<Vec<_>>());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{command}: {text}");
         assert!(!text.contains(PASSWORD), "{text}");
@@ -241,7 +236,7 @@ impl CdcOutbox {
             Duration::from_mins(2),
             &format!("ready is {ready} with {code:?}"),
             async || {
-                let report = self.scene.described().pop()?;
+                let report = self.app.described().pop()?;
                 let found = code.is_none_or(|code| report["reasons"].to_string().contains(code));
                 (report["ready"] == ready && found).then_some(())
             },
@@ -250,9 +245,9 @@ impl CdcOutbox {
     }
 }
 
-fn user_url(scene: &Scene, user: &str) -> String {
-    let (_, address) = scene.url.rsplit_once('@').unwrap();
-    format!("postgres://{}_{user}:{PASSWORD}@{address}", scene.topic)
+fn user_url(app: &TestApp, user: &str) -> String {
+    let (_, address) = app.url.rsplit_once('@').unwrap();
+    format!("postgres://{}_{user}:{PASSWORD}@{address}", app.topic)
 }
 
 /// The message and detail of a database error.

@@ -3,7 +3,7 @@
 //! Invariant: a test leaves no connector or replication slot behind, even when it fails.
 
 use crate::server::Server;
-use crate::service::scene::{Scene, environment, within};
+use crate::service::app::{TestApp, environment, within};
 use crate::shared::Shared;
 use application_core::debezium::ports::connect::{
     ConnectError, ConnectorAction, ConnectorConfig, KafkaConnect as _,
@@ -38,7 +38,7 @@ pub fn start_worker(brokers: &str) -> Server {
     Server::start("connect", &[brokers])
 }
 
-/// A scene's access to Kafka Connect. Dropping it deletes its connectors and the slots of the scene's database.
+/// An app's access to Kafka Connect. Dropping it deletes its connectors and the slots of the app's database.
 pub struct Connect {
     pub url: String,
     pub client: ConnectClient,
@@ -46,15 +46,15 @@ pub struct Connect {
 }
 
 impl Connect {
-    pub async fn new(scene: &Scene) -> Self {
-        Self::at(scene, url().await)
+    pub async fn new(app: &TestApp) -> Self {
+        Self::at(app, url().await)
     }
 
     /// The same on a worker that the test started.
-    pub fn at(scene: &Scene, url: String) -> Self {
+    pub fn at(app: &TestApp, url: String) -> Self {
         Self {
             client: ConnectClient::new(&url).unwrap(),
-            database: scene.url.clone(),
+            database: app.url.clone(),
             url,
         }
     }
@@ -118,9 +118,9 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The properties with which Debezium streams a scene's database. `name` is the slot, publication and topic prefix.
-pub fn source_config(scene: &Scene, name: &str) -> ConnectorConfig {
-    let url = url::Url::parse(&scene.url).unwrap();
+/// The properties with which Debezium streams an app's database. `name` is the slot, publication and topic prefix.
+pub fn source_config(app: &TestApp, name: &str) -> ConnectorConfig {
+    let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([
         (
             "connector.class",
@@ -143,14 +143,14 @@ pub fn source_config(scene: &Scene, name: &str) -> ConnectorConfig {
     ])
 }
 
-pub fn reader(scene: &Scene) -> KafkaTopicReader {
-    let brokers: Vec<_> = scene.brokers.split(',').collect();
+pub fn reader(app: &TestApp) -> KafkaTopicReader {
+    let brokers: Vec<_> = app.brokers.split(',').collect();
     KafkaTopicReader::new(Connection::plaintext(&brokers))
 }
 
 /// The records that a topic has now, ordered by partition and offset.
-pub async fn read(scene: &Scene, topic: &str, from: ReadFrom) -> Vec<TopicRecord> {
-    let mut cursor = reader(scene).read(topic, from).await.unwrap();
+pub async fn read(app: &TestApp, topic: &str, from: ReadFrom) -> Vec<TopicRecord> {
+    let mut cursor = reader(app).read(topic, from).await.unwrap();
     let mut records = Vec::new();
     while let Some(batch) = cursor.next_batch().await.unwrap() {
         records.extend(batch);
@@ -160,12 +160,12 @@ pub async fn read(scene: &Scene, topic: &str, from: ReadFrom) -> Vec<TopicRecord
 }
 
 /// All records of a topic, once it exists and has at least `count`.
-pub async fn records(scene: &Scene, topic: &str, count: usize) -> Vec<TopicRecord> {
+pub async fn records(app: &TestApp, topic: &str, count: usize) -> Vec<TopicRecord> {
     let what = format!("{topic} has {count} records");
     within(CONNECT_LIMIT, &what, async || {
-        let ends = reader(scene).end_offsets(topic).await.ok()?;
+        let ends = reader(app).end_offsets(topic).await.ok()?;
         (usize::try_from(ends.values().sum::<i64>()).unwrap() >= count).then_some(())
     })
     .await;
-    read(scene, topic, ReadFrom::Beginning).await
+    read(app, topic, ReadFrom::Beginning).await
 }

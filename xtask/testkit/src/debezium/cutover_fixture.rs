@@ -2,7 +2,7 @@
 
 use super::cdc_fixture::configure;
 use super::connect::{CONNECT_LIMIT, Connect, read};
-use crate::service::scene::{Scene, Serving, eventually, within};
+use crate::service::app::{Serving, TestApp, eventually, within};
 use application_core::history::ports::topic_reader::{ReadFrom, TopicRecord};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, PgConnection};
@@ -20,38 +20,38 @@ const AGGREGATES_PER_WRITER: u64 = 5;
 pub struct Outbox {
     pub relay: Serving,
     pub connect: Connect,
-    pub scene: Scene,
+    pub app: TestApp,
 }
 
 impl Outbox {
     pub async fn new() -> Self {
-        let scene = Scene::migrated().await;
-        let connect = Connect::new(&scene).await;
-        Self::set_up(&scene, &connect).await;
-        Self::start(scene, connect).await
+        let app = TestApp::migrated().await;
+        let connect = Connect::new(&app).await;
+        Self::set_up(&app, &connect).await;
+        Self::start(app, connect).await
     }
 
     /// Writes the profile and creates its topics.
-    pub async fn set_up(scene: &Scene, connect: &Connect) {
-        let topic = sentinel_topic(scene);
-        scene.create_topic(&topic, 1).await;
-        scene.edit(
+    pub async fn set_up(app: &TestApp, connect: &Connect) {
+        let topic = sentinel_topic(app);
+        app.create_topic(&topic, 1).await;
+        app.edit(
             "[destinations.shop-events]",
             &format!(
                 "[destinations.countersign-cutover]\ntopic = \
                       \"{topic}\"\n\n[destinations.shop-events]"
             ),
         );
-        configure(scene, connect, "ordered-contracts = 'allow'").await;
+        configure(app, connect, "ordered-contracts = 'allow'").await;
     }
 
-    pub async fn start(scene: Scene, connect: Connect) -> Self {
-        scene.prepare();
-        let relay = scene.serve();
+    pub async fn start(app: TestApp, connect: Connect) -> Self {
+        app.prepare();
+        let relay = app.serve();
         let outbox = Self {
             relay,
             connect,
-            scene,
+            app,
         };
         outbox
             .until("EXISTS (SELECT FROM countersign.outbox_worker)")
@@ -62,7 +62,7 @@ impl Outbox {
     /// A command with the audit flags.
     pub fn command(&self, line: &str) -> Command {
         let line = format!("{line} --reference CHG-1 --reason test");
-        self.scene.command(&line.split(' ').collect::<Vec<_>>())
+        self.app.command(&line.split(' ').collect::<Vec<_>>())
     }
 
     /// Runs a command that must exit with `code`, and returns all its output.
@@ -122,14 +122,14 @@ impl Outbox {
     }
 
     pub fn status(&self) -> Value {
-        let output = block_in_place(|| self.scene.output(&["cutover", "status", "--json"]));
+        let output = block_in_place(|| self.app.output(&["cutover", "status", "--json"]));
         serde_json::from_slice(&output.stdout).unwrap()
     }
 
     /// The value of an SQL expression as text.
     pub async fn value(&self, expression: &str) -> String {
         let query = AssertSqlSafe(format!("SELECT coalesce(({expression})::text, '')"));
-        let mut connection = self.scene.connect().await;
+        let mut connection = self.app.connect().await;
         sqlx::query_scalar(query)
             .fetch_one(&mut connection)
             .await
@@ -162,7 +162,7 @@ impl Outbox {
     }
 
     pub async fn records(&self) -> Vec<TopicRecord> {
-        read(&self.scene, &self.scene.topic, ReadFrom::Beginning).await
+        read(&self.app, &self.app.topic, ReadFrom::Beginning).await
     }
 
     /// Waits until the topic has every event of the writers. Asserts that it has nothing else, that each event came from one
@@ -199,8 +199,8 @@ impl Outbox {
     }
 }
 
-pub fn sentinel_topic(scene: &Scene) -> String {
-    format!("{}.cutover", scene.topic)
+pub fn sentinel_topic(app: &TestApp) -> String {
+    format!("{}.cutover", app.topic)
 }
 
 pub fn id(record: &TopicRecord) -> &str {
@@ -250,14 +250,14 @@ pub struct Load {
 
 impl Load {
     /// Starts writers that pause between events, and waits until they have committed some.
-    pub async fn start(scene: &Scene, writers: u32, pause: Duration) -> Self {
+    pub async fn start(app: &TestApp, writers: u32, pause: Duration) -> Self {
         let mut load = Self {
             stop: Arc::default(),
             committed: Arc::default(),
             writers: Vec::new(),
         };
         for writer in 0..writers {
-            let mut connection = scene.connect().await;
+            let mut connection = app.connect().await;
             let (stop, committed) = (load.stop.clone(), load.committed.clone());
             load.writers.push(tokio::spawn(async move {
                 let (mut appended, mut since) = (Appended::default(), None);

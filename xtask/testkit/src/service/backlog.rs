@@ -1,8 +1,8 @@
 //! A profile that only consumes a plain topic, and backlogs in that topic.
 
+use super::app::{LIMIT, TestApp};
 use super::billing::texts;
 use super::receiver::Receiver;
-use super::scene::{LIMIT, Scene};
 use crate::kafka::gateway::Gateway;
 use crate::wait::pass;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -14,26 +14,26 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Subscribes `s0`, `s1` and so on, one for each receiver. `kafka` and `each` are further settings of those tables.
-pub async fn scene(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &str) -> Scene {
+pub async fn app(partitions: i32, receivers: &[SocketAddr], kafka: &str, each: &str) -> TestApp {
     // The binary under test installs its own schema, so that another build can be measured too.
-    let mut scene = Scene::new().await;
-    scene.topic += ".plain";
-    scene.create_topic(&scene.topic, partitions).await;
+    let mut app = TestApp::new().await;
+    app.topic += ".plain";
+    app.create_topic(&app.topic, partitions).await;
     let mut profile = format!(
         "environment = 'development'\ndatabase = 'secret://env/DATABASE_URL'\n[kafka]\nbrokers = ['{}']\n{kafka}\n",
-        scene.brokers
+        app.brokers
     );
     for (number, address) in receivers.iter().enumerate() {
         profile += &format!(
             "[subscriptions.s{number}]\ntopic = '{}'\ncontracts = ['plain.record']\ndefault-contract = 'plain.record'\n\
              id = 'offset'\nurl = 'http://{address}/events'\nsecret = 'MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw'\n{each}\n",
-            scene.topic
+            app.topic
         );
     }
-    crate::replace_file(scene.path().join("countersign.toml"), profile);
-    std::fs::remove_dir_all(scene.path().join("messaging")).unwrap();
-    scene.run(&["migrate"]);
-    scene
+    crate::replace_file(app.path().join("countersign.toml"), profile);
+    std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
+    app.run(&["migrate"]);
+    app
 }
 
 /// Records for each of some partitions. Their keys are `PREFIX-PARTITION-N`.
@@ -61,10 +61,10 @@ impl Backlog {
     }
 
     /// A fifth of each value is random hexadecimal digits, so it compresses to about a tenth.
-    pub fn write(&self, scene: &Scene) {
+    pub fn write(&self, app: &TestApp) {
         let mut config = rdkafka::ClientConfig::new();
         config
-            .set("bootstrap.servers", &scene.brokers)
+            .set("bootstrap.servers", &app.brokers)
             .set("enable.idempotence", "true");
         let producer: BaseProducer = config
             .set("compression.type", self.compression)
@@ -81,7 +81,7 @@ impl Backlog {
             let value = format!(r#"{{"text":"{}{padding}"}}"#, String::from_iter(digits));
             for partition in self.partitions.clone() {
                 let key = format!("{}-{partition}-{}", self.prefix, number % self.keys);
-                let record = BaseRecord::to(&scene.topic)
+                let record = BaseRecord::to(&app.topic)
                     .partition(partition)
                     .key(&key)
                     .payload(&value);
@@ -99,15 +99,15 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     /// The API key of Fetch.
     const FETCH: i16 = 1;
     let receiver = Receiver::start(Duration::ZERO);
-    let scene = scene(60, &[receiver.address], "", "").await;
+    let app = app(60, &[receiver.address], "", "").await;
     Backlog {
         bytes: 160,
         compression,
         ..Backlog::new("key", 0..1, records)
     }
-    .write(&scene);
+    .write(&app);
     let (gateway, fetched) = (
-        Gateway::to(&scene.brokers).await,
+        Gateway::to(&app.brokers).await,
         Arc::new(AtomicUsize::new(0)),
     );
     let counter = Arc::clone(&fetched);
@@ -117,14 +117,14 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
             counter.fetch_add(response.len(), Relaxed);
         }
     });
-    let (address, topic) = (gateway.address.to_string(), scene.topic.clone());
-    scene.edit(&scene.brokers, &address);
+    let (address, topic) = (gateway.address.to_string(), app.topic.clone());
+    app.edit(&app.brokers, &address);
     tokio::task::spawn_blocking(move || read_first_partition(&address, &topic, records))
         .await
         .unwrap();
     let plain = fetched.swap(0, Relaxed);
 
-    let serving = scene.serve();
+    let serving = app.serve();
     // Each wait has its own deadline.
     for tenths in 1..=10 {
         receiver.accepts(records * tenths / 10).await;
@@ -154,11 +154,11 @@ fn read_first_partition(broker: &str, topic: &str, records: usize) {
 }
 
 /// The database's transactions and buffer accesses a second.
-pub async fn database_load(scene: &Scene, time: Duration) -> [f64; 2] {
+pub async fn database_load(app: &TestApp, time: Duration) -> [f64; 2] {
     let totals = async || {
         let query = "SELECT unnest(ARRAY[xact_commit + xact_rollback, blks_hit + blks_read])::text
                        FROM pg_stat_database WHERE datname = current_database()";
-        let totals = texts(scene, query).await;
+        let totals = texts(app, query).await;
         [0, 1].map(|index| totals[index].parse::<f64>().unwrap())
     };
     // An idle session reports its statistics up to ten seconds late.

@@ -1,6 +1,6 @@
 //! A webhook subscription named `billing`, its receiver, and changes to its topic.
 
-use crate::service::scene::{Scene, eventually};
+use crate::service::app::{TestApp, eventually};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -24,10 +24,10 @@ struct State {
 
 impl Billing {
     /// Adds the subscription, with `settings`, to the profile. The receiver accepts every event.
-    pub async fn subscribe(scene: &Scene, settings: &str) -> Self {
+    pub async fn subscribe(app: &TestApp, settings: &str) -> Self {
         std::fs::copy(
-            scene.path().join("countersign.toml"),
-            scene.path().join(RELAY_ONLY),
+            app.path().join("countersign.toml"),
+            app.path().join(RELAY_ONLY),
         )
         .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -36,7 +36,7 @@ impl Billing {
              url = \"http://{}/\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n{settings}\n[destinations.shop-events]",
             listener.local_addr().unwrap()
         );
-        scene.edit("[destinations.shop-events]", &table);
+        app.edit("[destinations.shop-events]", &table);
         let billing = Self(
             Arc::new(Mutex::new(State {
                 status: Box::new(|_, _| 200),
@@ -145,27 +145,27 @@ impl Billing {
     }
 }
 
-pub async fn recreate(scene: &Scene, partitions: i32) {
-    scene.kafka().delete().await;
-    scene.create_topic(&scene.topic, partitions).await;
+pub async fn recreate(app: &TestApp, partitions: i32) {
+    app.kafka().delete().await;
+    app.create_topic(&app.topic, partitions).await;
 }
 
 /// Adds partitions and publishes, as the manual says.
-pub async fn grow(scene: &Scene, partitions: usize) {
-    scene.kafka().grow(partitions).await;
-    scene.run(&["contracts", "publish"]);
+pub async fn grow(app: &TestApp, partitions: usize) {
+    app.kafka().grow(partitions).await;
+    app.run(&["contracts", "publish"]);
 }
 
 /// Runs an audited command.
-pub fn operate(scene: &Scene, command: &str) -> String {
-    scene.run(&command.split(' ').chain(REASON).collect::<Vec<_>>())
+pub fn operate(app: &TestApp, command: &str) -> String {
+    app.run(&command.split(' ').chain(REASON).collect::<Vec<_>>())
 }
 
 /// Waits until the subscription is listed with these members.
-pub async fn listed(scene: &Scene, wanted: Value) -> Value {
+pub async fn listed(app: &TestApp, wanted: Value) -> Value {
     eventually(&wanted.to_string(), async || {
         let line: Value =
-            serde_json::from_str(&scene.run(&["--json", "subscriptions", "list"])).ok()?;
+            serde_json::from_str(&app.run(&["--json", "subscriptions", "list"])).ok()?;
         wanted
             .as_object()?
             .iter()
@@ -175,28 +175,28 @@ pub async fn listed(scene: &Scene, wanted: Value) -> Value {
     .await
 }
 
-pub async fn texts(scene: &Scene, query: &str) -> Vec<String> {
+pub async fn texts(app: &TestApp, query: &str) -> Vec<String> {
     sqlx::query_scalar(sqlx::AssertSqlSafe(query))
-        .fetch_all(&mut scene.connect().await)
+        .fetch_all(&mut app.connect().await)
         .await
         .unwrap()
 }
 
 /// Waits until a table or filtered table in the product's schema has this many rows.
-pub async fn rows(scene: &Scene, from: &str, count: usize) {
+pub async fn rows(app: &TestApp, from: &str, count: usize) {
     let query = format!("SELECT '' FROM countersign.{from}");
     eventually(&format!("{count} rows in {from}"), async || {
-        (texts(scene, &query).await.len() == count).then_some(())
+        (texts(app, &query).await.len() == count).then_some(())
     })
     .await;
 }
 
 /// The details of an action's audit rows.
-pub async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
+pub async fn audited(app: &TestApp, action: &str) -> Vec<Value> {
     let query = format!(
         "SELECT details FROM countersign.outbox_audit WHERE act = '{action}' ORDER BY number"
     );
-    texts(scene, &query)
+    texts(app, &query)
         .await
         .iter()
         .map(|details| serde_json::from_str(details).unwrap())
@@ -204,13 +204,13 @@ pub async fn audited(scene: &Scene, action: &str) -> Vec<Value> {
 }
 
 /// Repairs what reconciliation finds, until the subscription has every event of its replaced topics.
-pub async fn resend_missed(scene: &Scene) {
+pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     let missed = "SELECT event_id FROM countersign.inbox_missed_event";
     eventually("the missed events are repaired", async || {
-        if !texts(scene, unsent).await.is_empty() {
+        if !texts(app, unsent).await.is_empty() {
             // It is rejected if the events have arrived meanwhile.
-            scene.output(
+            app.output(
                 &[
                     &["reconciliation", "repair", "--subscription", "billing"][..],
                     &REASON,
@@ -218,7 +218,7 @@ pub async fn resend_missed(scene: &Scene) {
                 .concat(),
             );
         }
-        texts(scene, missed).await.is_empty().then_some(())
+        texts(app, missed).await.is_empty().then_some(())
     })
     .await;
 }

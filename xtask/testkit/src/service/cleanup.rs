@@ -1,4 +1,4 @@
-//! Removes a scene's database and topics from the shared servers. A test's own servers end with their data.
+//! Removes an app's database and topics from the shared servers. A test's own servers end with their data.
 
 use crate::wait::LIMIT;
 use rdkafka::ClientConfig;

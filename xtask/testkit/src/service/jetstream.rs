@@ -1,6 +1,6 @@
 //! A service whose destination is a JetStream stream.
 
-use super::scene::{Scene, eventually};
+use super::app::{TestApp, eventually};
 use crate::nats::{Nats, VERSIONS};
 use crate::stream::Stream;
 use serde_json::{Value, json};
@@ -9,29 +9,29 @@ use std::ops::RangeInclusive;
 
 const GUIDE: &str = "docs/guides/jetstream.md";
 
-pub struct StreamScene {
-    pub scene: Scene,
+pub struct JetStreamApp {
+    pub app: TestApp,
     pub nats: Nats,
 }
 
-impl StreamScene {
+impl JetStreamApp {
     /// A migrated database, `nodes` servers without streams, and the guide's profile with their addresses.
     pub async fn new(nodes: usize) -> Self {
-        let (scene, nats) = (
-            Scene::without_broker().await,
+        let (app, nats) = (
+            TestApp::without_broker().await,
             Nats::start(VERSIONS[1], nodes),
         );
-        let file = scene.path().join("countersign.toml");
+        let file = app.path().join("countersign.toml");
         std::fs::write(file, guide_block("toml")).unwrap();
-        scene.edit("nats://localhost:4222", &nats.urls().join("\", \""));
-        Self { scene, nats }
+        app.edit("nats://localhost:4222", &nats.urls().join("\", \""));
+        Self { app, nats }
     }
 
     /// The same with a stream on every server and published contracts: everything is ready for `serve`.
     pub async fn ready(nodes: usize) -> Self {
         let this = Self::new(nodes).await;
         this.create_stream();
-        this.scene.run(&["contracts", "publish"]);
+        this.app.run(&["contracts", "publish"]);
         this
     }
 
@@ -52,11 +52,11 @@ impl StreamScene {
              '{{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}}', event_id => 'e-' || n) \
              FROM generate_series({first}, {last}) AS n"
         );
-        crate::postgres::execute(&self.scene.url, &sql).await;
+        crate::postgres::execute(&self.app.url, &sql).await;
     }
 
     pub async fn wait_for(&self, condition: &str) {
-        let mut connection = self.scene.connect().await;
+        let mut connection = self.app.connect().await;
         eventually(condition, async || {
             let query = sqlx::AssertSqlSafe(format!("SELECT {condition}"));
             let holds = sqlx::query_scalar::<_, Option<bool>>(query).fetch_one(&mut connection);
@@ -73,7 +73,7 @@ impl StreamScene {
     /// The first JSON line of a command, whatever its exit code.
     pub fn query(&self, command: &str) -> Value {
         let arguments: Vec<_> = command.split(' ').chain(["--json"]).collect();
-        let output = self.scene.output(&arguments);
+        let output = self.app.output(&arguments);
         let stdout = String::from_utf8(output.stdout).unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
         serde_json::from_str(stdout.lines().next().expect(&stderr)).unwrap()
@@ -81,7 +81,7 @@ impl StreamScene {
 
     /// Runs an operator action that must succeed.
     pub fn operate(&self, command: &str) {
-        super::billing::operate(&self.scene, command);
+        super::billing::operate(&self.app, command);
     }
 
     /// Asserts that the stream has each aggregate's first deliveries once and in order. Returns how many there are.

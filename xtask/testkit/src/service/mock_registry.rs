@@ -1,20 +1,20 @@
 //! A schema registry whose answers a test scripts.
 
-use super::scene::Scene;
+use super::app::TestApp;
 use crate::line::Line;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-pub fn use_registry(scene: &Scene, url: &str) {
-    scene.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n[kafka]"));
+pub fn use_registry(app: &TestApp, url: &str) {
+    app.edit("[kafka]", &format!("[registry]\nurl = '{url}'\n[kafka]"));
 }
 
 /// Configures a mock registry that requires a login. `respond` gets a request's target and body, and `None` is a 404.
 /// An answer's `error_code` is its status.
 pub async fn use_mock_with(
-    scene: &Scene,
+    app: &TestApp,
     respond: impl Fn(&str, &Value) -> Option<Value> + Send + Sync + 'static,
 ) -> Line {
     let respond = Arc::new(respond);
@@ -25,8 +25,8 @@ pub async fn use_mock_with(
             tokio::spawn(answer(BufReader::new(stream), Arc::clone(&respond)));
         }
     });
-    use_registry(scene, &format!("http://{}", line.address));
-    scene.edit("[registry]", "[registry]\nbasic-auth = 'ada:sesame'");
+    use_registry(app, &format!("http://{}", line.address));
+    app.edit("[registry]", "[registry]\nbasic-auth = 'ada:sesame'");
     line
 }
 

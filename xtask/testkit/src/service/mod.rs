@@ -1,5 +1,6 @@
 //! A service that runs the `countersign` binary, and the programs around it.
 
+pub mod app;
 pub mod backlog;
 pub mod billing;
 pub(crate) mod cleanup;
@@ -7,5 +8,4 @@ pub mod jetstream;
 pub mod mock_registry;
 pub mod receiver;
 pub mod registry;
-pub mod scene;
 pub mod second_operator;

@@ -1,6 +1,6 @@
 //! A webhook receiver whose answers a test or benchmark scripts.
 
-use crate::service::scene::{Scene, within};
+use crate::service::app::{TestApp, within};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::collections::BTreeMap;
@@ -57,14 +57,14 @@ impl Receiver {
         receiver
     }
 
-    /// Adds a subscription to the scene's profile.
-    pub fn subscribe(&self, scene: &Scene, name: &str, settings: &str) {
+    /// Adds a subscription to the app's profile.
+    pub fn subscribe(&self, app: &TestApp, name: &str, settings: &str) {
         let table = format!(
             "[subscriptions.{name}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
              url = \"http://{}/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n{settings}\n[kafka]",
             self.address
         );
-        scene.edit("[kafka]", &table);
+        app.edit("[kafka]", &table);
     }
 
     pub fn answer(&self, script: impl Fn(&str, usize) -> &'static str + Send + 'static) {
@@ -154,13 +154,12 @@ impl Receiver {
 }
 
 /// Appends events that cycle through the aggregates `PREFIX-0`, `PREFIX-1` and so on.
-pub async fn append(scene: &Scene, prefix: &str, events: usize, aggregates: usize) {
+pub async fn append(app: &TestApp, prefix: &str, events: usize, aggregates: usize) {
     let append = format!(
         r#"SELECT count(countersign.append('shop.order.placed', '{prefix}-' || n % {aggregates},
                   '{{"customer": "Ada", "total": "1", "lines": []}}')) FROM generate_series(1, {events}) AS n"#
     );
-    scene
-        .connect()
+    app.connect()
         .await
         .execute(AssertSqlSafe(append))
         .await

@@ -1,6 +1,6 @@
 //! Schemas in each registry format, and Confluent's Python serializers for them.
 
-use super::scene::Scene;
+use super::app::TestApp;
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 pub const FORMATS: [&str; 3] = ["avro", "json-schema", "protobuf"];
 
 /// Writes the schema of `shop.Order`, and returns the file's name. Version 1 has `item`, and version 2 adds an optional `count`.
-pub fn write_schema(scene: &Scene, format: &str, version: u32) -> String {
+pub fn write_schema(app: &TestApp, format: &str, version: u32) -> String {
     let (ending, text, count) = match format {
         "avro" => (
             "avsc",
@@ -29,7 +29,7 @@ pub fn write_schema(scene: &Scene, format: &str, version: u32) -> String {
     };
     let name = format!("order{version}.{ending}");
     std::fs::write(
-        scene.path().join(&name),
+        app.path().join(&name),
         text.replace("COUNT", if version > 1 { count } else { "" }),
     )
     .unwrap();
@@ -42,12 +42,12 @@ pub fn request(topic: &str, schema: &str, input: &Value) -> Value {
     json!({ "topic": topic, "schema": schema, "message": "shop.Order", kind: input })
 }
 
-/// Runs `registry/codec.py` in the scene's folder.
-pub fn convert(scene: &Scene, registry: &str, requests: &[Value]) -> Vec<Value> {
+/// Runs `registry/codec.py` in the app's folder.
+pub fn convert(app: &TestApp, registry: &str, requests: &[Value]) -> Vec<Value> {
     let mut command = Command::new(crate::root().join("xtask/testkit/registry/run.sh"));
     command
         .args(["codec.py", registry, &json!(requests).to_string()])
-        .current_dir(scene.path());
+        .current_dir(app.path());
     let output = crate::wait::output(Duration::from_mins(5), &mut command);
     assert!(
         output.status.success(),

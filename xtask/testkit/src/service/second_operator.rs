@@ -1,6 +1,6 @@
 //! An operator other than the local user, for actions that need two people.
 
-use crate::service::scene::Scene;
+use crate::service::app::TestApp;
 use application_core::history::ports::erasure::ErasureStepCommand;
 use application_core::operator::ports::OperatorAction;
 use application_core::operator::{ActionRequest, Justification, Operators, Principal};
@@ -9,8 +9,8 @@ use domain_core::erasure::ErasureStep;
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 
-pub fn operators(scene: &Scene) -> Operators {
-    let store = Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1));
+pub fn operators(app: &TestApp) -> Operators {
+    let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
     Operators {
         store: store.clone(),
         view: store,
@@ -26,7 +26,7 @@ pub fn why() -> Justification {
     }
 }
 
-pub async fn approve_erasure(scene: &Scene, id: &str) {
+pub async fn approve_erasure(app: &TestApp, id: &str) {
     let approve = ErasureStepCommand {
         erasure: id.parse().unwrap(),
         step: ErasureStep::Approve,
@@ -35,13 +35,13 @@ pub async fn approve_erasure(scene: &Scene, id: &str) {
         Principal::owner("second".parse().unwrap()),
         format!("{id}-approve").parse().unwrap(),
     );
-    let outcome = operators(scene)
+    let outcome = operators(app)
         .step_erasure(&second, &key, why(), &approve)
         .await;
     outcome.unwrap().unwrap();
 }
 
-pub async fn approve_bulk(scene: &Scene, id: &str) {
+pub async fn approve_bulk(app: &TestApp, id: &str) {
     let request = ActionRequest {
         id: format!("{id}-approve").parse().unwrap(),
         why: why(),
@@ -51,5 +51,5 @@ pub async fn approve_bulk(scene: &Scene, id: &str) {
         },
     };
     let second = Principal::owner("second".parse().unwrap());
-    operators(scene).act(&second, request).await.unwrap();
+    operators(app).act(&second, request).await.unwrap();
 }

@@ -4,7 +4,7 @@ use crate::admin::application::{Ids, PAID, PLACED, aggregate};
 use crate::admin::operator::retire;
 use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::{Behaviour, SECRET_FILE, Webhook};
-use crate::scene::eventually;
+use crate::app::eventually;
 
 pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) {
     let contracts: &[_] = [&[PLACED, PAID][..], &[PAID]][pick % 2];
@@ -112,14 +112,14 @@ fn has_open_filter(system: &SystemUnderTest, contracts: usize) -> String {
     format!(
         "EXISTS (SELECT FROM countersign.inbox_filter JOIN countersign.inbox_subscription USING (consumer_id, topic, topic_id)
                   WHERE (consumer_id, topic, cardinality(contracts)) = ('{}', '{}', {contracts}) AND until_offsets IS NULL)",
-        system.webhooks[2].name, system.scene.topic
+        system.webhooks[2].name, system.app.topic
     )
 }
 
 /// Replaces the credentials that webhook requests carry, without a restart.
 pub(super) async fn rotate_secret(system: &mut SystemUnderTest, _: usize) {
     let header = format!("x-token: {}\r\n", system.unique_name("token"));
-    testkit::replace_file(system.scene.path().join(SECRET_FILE), &header);
+    testkit::replace_file(system.app.path().join(SECRET_FILE), &header);
     eventually("a request has the new secret", async || {
         let requests = system.webhooks[0].receiver.requests();
         requests.last()?.head.contains(&header).then_some(())

@@ -4,7 +4,7 @@ use super::processes::kill_process;
 use crate::admin::application::aggregate;
 use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::Behaviour;
-use crate::scene::eventually;
+use crate::app::eventually;
 use testkit::service::billing::REASON;
 
 /// Pauses a webhook or the Rust consumer, kills a process if `pick` is odd, and unpauses once records are waiting.
@@ -66,7 +66,7 @@ async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[
     );
     let run = |words: &[&str]| {
         system
-            .scene
+            .app
             .output(&[words, &REASON].concat())
             .status
             .success()

@@ -3,8 +3,8 @@
 use crate::admin::database::Sql;
 use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::system::SystemUnderTest;
+use crate::app::eventually;
 use crate::pass;
-use crate::scene::eventually;
 use std::time::Duration;
 
 /// Takes a base backup, or a parallel dump if `pick` is odd.
@@ -70,11 +70,7 @@ pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
 
     let replicated = system.writers.submitted();
     let lost = eventually("an unreplicated event is in the topic", async || {
-        let mut ids = system
-            .kafka
-            .event_ids(&system.scene.topic)
-            .await
-            .into_iter();
+        let mut ids = system.kafka.event_ids(&system.app.topic).await.into_iter();
         ids.find(|id| !replicated.contains(id))
     })
     .await;

@@ -2,7 +2,7 @@
 
 use crate::admin::application::{Ids, PAYLOAD, PLACED};
 use crate::admin::system::SystemUnderTest;
-use crate::scene::eventually;
+use crate::app::eventually;
 use testkit::service::second_operator::approve_bulk;
 
 /// No consumer subscribes to it, but its failed events block the others of their aggregate.
@@ -27,7 +27,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     system.operate(&format!(
         "bulk compensate {NOTED} --to-version 2 --key {name}"
     ));
-    approve_bulk(&system.scene, &name).await;
+    approve_bulk(&system.app, &name).await;
     system.operate(&format!("bulk apply {name}"));
     let replace = format!(
         "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
@@ -42,7 +42,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     }
 
     let published = eventually("every event is in the topic", async || {
-        let mut ids = system.kafka.event_ids(&system.scene.topic).await;
+        let mut ids = system.kafka.event_ids(&system.app.topic).await;
         let mut unseen = Ids::from_iter(expected.clone());
         ids.retain(|id| unseen.remove(id));
         unseen.is_empty().then_some(ids)

@@ -6,7 +6,7 @@ use crate::admin::operator::{self, dead_letter_topic, replay_dead_letters};
 use crate::admin::oracle;
 use crate::admin::system::SystemUnderTest;
 use crate::admin::webhook::Behaviour;
-use crate::scene::eventually;
+use crate::app::eventually;
 use testkit::service::second_operator::approve_erasure;
 
 pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
@@ -14,7 +14,7 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     let events = format!("SELECT event_id FROM written WHERE aggregate = '{aggregate}'");
     let before: Ids = system.sql.texts(&events).await;
     system.operate(&format!("events erase --aggregate {aggregate} --key {id}"));
-    approve_erasure(&system.scene, &id).await;
+    approve_erasure(&system.app, &id).await;
     system.operate(&format!("erasures apply {id}"));
     let stored = "SELECT event_id FROM countersign.outbox_event
                   UNION SELECT event_id FROM countersign.inbox_hold WHERE event_id IS NOT NULL";
@@ -55,7 +55,7 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
     })
     .await;
     let copies = async || {
-        let ids = system.kafka.event_ids(&system.scene.topic).await;
+        let ids = system.kafka.event_ids(&system.app.topic).await;
         ids.iter().filter(|id| **id == event).count()
     };
     let before = copies().await;
@@ -71,8 +71,8 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
 /// Replays an event that the receiver already has.
 pub(super) async fn replay(system: &mut SystemUnderTest, _: usize) {
     system.await_delivery().await;
-    let records = Ids::from_iter(system.kafka.event_ids(&system.scene.topic).await);
-    let (webhook, topic) = (&system.webhooks[0], &system.scene.topic);
+    let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
+    let (webhook, topic) = (&system.webhooks[0], &system.app.topic);
     let mut received = webhook.received().into_iter();
     let event = received.rfind(|id| records.contains(id)).unwrap();
     let selection = format!("{} --topic {topic} --event {event}", webhook.name);

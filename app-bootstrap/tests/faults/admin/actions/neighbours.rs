@@ -5,7 +5,7 @@ use crate::admin::database::Sql;
 use crate::admin::kafka::Kafka;
 use crate::admin::oracle;
 use crate::admin::system::{PROFILE, Site, SystemUnderTest};
-use crate::scene::{Serving, eventually};
+use crate::app::{Serving, eventually};
 use crate::server::Server;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,17 +114,17 @@ pub(super) async fn start_stray_relay(system: &mut SystemUnderTest) -> (Serving,
         ..system.site()
     };
     system.write_profile("stray.toml", &site);
-    std::mem::swap(&mut system.scene.brokers, &mut brokers);
-    let scene = &system.scene;
+    std::mem::swap(&mut system.app.brokers, &mut brokers);
+    let app = &system.app;
     // `grow_topic` stops at this number.
-    scene.create_topic(&scene.topic, 6).await;
-    std::mem::swap(&mut system.scene.brokers, &mut brokers);
+    app.create_topic(&app.topic, 6).await;
+    std::mem::swap(&mut system.app.brokers, &mut brokers);
     (system.serve("stray.toml"), Kafka::at(&brokers))
 }
 
 pub(super) async fn serve_on_other_cluster(system: &mut SystemUnderTest, _: usize) {
     let (stray, other) = start_stray_relay(system).await;
-    let assert_unused = async || assert_eq!(other.written(&system.scene.topic).await, 0);
+    let assert_unused = async || assert_eq!(other.written(&system.app.topic).await, 0);
     eventually("the stray relay is refused", async || {
         assert_unused().await;
         let reasons = system.readiness(&stray)?["reasons"].to_string();
@@ -140,7 +140,7 @@ pub(super) async fn serve_on_other_cluster(system: &mut SystemUnderTest, _: usiz
 pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usize) {
     let (name, topic) = (system.unique_name("stock"), system.create_topic(1).await);
     let contract = format!("{}.item.counted", name.replace('-', ""));
-    let (ours, theirs) = (system.scene.path(), system.scene.path().join(&name));
+    let (ours, theirs) = (system.app.path(), system.app.path().join(&name));
     std::fs::create_dir(&theirs).unwrap();
     for suffix in ["v1.toml", "v1.schema.json"] {
         let text =
@@ -154,7 +154,7 @@ pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usi
         format!("{common}contracts = {name:?}\n[destinations.{name}]\ntopic = {topic:?}\n");
     std::fs::write(ours.join("stock.toml"), profile).unwrap();
     system
-        .scene
+        .app
         .run(&["--profile", "stock.toml", "contracts", "publish"]);
 
     let neighbour = system.serve("stock.toml");

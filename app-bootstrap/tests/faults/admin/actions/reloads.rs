@@ -3,8 +3,8 @@
 //! Invariant: each action ends with the original values, which backups and later profiles assume.
 
 use crate::admin::system::SystemUnderTest;
+use crate::app::{eventually, seen_by};
 use crate::line::Line;
-use crate::scene::{eventually, seen_by};
 use std::time::Duration;
 use testkit::service::receiver::Receiver;
 
@@ -23,7 +23,7 @@ pub(super) async fn revoke_database_passwords(system: &mut SystemUnderTest, _: u
 
 /// Gives the brokers another bootstrap address, which then stops answering.
 pub(super) async fn move_brokers(system: &mut SystemUnderTest, _: usize) {
-    let original = system.scene.brokers.clone();
+    let original = system.app.brokers.clone();
     let mut line = Line::to(original.parse().unwrap()).await;
     let moved = line.address.to_string();
     reload(system, &original, &moved).await;
@@ -41,7 +41,7 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
     let mut line = Line::to(old.address).await;
     let (original, moved) = (format!("//{receiver}/"), format!("//{}/", line.address));
     system.await_startup().await;
-    system.scene.edit(&original, &moved);
+    system.app.edit(&original, &moved);
     eventually("the old server refuses a request", async || {
         (!old.requests().is_empty()).then_some(())
     })
@@ -49,7 +49,7 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
     line.redirect(receiver);
     system.await_delivery().await;
     line.cut().await;
-    system.scene.edit(&moved, &original);
+    system.app.edit(&moved, &original);
     system.await_delivery().await;
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
 async fn reload(system: &mut SystemUnderTest, from: &str, to: &str) {
     system.await_startup().await;
     seen_by(&system.processes, "secrets reloaded", || {
-        system.scene.edit(from, to)
+        system.app.edit(from, to)
     })
     .await;
     system.await_delivery().await;

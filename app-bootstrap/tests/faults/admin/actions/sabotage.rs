@@ -5,7 +5,7 @@ use super::{database, processes, topics};
 use crate::admin::application::{LEDGER, PAYLOAD, PLACED};
 use crate::admin::oracle;
 use crate::admin::system::SystemUnderTest;
-use crate::scene::eventually;
+use crate::app::eventually;
 
 /// Restores a backup with unread events, which are consumed after it, while commits outrank checkpoints.
 pub(super) async fn restore_without_checkpoints(system: &mut SystemUnderTest, _: usize) {
@@ -33,7 +33,7 @@ pub(super) async fn split_without_cluster_check(system: &mut SystemUnderTest, _:
     disable(system, "admit_cluster", "SELECT true").await;
     let (stray, other) = start_stray_relay(system).await;
     eventually("the other cluster has records", async || {
-        (other.written(&system.scene.topic).await >= 5).then_some(())
+        (other.written(&system.app.topic).await >= 5).then_some(())
     })
     .await;
     assert_eq!(stray.stop().await, Some(0));

@@ -4,7 +4,7 @@ use crate::admin::application::LEDGER;
 use crate::admin::kafka::positions;
 use crate::admin::oracle::{assert_no_page, settle};
 use crate::admin::system::SystemUnderTest;
-use crate::scene::eventually;
+use crate::app::eventually;
 use std::ops::Range;
 
 /// Makes the server read-only by default, as a provider does when the disk fills up, and writable again.
@@ -20,15 +20,15 @@ pub(super) async fn make_read_only(system: &mut SystemUnderTest, _: usize) {
 /// Lowers the retention to a minute, expires the consumed records, and raises it again. None of that may page.
 pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
     settle(system).await;
-    let logs = system.kafka.offsets(&system.scene.topic).await;
+    let logs = system.kafka.offsets(&system.app.topic).await;
     settle(system).await;
     await_checkpoints(system, &logs).await;
-    let consumed = positions(&system.scene.topic, logs.iter().map(|log| log.end));
+    let consumed = positions(&system.app.topic, logs.iter().map(|log| log.end));
     // After the database's clock was set back, earlier events look too young to have expired.
     let can_expire = "(SELECT max(written_at) FROM countersign.outbox_window) <= clock_timestamp()";
     let can_expire = system.sql.is_true(can_expire).await;
     let short = if can_expire { "60000" } else { "7200000" };
-    let topic = system.scene.kafka();
+    let topic = system.app.kafka();
     system.await_startup().await;
     for (millis, is_reported) in [(short, true), ("604800000", false)] {
         topic.configure(&[("retention.ms", millis)]).await;
@@ -68,7 +68,7 @@ async fn await_checkpoints(system: &SystemUnderTest, logs: &[Range<i64>]) {
             let is_saved = format!(
                 "EXISTS (SELECT FROM countersign.inbox_partition
                           WHERE (consumer_id, topic, partition) = ('{consumer}', '{}', {partition}) AND next_offset >= {})",
-                system.scene.topic, log.end
+                system.app.topic, log.end
             );
             system.sql.wait_until(&is_saved).await;
         }

@@ -2,30 +2,30 @@
 
 use crate::admin::kafka::positions;
 use crate::admin::system::{PROFILE, SystemUnderTest};
-use crate::scene::eventually;
+use crate::app::eventually;
 use rdkafka::admin::AdminOptions;
 use rdkafka::types::RDKafkaErrorCode;
 use std::ops::Range;
 use testkit::service::billing::{grow, recreate};
 
 pub(super) async fn recreate_topic(system: &mut SystemUnderTest, _: usize) {
-    recreate(&system.scene, system.partitions.into()).await;
+    recreate(&system.app, system.partitions.into()).await;
     system.books.topic_has_changed = true;
     system.expect_loss().await;
 }
 
 /// Purges the topic. The oracle still expects every event in it, so the product must report them for repair.
 pub(super) async fn truncate_topic(system: &mut SystemUnderTest, _: usize) {
-    let topic = &system.scene.topic;
+    let topic = &system.app.topic;
     let before = system.kafka.offsets(topic).await;
     let ends = positions(topic, before.iter().map(|range| range.end));
-    system.scene.kafka().delete_records(&ends).await;
+    system.app.kafka().delete_records(&ends).await;
     system.expect_loss().await;
 }
 
 pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
     system.partitions += 1;
-    grow(&system.scene, system.partitions.into()).await;
+    grow(&system.app, system.partitions.into()).await;
     let partition = system.partitions - 1;
     let has_lane =
         format!("EXISTS (SELECT FROM countersign.outbox_lane WHERE partition = {partition})");
@@ -42,7 +42,7 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
     system.sql.wait_until(is_drained).await;
     system
         .while_stopped(async |system| {
-            system.scene.topic = topic;
+            system.app.topic = topic;
             system.write_profiles();
             system.publish_move(PROFILE).await;
         })
@@ -55,7 +55,7 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
     system.backup = None;
     if system.is_publishing() {
         eventually("the new topic has records", async || {
-            (system.kafka.written(&system.scene.topic).await > 0).then_some(())
+            (system.kafka.written(&system.app.topic).await > 0).then_some(())
         })
         .await;
     }
@@ -73,7 +73,7 @@ pub(super) async fn fast_forward_group(system: &mut SystemUnderTest, pick: usize
 /// Deletes a group with its offsets, as their expiry does.
 pub(super) async fn delete_group(system: &mut SystemUnderTest, pick: usize) {
     let group = group(system, pick).await;
-    let (admin, options) = (system.scene.admin(), AdminOptions::new());
+    let (admin, options) = (system.app.admin(), AdminOptions::new());
     let delete = async || {
         let results = admin.delete_groups(&[&group], &options).await.ok()?;
         // An earlier action may have deleted it.
@@ -92,8 +92,8 @@ async fn reset_group(system: &mut SystemUnderTest, pick: usize, target: fn(&Rang
     let group = group(system, pick).await;
     system
         .while_stopped(async |system| {
-            let offsets = system.kafka.offsets(&system.scene.topic).await;
-            let offsets = positions(&system.scene.topic, offsets.iter().map(target));
+            let offsets = system.kafka.offsets(&system.app.topic).await;
+            let offsets = positions(&system.app.topic, offsets.iter().map(target));
             system.kafka.commit(&group, &offsets).await;
         })
         .await;

@@ -1,9 +1,9 @@
 //! Setups in which evidence is incomplete: compaction, CDC, adopted rows and a topic that the relay may not read.
 
 use super::subscriptions::{fall_behind, move_offset};
-use super::{balances, events, ids, list, lists, scene, status};
+use super::{app, balances, events, ids, list, lists, status};
+use crate::app::TestApp;
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
-use crate::scene::Scene;
 use crate::wire::{configure, sql};
 use application_core::history::ports::topic_reader::{
     Offsets, ReadFrom, TopicCursor, TopicDescriber, TopicReadError, TopicReader,
@@ -15,62 +15,58 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Runs the job until it has examined every event.
-async fn reconcile(scene: &Scene) {
+async fn reconcile(app: &TestApp) {
     for _ in 0..3 {
         sql(
-            scene,
+            app,
             "SELECT countersign.reconcile('shop-events', false, 100)",
         )
         .await;
     }
 }
 
-async fn billing_counts(scene: &Scene) -> String {
+async fn billing_counts(app: &TestApp) -> String {
     let counts = "SELECT format('%s in transit, %s undecidable, %s missing', in_transit, undecidable, missing) \
                     FROM countersign.reconciliation_status() WHERE consumer_id = 'billing'";
-    texts(scene, counts).await.remove(0)
+    texts(app, counts).await.remove(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
-    let scene = scene().await;
-    configure(&scene, "compaction = \"allowed\"");
-    let _billing = fall_behind(&scene).await;
+    let app = app().await;
+    configure(&app, "compaction = \"allowed\"");
+    let _billing = fall_behind(&app).await;
     // Compaction may delete e-3, which e-11 supersedes.
-    sql(
-        &scene,
-        &events(11, 11).replace("'order-' || n", "'order-3'"),
-    )
-    .await;
-    let relay = scene.serve_profile(RELAY_ONLY);
-    rows(&scene, "outbox_waiting", 0).await;
+    sql(&app, &events(11, 11).replace("'order-' || n", "'order-3'")).await;
+    let relay = app.serve_profile(RELAY_ONLY);
+    rows(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
     // The format of an adopted row, whose record need not have its id.
     let adopted =
         "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
-    sql(&scene, adopted).await;
-    reconcile(&scene).await;
+    sql(&app, adopted).await;
+    reconcile(&app).await;
     assert_eq!(
-        billing_counts(&scene).await,
+        billing_counts(&app).await,
         "9 in transit, 0 undecidable, 0 missing"
     );
 
     let group = "SELECT group_id FROM countersign.inbox_subscription";
-    move_offset(&scene, &texts(&scene, group).await[0], 11).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_CONSUMED", &ids(5..=11)).await;
+    move_offset(&app, &texts(&app, group).await[0], 11).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_CONSUMED", &ids(5..=11)).await;
     assert_eq!(
-        billing_counts(&scene).await,
+        billing_counts(&app).await,
         "0 in transit, 2 undecidable, 7 missing"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
-    let scene = scene().await;
-    let _billing = Billing::subscribe(&scene, "").await;
-    let serving = scene.serve_fast();
-    balances(&scene, 2).await;
+    let app = app().await;
+    let _billing = Billing::subscribe(&app, "").await;
+    let serving = app.serve_fast();
+    balances(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
     // What `cdc_activate` leaves in the database.
     let activate = "SET search_path = countersign; \
@@ -78,11 +74,11 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
                     INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch) \
                     SELECT 'connector', 'production', '{}', true, true, epoch FROM outbox_gate; \
                     CREATE TRIGGER cdc_production BEFORE INSERT ON outbox_event FOR EACH ROW EXECUTE FUNCTION cdc_stamp('1')";
-    sql(&scene, activate).await;
-    sql(&scene, &events(1, 2)).await;
-    reconcile(&scene).await;
+    sql(&app, activate).await;
+    sql(&app, &events(1, 2)).await;
+    reconcile(&app).await;
     assert_eq!(
-        billing_counts(&scene).await,
+        billing_counts(&app).await,
         "2 in transit, 0 undecidable, 0 missing"
     );
 
@@ -90,13 +86,13 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let deliver = "DELETE FROM countersign.outbox_cdc_pending; \
                    INSERT INTO countersign.inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
                    SELECT 'billing', 0, 'system', event_id, envelope_sha256 FROM countersign.outbox_event WHERE event_id = 'e-1'";
-    sql(&scene, deliver).await;
-    reconcile(&scene).await;
+    sql(&app, deliver).await;
+    reconcile(&app).await;
     assert_eq!(
-        billing_counts(&scene).await,
+        billing_counts(&app).await,
         "0 in transit, 1 undecidable, 0 missing"
     );
-    assert!(list(&scene, &[]).is_empty());
+    assert!(list(&app, &[]).is_empty());
 }
 
 /// A cluster on which the relay has no Read ACL.
@@ -122,50 +118,46 @@ impl TopicDescriber for Denied {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
-    let scene = scene().await;
-    reconcile(&scene).await;
+    let app = app().await;
+    reconcile(&app).await;
     let restart = "UPDATE countersign.outbox_account SET server = 'another'";
-    sql(&scene, restart).await;
-    reconcile(&scene).await;
+    sql(&app, restart).await;
+    reconcile(&app).await;
     let verifier = Verifier {
-        queue: Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1)),
+        queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
         topics: Arc::new(Denied),
     };
     verifier.attempt(None).await.unwrap();
-    reconcile(&scene).await;
-    let (exit, shown) = status(&scene);
+    reconcile(&app).await;
+    let (exit, shown) = status(&app);
     let account = &shown["accounts"][0];
     assert_eq!(
         (exit, account["state"].as_str()),
         (Some(0), Some("NOT_CHECKED"))
     );
     assert!(
-        account["notChecked"][0].to_string().contains(&scene.topic),
+        account["notChecked"][0].to_string().contains(&app.topic),
         "{shown}"
     );
 
     let age = "UPDATE countersign.outbox_verification SET lease_until = lease_until - interval '1 minute'";
     for change in [age, "DELETE FROM countersign.outbox_verification"] {
-        sql(&scene, change).await;
-        reconcile(&scene).await;
-        let states = texts(&scene, "SELECT state FROM countersign.outbox_verification");
+        sql(&app, change).await;
+        reconcile(&app).await;
+        let states = texts(&app, "SELECT state FROM countersign.outbox_verification");
         assert_eq!(states.await, ["PENDING"], "{change}");
     }
 
     // What a process leaves that is killed during a run.
     let killed = "UPDATE countersign.outbox_verification \
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
-    sql(&scene, killed).await;
-    let _serving = scene.serve_fast();
-    let verified = rows(
-        &scene,
-        "outbox_account WHERE topic_checked_at IS NOT NULL",
-        1,
-    );
+    sql(&app, killed).await;
+    let _serving = app.serve_fast();
+    let verified = rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
     tokio::time::timeout(Duration::from_secs(80), verified)
         .await
         .unwrap();
-    balances(&scene, 1).await;
+    balances(&app, 1).await;
 }
 
 /// Signals the verifier's first pause.
@@ -181,10 +173,10 @@ impl application_core::clock::Timer for FirstPause {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_forty_verifications_without_a_pause() {
-    let scene = Scene::ready().await;
-    sql(&scene, "SELECT countersign.request_verification('d-' || n, 't-' || n, 0, NULL) FROM generate_series(1, 40) AS n").await;
+    let app = TestApp::ready().await;
+    sql(&app, "SELECT countersign.request_verification('d-' || n, 't-' || n, 0, NULL) FROM generate_series(1, 40) AS n").await;
     let verifier = Verifier {
-        queue: Arc::new(PostgresStore::new(scene.url.parse().unwrap(), 1)),
+        queue: Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1)),
         topics: Arc::new(Denied),
     };
     let timer = FirstPause(tokio::sync::Notify::new());
@@ -193,5 +185,5 @@ async fn attempts_forty_verifications_without_a_pause() {
         () = timer.0.notified() => {}
     }
     let attempted = "SELECT count(*)::text FROM countersign.outbox_verification WHERE attempts = 1";
-    assert_eq!(texts(&scene, attempted).await, ["40"]);
+    assert_eq!(texts(&app, attempted).await, ["40"]);
 }

@@ -9,31 +9,31 @@ mod topic;
 mod verdicts;
 
 use super::verify::use_least_privilege;
+use crate::app::{TestApp, eventually, get};
 use crate::inbox::topics::fixture::{Billing, REASON, audited, operate, recreate, rows, texts};
 use crate::operator::actions::door;
 use crate::relay::scale::look;
-use crate::scene::{Scene, eventually, get};
 use crate::wire::{sql, wait_for};
 use serde_json::Value;
 use sqlx::{Executor as _, PgConnection};
 use std::collections::BTreeSet;
 
 /// A published destination with one partition. The product runs with its documented roles.
-async fn scene() -> Scene {
-    let scene = Scene::migrated().await;
-    recreate(&scene, 1).await;
-    scene.prepare();
-    use_least_privilege(&scene).await;
-    scene
+async fn app() -> TestApp {
+    let app = TestApp::migrated().await;
+    recreate(&app, 1).await;
+    app.prepare();
+    use_least_privilege(&app).await;
+    app
 }
 
 /// Moves the destination to a new topic, and returns its name.
-async fn move_topic(scene: &Scene) -> String {
-    let topic = format!("{}.new", scene.topic);
-    scene.create_topic(&topic, 1).await;
+async fn move_topic(app: &TestApp) -> String {
+    let topic = format!("{}.new", app.topic);
+    app.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");
-    scene.edit(&setting(&scene.topic), &setting(&topic));
-    scene.run(&["contracts", "publish"]);
+    app.edit(&setting(&app.topic), &setting(&topic));
+    app.run(&["contracts", "publish"]);
     topic
 }
 
@@ -47,14 +47,14 @@ fn events(first: u32, last: u32) -> String {
 }
 
 /// Appends one event and deletes its queue row in the same transaction.
-async fn append_and_dequeue(scene: &Scene, number: u32) {
+async fn append_and_dequeue(app: &TestApp, number: u32) {
     let delete = "DELETE FROM countersign.outbox_waiting WHERE position = currval('countersign.outbox_position')";
-    sql(scene, &format!("{}; {delete}", events(number, number))).await;
+    sql(app, &format!("{}; {delete}", events(number, number))).await;
 }
 
 /// Leaves a transaction open that has appended this event. The watermark cannot pass it.
-async fn open_writer(scene: &Scene, number: u32) -> PgConnection {
-    let mut writer = scene.connect().await;
+async fn open_writer(app: &TestApp, number: u32) -> PgConnection {
+    let mut writer = app.connect().await;
     let begin = sqlx::AssertSqlSafe(format!("BEGIN; {}", events(number, number)));
     writer.execute(begin).await.unwrap();
     writer
@@ -67,17 +67,17 @@ fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
         .collect()
 }
 
-fn list(scene: &Scene, options: &[&str]) -> Vec<Value> {
-    let list = scene.run(&[&["--json", "reconciliation", "list"], options].concat());
+fn list(app: &TestApp, options: &[&str]) -> Vec<Value> {
+    let list = app.run(&[&["--json", "reconciliation", "list"], options].concat());
     list.lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect()
 }
 
 /// Waits until exactly these events are listed with this kind.
-async fn lists(scene: &Scene, kind: &str, wanted: &BTreeSet<String>) {
+async fn lists(app: &TestApp, kind: &str, wanted: &BTreeSet<String>) {
     eventually(&format!("{kind} lists {wanted:?}"), async || {
-        let listed = list(scene, &["--kind", kind]);
+        let listed = list(app, &["--kind", kind]);
         let listed = listed
             .iter()
             .map(|one| one["eventId"].as_str().unwrap().to_owned());
@@ -86,8 +86,8 @@ async fn lists(scene: &Scene, kind: &str, wanted: &BTreeSet<String>) {
     .await;
 }
 
-fn status(scene: &Scene) -> (Option<i32>, Value) {
-    let output = scene.output(&["--json", "reconciliation", "status"]);
+fn status(app: &TestApp) -> (Option<i32>, Value) {
+    let output = app.output(&["--json", "reconciliation", "status"]);
     (
         output.status.code(),
         serde_json::from_slice(&output.stdout).unwrap(),
@@ -95,9 +95,9 @@ fn status(scene: &Scene) -> (Option<i32>, Value) {
 }
 
 /// Waits until this many accounts have a verdict for every event, and nothing is missing.
-async fn balances(scene: &Scene, accounts: usize) {
+async fn balances(app: &TestApp, accounts: usize) {
     eventually("the accounts balance", async || {
-        let (exit, status) = status(scene);
+        let (exit, status) = status(app);
         let all = status["accounts"].as_array()?;
         let settled = |one: &Value| one["state"] == "CHECKED" && one["inTransit"] == 0;
         (exit == Some(0) && all.len() == accounts && all.iter().all(settled)).then_some(())
@@ -106,9 +106,9 @@ async fn balances(scene: &Scene, accounts: usize) {
 }
 
 /// Waits until `describe` fails with this finding, or succeeds if there is none.
-async fn describes(scene: &Scene, finding: Option<&str>) {
+async fn describes(app: &TestApp, finding: Option<&str>) {
     eventually(&format!("describe shows {finding:?}"), async || {
-        let output = scene.output(&["describe"]);
+        let output = app.output(&["describe"]);
         let text = String::from_utf8(output.stdout).unwrap();
         let shown = match finding {
             Some(code) => {
@@ -125,16 +125,16 @@ async fn describes(scene: &Scene, finding: Option<&str>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_and_repairs_a_deleted_queue_row() {
-    let scene = scene().await;
-    let billing = Billing::subscribe(&scene, "").await;
-    sql(&scene, &events(1, 2)).await;
-    append_and_dequeue(&scene, 3).await;
-    let metrics = crate::health::watch(&scene);
-    let serving = scene.serve_fast();
-    lists(&scene, "NOT_PUBLISHED", &ids([3])).await;
-    describes(&scene, Some("EVENTS_MISSING")).await;
-    assert_eq!(status(&scene).0, Some(7));
-    assert_eq!(list(&scene, &[]).len(), 1);
+    let app = app().await;
+    let billing = Billing::subscribe(&app, "").await;
+    sql(&app, &events(1, 2)).await;
+    append_and_dequeue(&app, 3).await;
+    let metrics = crate::health::watch(&app);
+    let serving = app.serve_fast();
+    lists(&app, "NOT_PUBLISHED", &ids([3])).await;
+    describes(&app, Some("EVENTS_MISSING")).await;
+    assert_eq!(status(&app).0, Some(7));
+    assert_eq!(list(&app, &[]).len(), 1);
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
     eventually(gauge, async || {
         get(&metrics, "/metrics")?.contains(gauge).then_some(())
@@ -145,7 +145,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
         assert!(page.contains(part), "{page}");
     }
 
-    let mut repair = scene.command(&["--json", "reconciliation", "repair"]);
+    let mut repair = app.command(&["--json", "reconciliation", "repair"]);
     let repaired = repair
         .args(REASON)
         .envs(door(&serving).await)
@@ -153,115 +153,112 @@ async fn reports_and_repairs_a_deleted_queue_row() {
         .unwrap();
     assert!(repaired.status.success(), "{repaired:?}");
     billing.receives(3).await;
-    balances(&scene, 2).await;
-    describes(&scene, None).await;
-    assert_eq!(
-        audited(&scene, "repair_missing_events").await[0]["resent"],
-        1
-    );
-    let again = scene.output(&[&["reconciliation", "repair"][..], &REASON].concat());
+    balances(&app, 2).await;
+    describes(&app, None).await;
+    assert_eq!(audited(&app, "repair_missing_events").await[0]["resent"], 1);
+    let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
     assert_eq!(again.status.code(), Some(10));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
-    let scene = scene().await;
-    append_and_dequeue(&scene, 1).await;
-    let serving = scene.serve_fast();
-    lists(&scene, "NOT_PUBLISHED", &ids([1])).await;
-    let _writer = open_writer(&scene, 99).await;
-    sql(&scene, &events(2, 4)).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    let app = app().await;
+    append_and_dequeue(&app, 1).await;
+    let serving = app.serve_fast();
+    lists(&app, "NOT_PUBLISHED", &ids([1])).await;
+    let _writer = open_writer(&app, 99).await;
+    sql(&app, &events(2, 4)).await;
+    rows(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
     let retention = "SELECT countersign.remove_old('0 s', 100)::text";
-    assert_eq!(texts(&scene, retention).await, ["3"]);
-    let account = status(&scene).1["accounts"][0].clone();
+    assert_eq!(texts(&app, retention).await, ["3"]);
+    let account = status(&app).1["accounts"][0].clone();
     assert_eq!(account["missing"], 1);
     assert_eq!(
         account["notChecked"][0],
         "events that retention deleted first: 3"
     );
 
-    operate(&scene, "reconciliation acknowledge --event e-1");
-    assert_eq!(status(&scene).0, Some(0));
-    assert_eq!(list(&scene, &["--acknowledged"])[0]["eventId"], "e-1");
+    operate(&app, "reconciliation acknowledge --event e-1");
+    assert_eq!(status(&app).0, Some(0));
+    assert_eq!(list(&app, &["--acknowledged"])[0]["eventId"], "e-1");
     assert_eq!(
-        audited(&scene, "acknowledge_discrepancies").await[0]["eventIds"][0],
+        audited(&app, "acknowledge_discrepancies").await[0]["eventIds"][0],
         "e-1"
     );
-    assert_eq!(texts(&scene, retention).await, ["1"]);
+    assert_eq!(texts(&app, retention).await, ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
-    let scene = scene().await;
+    let app = app().await;
     let age = "SET session_replication_role = replica; \
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
-    sql(&scene, &events(1, 1)).await;
+    sql(&app, &events(1, 1)).await;
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
-    sql(&scene, fill).await;
-    assert!(texts(&scene, stalls).await.is_empty());
-    sql(&scene, age).await;
-    assert_eq!(texts(&scene, stalls).await, ["FULL"]);
-    sql(&scene, "DELETE FROM countersign.outbox_account").await;
+    sql(&app, fill).await;
+    assert!(texts(&app, stalls).await.is_empty());
+    sql(&app, age).await;
+    assert_eq!(texts(&app, stalls).await, ["FULL"]);
+    sql(&app, "DELETE FROM countersign.outbox_account").await;
 
-    let billing = Billing::subscribe(&scene, "").await;
-    let serving = scene.serve_fast();
+    let billing = Billing::subscribe(&app, "").await;
+    let serving = app.serve_fast();
     billing.receives(1).await;
-    balances(&scene, 2).await;
+    balances(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
-    let topic = format!("{}.new", scene.topic);
-    scene.create_topic(&topic, 1).await;
+    let topic = format!("{}.new", app.topic);
+    app.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");
-    scene.edit(&setting(&scene.topic), &setting(&topic));
-    scene.run(&["contracts", "publish"]);
-    sql(&scene, &events(2, 2)).await;
-    sql(&scene, age).await;
+    app.edit(&setting(&app.topic), &setting(&topic));
+    app.run(&["contracts", "publish"]);
+    sql(&app, &events(2, 2)).await;
+    sql(&app, age).await;
     // The subscription stays on the old topic while no process has it.
-    scene.edit("[subscriptions.billing]", "[subscriptions.other]");
-    let serving = scene.serve_fast();
-    describes(&scene, Some("RECONCILIATION_STALLED")).await;
-    assert_eq!(texts(&scene, stalls).await, ["OLD_TOPIC"]);
+    app.edit("[subscriptions.billing]", "[subscriptions.other]");
+    let serving = app.serve_fast();
+    describes(&app, Some("RECONCILIATION_STALLED")).await;
+    assert_eq!(texts(&app, stalls).await, ["OLD_TOPIC"]);
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("[subscriptions.other]", "[subscriptions.billing]");
-    let _serving = scene.serve_fast();
+    app.edit("[subscriptions.other]", "[subscriptions.billing]");
+    let _serving = app.serve_fast();
     eventually("the stall ends", async || {
-        texts(&scene, stalls).await.is_empty().then_some(())
+        texts(&app, stalls).await.is_empty().then_some(())
     })
     .await;
 }
 
 mod soak {
-    use super::{Billing, describes, events, ids, lists, open_writer, scene, sql, wait_for};
+    use super::{Billing, app, describes, events, ids, lists, open_writer, sql, wait_for};
     use sqlx::Executor as _;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn reports_deleted_rows_within_two_minutes_at_default_intervals() {
-        let scene = scene().await;
-        let _billing = Billing::subscribe(&scene, "").await;
-        let mut writer = open_writer(&scene, 1).await;
-        let _serving = scene.serve();
-        sql(&scene, &events(2, 4)).await;
+        let app = app().await;
+        let _billing = Billing::subscribe(&app, "").await;
+        let mut writer = open_writer(&app, 1).await;
+        let _serving = app.serve();
+        sql(&app, &events(2, 4)).await;
         wait_for(
-            &scene,
+            &app,
             "(SELECT count(*) = 3 FROM countersign.inbox_consumption)",
         )
         .await;
         sql(
-            &scene,
+            &app,
             "DELETE FROM countersign.inbox_consumption WHERE event_id = 'e-3'",
         )
         .await;
-        super::append_and_dequeue(&scene, 5).await;
+        super::append_and_dequeue(&app, 5).await;
         writer.execute("COMMIT").await.unwrap();
         let reported = async {
-            lists(&scene, "NOT_CONSUMED", &ids([3])).await;
-            lists(&scene, "NOT_PUBLISHED", &ids([5])).await;
-            describes(&scene, Some("EVENTS_MISSING")).await;
+            lists(&app, "NOT_CONSUMED", &ids([3])).await;
+            lists(&app, "NOT_PUBLISHED", &ids([5])).await;
+            describes(&app, Some("EVENTS_MISSING")).await;
         };
         tokio::time::timeout(std::time::Duration::from_mins(2), reported)
             .await

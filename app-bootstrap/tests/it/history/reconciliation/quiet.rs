@@ -1,184 +1,174 @@
 //! Situations in which an event is rightly absent from an inbox, and must raise no alarm.
 
 use super::subscriptions::{fall_behind, move_offset};
-use super::{balances, events, move_topic, open_writer, scene, status};
+use super::{app, balances, events, move_topic, open_writer, status};
+use crate::app::{TestApp, eventually};
 use crate::history::erasure::erase;
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
-use crate::scene::{Scene, eventually};
 use crate::wire::{add_contract, append, sql, wait_for};
 use sqlx::Executor as _;
 use testkit::snapshot::Snapshot;
 
 /// Logs every discrepancy, so that one that ends by itself is noticed too.
-async fn log_alarms(scene: &Scene) {
+async fn log_alarms(app: &TestApp) {
     let log = "CREATE TABLE public.alarm (text text); \
                CREATE FUNCTION public.alarm() RETURNS trigger LANGUAGE plpgsql AS \
                    'BEGIN INSERT INTO public.alarm VALUES (new::text); RETURN NULL; END'; \
                CREATE TRIGGER alarm AFTER INSERT ON countersign.outbox_discrepancy FOR EACH ROW EXECUTE FUNCTION public.alarm()";
-    sql(scene, log).await;
+    sql(app, log).await;
 }
 
-async fn assert_no_alarm(scene: &Scene) {
-    assert_eq!(texts(scene, "TABLE public.alarm").await, [""; 0]);
+async fn assert_no_alarm(app: &TestApp) {
+    assert_eq!(texts(app, "TABLE public.alarm").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processes() {
-    let scene = scene().await;
-    log_alarms(&scene).await;
-    let letters = format!("{}.dead", scene.topic);
-    scene.create_topic(&letters, 1).await;
-    let billing = Billing::subscribe(&scene, &format!("dead-letter-topic = \"{letters}\"")).await;
+    let app = app().await;
+    log_alarms(&app).await;
+    let letters = format!("{}.dead", app.topic);
+    app.create_topic(&letters, 1).await;
+    let billing = Billing::subscribe(&app, &format!("dead-letter-topic = \"{letters}\"")).await;
     billing.respond(|event| if event["eventId"] == "e-2" { 422 } else { 200 });
-    let mut writer = open_writer(&scene, 1).await;
-    let _serving = [scene.serve_fast(), scene.serve_fast()];
-    sql(&scene, &events(2, 3)).await;
+    let mut writer = open_writer(&app, 1).await;
+    let _serving = [app.serve_fast(), app.serve_fast()];
+    sql(&app, &events(2, 3)).await;
     sql(
-        &scene,
+        &app,
         &events(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"),
     )
     .await;
     billing.receives(3).await;
-    rows(&scene, "inbox_dead_letter", 1).await;
+    rows(&app, "inbox_dead_letter", 1).await;
     wait_for(
-        &scene,
+        &app,
         "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
     )
     .await;
-    assert_eq!(status(&scene).1["accounts"][0]["state"], "CHECKING");
+    assert_eq!(status(&app).1["accounts"][0]["state"], "CHECKING");
 
     writer.execute("COMMIT").await.unwrap();
     billing.receives(4).await;
-    balances(&scene, 2).await;
-    assert_no_alarm(&scene).await;
+    balances(&app, 2).await;
+    assert_no_alarm(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_a_late_start_and_a_widened_filter() {
-    let scene = scene().await;
-    log_alarms(&scene).await;
-    add_contract(&scene, "shop.order.paid", "");
-    scene.run(&["contracts", "publish"]);
-    let billing = Billing::subscribe(&scene, "").await;
+    let app = app().await;
+    log_alarms(&app).await;
+    add_contract(&app, "shop.order.paid", "");
+    app.run(&["contracts", "publish"]);
+    let billing = Billing::subscribe(&app, "").await;
     // Nothing is examined before the filter has changed.
-    let mut writer = open_writer(&scene, 99).await;
-    sql(&scene, &events(1, 3)).await;
-    let _relay = scene.serve_profile(RELAY_ONLY);
-    rows(&scene, "outbox_waiting", 0).await;
+    let mut writer = open_writer(&app, 99).await;
+    sql(&app, &events(1, 3)).await;
+    let _relay = app.serve_profile(RELAY_ONLY);
+    rows(&app, "outbox_waiting", 0).await;
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
-    move_offset(&scene, &texts(&scene, group).await[0], 3).await;
+    move_offset(&app, &texts(&app, group).await[0], 3).await;
 
-    append(&scene, "shop.order.paid", "filtered", "a", "{}").await;
-    sql(&scene, &events(4, 4)).await;
-    let serving = scene.serve_fast();
-    rows(&scene, "inbox_partition WHERE next_offset = 5", 1).await;
+    append(&app, "shop.order.paid", "filtered", "a", "{}").await;
+    sql(&app, &events(4, 4)).await;
+    let serving = app.serve_fast();
+    rows(&app, "inbox_partition WHERE next_offset = 5", 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    scene.edit(
+    app.edit(
         "contracts = [\"shop.order.placed\"]",
         "contracts = [\"shop.order.placed\", \"shop.order.paid\"]",
     );
-    let _serving = scene.serve_fast();
-    append(&scene, "shop.order.paid", "accepted", "a", "{}").await;
+    let _serving = app.serve_fast();
+    append(&app, "shop.order.paid", "accepted", "a", "{}").await;
     billing.receives(2).await;
 
     writer.execute("ROLLBACK").await.unwrap();
-    balances(&scene, 2).await;
-    assert_no_alarm(&scene).await;
-    rows(&scene, "inbox_filter", 2).await;
+    balances(&app, 2).await;
+    assert_no_alarm(&app).await;
+    rows(&app, "inbox_filter", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
-    let scene = scene().await;
-    log_alarms(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    sql(&scene, &events(1, 3)).await;
-    let serving = scene.serve_fast();
-    balances(&scene, 2).await;
-    erase(&scene, "--aggregate order-2").await;
+    let app = app().await;
+    log_alarms(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    sql(&app, &events(1, 3)).await;
+    let serving = app.serve_fast();
+    balances(&app, 2).await;
+    erase(&app, "--aggregate order-2").await;
     assert_eq!(serving.stop().await, Some(0));
-    sql(&scene, &events(4, 5)).await;
-    let backup = Snapshot::take(&scene.topic).await;
-    let serving = scene.serve_fast();
-    balances(&scene, 2).await;
+    sql(&app, &events(4, 5)).await;
+    let backup = Snapshot::take(&app.topic).await;
+    let serving = app.serve_fast();
+    balances(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // The topic now has the erased event, and two events that the restored database will send again.
     backup.restore().await;
-    let _serving = scene.serve_fast();
-    rows(
-        &scene,
-        "outbox_account WHERE topic_checked_at IS NOT NULL",
-        1,
-    )
-    .await;
-    balances(&scene, 2).await;
+    let _serving = app.serve_fast();
+    rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
+    balances(&app, 2).await;
     billing.receives(5).await;
-    assert_no_alarm(&scene).await;
+    assert_no_alarm(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_back() {
-    let scene = scene().await;
-    log_alarms(&scene).await;
-    let billing = fall_behind(&scene).await;
+    let app = app().await;
+    log_alarms(&app).await;
+    let billing = fall_behind(&app).await;
     let ahead = "SET search_path = countersign; \
                  UPDATE outbox_event SET created_at = created_at + interval '10 minutes'; \
                  UPDATE outbox_window SET written_at = written_at + interval '10 minutes'; \
                  UPDATE outbox_topic SET first_seen_at = first_seen_at + interval '10 minutes', \
                                          last_seen_at = last_seen_at + interval '10 minutes'";
-    sql(&scene, ahead).await;
-    move_topic(&scene).await;
-    sql(&scene, &events(11, 12)).await;
-    let _serving = scene.serve_fast();
+    sql(&app, ahead).await;
+    move_topic(&app).await;
+    sql(&app, &events(11, 12)).await;
+    let _serving = app.serve_fast();
     billing.receives(12).await;
-    rows(
-        &scene,
-        "outbox_account WHERE topic_checked_at IS NOT NULL",
-        1,
-    )
-    .await;
-    balances(&scene, 2).await;
-    assert_no_alarm(&scene).await;
+    rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
+    balances(&app, 2).await;
+    assert_no_alarm(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn owes_a_new_subscription_nothing_from_before_a_move() {
-    let scene = scene().await;
-    log_alarms(&scene).await;
-    sql(&scene, &events(1, 3)).await;
-    let serving = scene.serve_fast();
-    balances(&scene, 1).await;
+    let app = app().await;
+    log_alarms(&app).await;
+    sql(&app, &events(1, 3)).await;
+    let serving = app.serve_fast();
+    balances(&app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
     // The events were sent after the old topic's last sighting, so their times fit either topic.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
-    sql(&scene, unseen).await;
-    move_topic(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    sql(&scene, &events(4, 8)).await;
-    let _serving = scene.serve_fast();
+    sql(&app, unseen).await;
+    move_topic(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    sql(&app, &events(4, 8)).await;
+    let _serving = app.serve_fast();
     billing.receives(5).await;
-    balances(&scene, 2).await;
-    assert_no_alarm(&scene).await;
+    balances(&app, 2).await;
+    assert_no_alarm(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_subscriptions_that_cannot_be_checked() {
-    let scene = scene().await;
-    let topic = &scene.topic;
+    let app = app().await;
+    let topic = &app.topic;
     // What a consumer of an earlier release, and one of another outbox, leave in the database.
     let attach = format!(
         "INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) \
          VALUES ('released', '{topic}', 'a'), ('foreign', 'elsewhere', 'b')"
     );
-    sql(&scene, &attach).await;
-    sql(&scene, &events(1, 1)).await;
-    let _serving = scene.serve_fast();
+    sql(&app, &attach).await;
+    sql(&app, &events(1, 1)).await;
+    let _serving = app.serve_fast();
     eventually("the publication is checked", async || {
-        (status(&scene).1["accounts"][0]["state"] == "CHECKED").then_some(())
+        (status(&app).1["accounts"][0]["state"] == "CHECKED").then_some(())
     })
     .await;
-    let text = scene.run(&["reconciliation", "status"]);
+    let text = app.run(&["reconciliation", "status"]);
     for line in [
         "NOT_CHECKED    shop-events -> released\n  not checked: its consumer has not recorded its contracts",
         "NOT_CHECKED    foreign\n  not checked: its topic is not a destination of this outbox",
@@ -189,12 +179,12 @@ async fn shows_subscriptions_that_cannot_be_checked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
-    let scene = Scene::new().await;
-    scene.prepare();
-    let serving = scene.serve_fast();
-    scene.append(0..1).await;
-    rows(&scene, "outbox_waiting", 0).await;
-    rows(&scene, "outbox_topic", 1).await;
+    let app = TestApp::new().await;
+    app.prepare();
+    let serving = app.serve_fast();
+    app.append(0..1).await;
+    rows(&app, "outbox_waiting", 0).await;
+    rows(&app, "outbox_topic", 1).await;
     serving.stop().await;
     // The event got offset 0 between the last sighting of the old topic and the first of the new one. In the old one, that
     // offset was read while the subscription still had the contract.
@@ -208,15 +198,15 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
         SELECT consumer_id, topic, number, id, ARRAY[contract], array_fill(first, '{6}'), until::bigint[], 1, 2
           FROM inbox_subscription, (VALUES (1, 'old', 'shop.order.placed', 0, '{9,9,9,9,9,9}'), (2, 'old', 'other', 9, NULL),
                                            (3, 'new', 'other', 0, NULL)) AS f (number, id, contract, first, until)";
-    sql(&scene, history).await;
+    sql(&app, history).await;
     let verdicts = "SELECT verdict FROM countersign.judge_consumption('shop-events', 'billing', false,
                                                                      ARRAY(SELECT position FROM countersign.outbox_event))";
-    assert_eq!(texts(&scene, verdicts).await, [""; 0]);
+    assert_eq!(texts(&app, verdicts).await, [""; 0]);
 
     texts(
-        &scene,
+        &app,
         "UPDATE countersign.inbox_filter SET contracts = '{shop.order.placed}' WHERE number = 2",
     )
     .await;
-    assert_eq!(texts(&scene, verdicts).await, ["MISSING"]);
+    assert_eq!(texts(&app, verdicts).await, ["MISSING"]);
 }

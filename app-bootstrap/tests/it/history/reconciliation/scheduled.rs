@@ -1,6 +1,6 @@
 //! Scheduled events that a restore revives.
 
-use super::{list, lists, scene};
+use super::{app, list, lists};
 use crate::inbox::topics::fixture::{rows, texts};
 use crate::wire::{PAYLOAD, sql, wait_for};
 use std::collections::BTreeSet;
@@ -8,10 +8,10 @@ use testkit::snapshot::Snapshot;
 
 /// After the backup, `same` is sent unchanged, while `id` and the event of a key are brought forward.
 async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
-    let scene = scene().await;
-    let topic = format!("topic = \"{}\"", scene.topic);
-    scene.edit(&topic, &format!("{topic}\nformat = \"{format}\""));
-    scene.run(&["contracts", "publish"]);
+    let app = app().await;
+    let topic = format!("topic = \"{}\"", app.topic);
+    app.edit(&topic, &format!("{topic}\nformat = \"{format}\""));
+    app.run(&["contracts", "publish"]);
     let event = format!(r#"'shop.order.placed', 'a","time":"', '{PAYLOAD}'"#);
     let schedule = |time| {
         format!(
@@ -21,40 +21,40 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     };
     // A reconciliation step notes the database's files, by which it later recognizes the restore.
     sql(
-        &scene,
+        &app,
         "SELECT countersign.reconcile('shop-events', false, 10)",
     )
     .await;
-    sql(&scene, &schedule("now() + interval '1 hour'")).await;
+    sql(&app, &schedule("now() + interval '1 hour'")).await;
     sql(
-        &scene,
+        &app,
         &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')"),
     )
     .await;
-    let backup = Snapshot::take(&scene.topic).await;
+    let backup = Snapshot::take(&app.topic).await;
 
-    sql(&scene, &schedule("now()")).await;
-    let serving = scene.serve_fast();
-    rows(&scene, "outbox_event", 3).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    sql(&app, &schedule("now()")).await;
+    let serving = app.serve_fast();
+    rows(&app, "outbox_event", 3).await;
+    rows(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
     let lost = "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'same'";
-    let lost = BTreeSet::from_iter(texts(&scene, lost).await);
+    let lost = BTreeSet::from_iter(texts(&app, lost).await);
 
     backup.restore().await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "UNEXPLAINED", &lost).await;
+    let _serving = app.serve_fast();
+    lists(&app, "UNEXPLAINED", &lost).await;
 
     // Sending the revived event does not explain the record that has its id.
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()",
     )
     .await;
-    rows(&scene, "outbox_event", 3).await;
+    rows(&app, "outbox_event", 3).await;
     let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
-    wait_for(&scene, checked).await;
-    assert_eq!(list(&scene, &[]).len(), lost.len());
+    wait_for(&app, checked).await;
+    assert_eq!(list(&app, &[]).len(), lost.len());
 }
 
 macro_rules! formats {

@@ -1,130 +1,127 @@
 //! A deletion that a topic's settings explained stays explained after they change.
 
 use super::verdicts::{VERIFY, age, delete_before, deliver};
-use super::{events, ids, lists, scene};
+use super::{app, events, ids, lists};
+use crate::app::TestApp;
 use crate::inbox::topics::fixture::{recreate, texts};
-use crate::scene::Scene;
 use crate::wire::{alter_topic, configure, sql};
 use serde_json::json;
 use testkit::kafka::gateway::{DESCRIBE_CONFIGS, Gateway, replace};
-use testkit::service::jetstream::StreamScene;
+use testkit::service::jetstream::JetStreamApp;
 
 const MONTH: [(&str, &str); 1] = [("retention.ms", "2592000000")];
 
 #[track_caller]
-fn assert_verifies(scene: &Scene, counts: &[&str]) {
-    let report = String::from_utf8(scene.output(&VERIFY).stdout).unwrap();
+fn assert_verifies(app: &TestApp, counts: &[&str]) {
+    let report = String::from_utf8(app.output(&VERIFY).stdout).unwrap();
     assert!(
         counts.iter().all(|count| report.contains(count)),
         "{report}"
     );
 }
 
-async fn assert_no_verification(scene: &Scene) {
-    let reports = texts(
-        scene,
-        "SELECT report_id FROM countersign.outbox_verification",
-    );
+async fn assert_no_verification(app: &TestApp) {
+    let reports = texts(app, "SELECT report_id FROM countersign.outbox_verification");
     assert_eq!(reports.await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_retention_applies_only_to_later_deletions() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 30)).await;
-    age(&scene, "8 days").await;
+    let app = app().await;
+    deliver(&app, &events(1, 30)).await;
+    age(&app, "8 days").await;
     // No check runs between the deletion and the change.
-    delete_before(&scene, 25).await;
-    alter_topic(&scene, &MONTH).await;
+    delete_before(&app, 25).await;
+    alter_topic(&app, &MONTH).await;
     assert_verifies(
-        &scene,
+        &app,
         &[" 5  found", " 25  deleted by the topic's retention"],
     );
-    sql(&scene, "DELETE FROM countersign.outbox_verification").await;
-    deliver(&scene, &events(31, 32)).await;
-    assert_no_verification(&scene).await;
+    sql(&app, "DELETE FROM countersign.outbox_verification").await;
+    deliver(&app, &events(31, 32)).await;
+    assert_no_verification(&app).await;
 
-    delete_before(&scene, 28).await;
-    let serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(26..=28)).await;
+    delete_before(&app, 28).await;
+    let serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(26..=28)).await;
     drop(serving);
-    recreate(&scene, 1).await;
-    alter_topic(&scene, &MONTH).await;
+    recreate(&app, 1).await;
+    alter_topic(&app, &MONTH).await;
     assert_verifies(
-        &scene,
+        &app,
         &[" 7  missing", " 25  deleted by the topic's retention"],
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_declared_retention_explains_expired_records_and_no_others() {
-    let scene = scene().await;
-    let gateway = Gateway::to(&scene.brokers).await;
+    let app = app().await;
+    let gateway = Gateway::to(&app.brokers).await;
     gateway.edit(|key, response| {
         if key == DESCRIBE_CONFIGS {
             replace(response, b"retention.ms", b"retention.xx");
         }
     });
-    scene.edit(&scene.brokers, &gateway.address.to_string());
-    configure(&scene, "declared.retention.ms = 604800000");
-    deliver(&scene, &events(1, 10)).await;
-    age(&scene, "8 days").await;
-    delete_before(&scene, 10).await;
-    deliver(&scene, &events(11, 15)).await;
-    assert_no_verification(&scene).await;
+    app.edit(&app.brokers, &gateway.address.to_string());
+    configure(&app, "declared.retention.ms = 604800000");
+    deliver(&app, &events(1, 10)).await;
+    age(&app, "8 days").await;
+    delete_before(&app, 10).await;
+    deliver(&app, &events(11, 15)).await;
+    assert_no_verification(&app).await;
     assert_verifies(
-        &scene,
+        &app,
         &[" 5  found", " 10  deleted by the topic's retention"],
     );
 
-    delete_before(&scene, 12).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(11..=12)).await;
+    delete_before(&app, 12).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(11..=12)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
-    let scene = scene().await;
-    alter_topic(&scene, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
-    let preflight = scene.run(&["preflight"]);
+    let app = app().await;
+    alter_topic(&app, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
+    let preflight = app.run(&["preflight"]);
     assert!(!preflight.contains("retention.ms"), "{preflight}");
-    sql(&scene, &events(1, 5)).await;
-    let serving = scene.serve_fast();
-    super::balances(&scene, 1).await;
+    sql(&app, &events(1, 5)).await;
+    let serving = app.serve_fast();
+    super::balances(&app, 1).await;
     drop(serving);
-    age(&scene, "8 days").await;
+    age(&app, "8 days").await;
     // Kafka deletes records on request only under a policy with `delete`.
-    alter_topic(&scene, &[]).await;
-    delete_before(&scene, 2).await;
-    alter_topic(&scene, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
-    assert_verifies(&scene, &[" 3  found", " 2  missing"]);
+    alter_topic(&app, &[]).await;
+    delete_before(&app, 2).await;
+    alter_topic(&app, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
+    assert_verifies(&app, &[" 3  found", " 2  missing"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
-    let scene = scene().await;
-    configure(&scene, "compaction = \"allowed\"");
+    let app = app().await;
+    configure(&app, "compaction = \"allowed\"");
     let policy = ("cleanup.policy", "compact,delete");
-    alter_topic(&scene, &[policy, ("retention.bytes", "2147483648")]).await;
+    alter_topic(&app, &[policy, ("retention.bytes", "2147483648")]).await;
     // e-9 and e-10 share a key.
     deliver(
-        &scene,
+        &app,
         &events(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"),
     )
     .await;
-    delete_before(&scene, 4).await;
+    delete_before(&app, 4).await;
     // Like compaction, this leaves an event without a record in the middle of the log.
     let compact = "UPDATE countersign.outbox_event SET event_id = 'x', envelope_sha256 = sha256('') WHERE event_id = 'e-9'";
-    sql(&scene, compact).await;
+    sql(&app, compact).await;
     alter_topic(
-        &scene,
+        &app,
         &[("cleanup.policy", "delete"), ("retention.bytes", "-1")],
     )
     .await;
-    deliver(&scene, &events(11, 12)).await;
-    assert_no_verification(&scene).await;
+    deliver(&app, &events(11, 12)).await;
+    assert_no_verification(&app).await;
     assert_verifies(
-        &scene,
+        &app,
         &[
             " 7  found",
             " 4  deleted by the topic's retention",
@@ -135,38 +132,38 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
-    let shop = StreamScene::ready(1).await;
-    let (scene, day) = (&shop.scene, 86_400_000_000_000_i64);
+    let shop = JetStreamApp::ready(1).await;
+    let (app, day) = (&shop.app, 86_400_000_000_000_i64);
     shop.stream().update(json!({ "max_age": 7 * day }));
-    deliver(scene, &events(1, 5)).await;
-    age(scene, "8 days").await;
+    deliver(app, &events(1, 5)).await;
+    age(app, "8 days").await;
     shop.stream().call("PURGE", json!({}));
     shop.stream()
         .update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
-    assert_verifies(scene, &[" 5  deleted by the topic's retention"]);
-    deliver(scene, &events(6, 20)).await;
+    assert_verifies(app, &[" 5  deleted by the topic's retention"]);
+    deliver(app, &events(6, 20)).await;
     shop.stream().update(json!({ "max_msgs": 20 }));
-    deliver(scene, &events(21, 22)).await;
+    deliver(app, &events(21, 22)).await;
     assert_verifies(
-        scene,
+        app,
         &[" 12  found", " 10  deleted by the topic's retention"],
     );
 
     shop.stream().call("PURGE", json!({ "keep": 2 }));
-    let _serving = scene.serve_fast();
-    lists(scene, "NOT_IN_TOPIC", &ids(11..=20)).await;
+    let _serving = app.serve_fast();
+    lists(app, "NOT_IN_TOPIC", &ids(11..=20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_from_before_the_upgrade_is_unknown() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 10)).await;
-    delete_before(&scene, 4).await;
+    let app = app().await;
+    deliver(&app, &events(1, 10)).await;
+    delete_before(&app, 4).await;
     let downgrade = "DROP TABLE IF EXISTS countersign.outbox_cleanup_rule; \
                      DELETE FROM countersign.migration WHERE description LIKE 'cleanup_rules'";
-    sql(&scene, downgrade).await;
-    scene.run(&["migrate", "--database", "secret://env/DATABASE_URL"]);
-    assert_verifies(&scene, &[" 6  found", " 4  unknown"]);
-    delete_before(&scene, 6).await;
-    assert_verifies(&scene, &[" 2  missing", " 4  unknown"]);
+    sql(&app, downgrade).await;
+    app.run(&["migrate", "--database", "secret://env/DATABASE_URL"]);
+    assert_verifies(&app, &[" 6  found", " 4  unknown"]);
+    delete_before(&app, 6).await;
+    assert_verifies(&app, &[" 2  missing", " 4  unknown"]);
 }

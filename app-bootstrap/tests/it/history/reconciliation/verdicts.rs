@@ -1,8 +1,8 @@
 //! Losses that must not pass as healthy, and changes that must not pass as losses.
 
-use super::{balances, events, ids, lists, move_topic, scene};
+use super::{app, balances, events, ids, lists, move_topic};
+use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
-use crate::scene::{LIMIT, Scene};
 use crate::status::shows;
 use crate::wire::{alter_topic, configure, read, sql, wait_for};
 use rdkafka::ClientConfig;
@@ -12,220 +12,216 @@ pub(super) const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop
 const VERIFIED: &str = "outbox_account WHERE topic_checked_at IS NOT NULL AND report_id IS NULL";
 
 /// Appends and delivers events, and stops the relay once it has seen the topic again.
-pub(super) async fn deliver(scene: &Scene, append: &str) {
-    sql(scene, append).await;
-    let serving = scene.serve_with("countersign.toml", &[(Scene::SHORT_INTERVALS.0, "300")]);
-    balances(scene, 1).await;
-    wait_for(scene, "EXISTS (SELECT FROM countersign.outbox_topic WHERE last_seen_tick > (SELECT max(tick) FROM countersign.outbox_window))").await;
-    wait_for(
-        scene,
-        "EXISTS (SELECT FROM countersign.outbox_cleanup_rule)",
-    )
-    .await;
+pub(super) async fn deliver(app: &TestApp, append: &str) {
+    sql(app, append).await;
+    let serving = app.serve_with("countersign.toml", &[(TestApp::SHORT_INTERVALS.0, "300")]);
+    balances(app, 1).await;
+    wait_for(app, "EXISTS (SELECT FROM countersign.outbox_topic WHERE last_seen_tick > (SELECT max(tick) FROM countersign.outbox_window))").await;
+    wait_for(app, "EXISTS (SELECT FROM countersign.outbox_cleanup_rule)").await;
     assert_eq!(serving.stop().await, Some(0));
 }
 
 /// Moves everything that has been delivered into the past.
-pub(super) async fn age(scene: &Scene, by: &str) {
+pub(super) async fn age(app: &TestApp, by: &str) {
     let age = format!(
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '{by}'; \
          UPDATE countersign.outbox_window SET written_at = written_at - interval '{by}'"
     );
-    sql(scene, &age).await;
+    sql(app, &age).await;
 }
 
 /// Moves the destination to a new topic with copies of those of the first `count` records, from 1, that `keeps` accepts.
-async fn move_to_mirror(scene: &mut Scene, count: usize, keeps: impl Fn(u32) -> bool) {
-    let records = read(scene, &scene.topic, count);
-    scene.topic = move_topic(scene).await;
+async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> bool) {
+    let records = read(app, &app.topic, count);
+    app.topic = move_topic(app).await;
     let mirror: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
     for (_, record) in (1..).zip(records).filter(|(number, _)| keeps(*number)) {
         let (key, value) = (record.key.unwrap(), record.value.unwrap());
         mirror
-            .send(BaseRecord::to(&scene.topic).key(&key).payload(&value))
+            .send(BaseRecord::to(&app.topic).key(&key).payload(&value))
             .unwrap();
     }
     mirror.flush(LIMIT).unwrap();
 }
 
-pub(super) async fn delete_before(scene: &Scene, offset: i64) {
-    scene.kafka().delete_before(0, offset).await;
+pub(super) async fn delete_before(app: &TestApp, offset: i64) {
+    app.kafka().delete_before(0, offset).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_topic_owes_its_older_events_too() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 50)).await;
-    age(&scene, "30 minutes").await;
-    deliver(&scene, &events(51, 60)).await;
-    recreate(&scene, 1).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(1..=60)).await;
-    operate(&scene, "reconciliation repair");
-    shows(&scene, &[]).await;
-    assert!(scene.run(&VERIFY).contains(" 60  found"));
+    let app = app().await;
+    deliver(&app, &events(1, 50)).await;
+    age(&app, "30 minutes").await;
+    deliver(&app, &events(51, 60)).await;
+    recreate(&app, 1).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(1..=60)).await;
+    operate(&app, "reconciliation repair");
+    shows(&app, &[]).await;
+    assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operators_verification_counts_unless_it_was_acknowledged() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 5)).await;
+    let app = app().await;
+    deliver(&app, &events(1, 5)).await;
     // No offset shows this difference.
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'",
     )
     .await;
-    let _serving = scene.serve_fast();
-    shows(&scene, &[]).await;
-    assert_eq!(scene.output(&VERIFY).status.code(), Some(7));
-    assert_eq!(crate::status::status(&scene)["healthy"], false);
-    lists(&scene, "NOT_IN_TOPIC", &ids([3])).await;
-    operate(&scene, "reconciliation acknowledge");
-    assert_eq!(scene.output(&VERIFY).status.code(), Some(7));
-    shows(&scene, &[]).await;
+    let _serving = app.serve_fast();
+    shows(&app, &[]).await;
+    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    assert_eq!(crate::status::status(&app)["healthy"], false);
+    lists(&app, "NOT_IN_TOPIC", &ids([3])).await;
+    operate(&app, "reconciliation acknowledge");
+    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 10)).await;
-    age(&scene, "8 days").await;
-    delete_before(&scene, 10).await;
-    deliver(&scene, &events(11, 20)).await;
-    alter_topic(&scene, &[("retention.bytes", "2147483648")]).await;
-    delete_before(&scene, 15).await;
-    deliver(&scene, &events(21, 30)).await;
+    let app = app().await;
+    deliver(&app, &events(1, 10)).await;
+    age(&app, "8 days").await;
+    delete_before(&app, 10).await;
+    deliver(&app, &events(11, 20)).await;
+    alter_topic(&app, &[("retention.bytes", "2147483648")]).await;
+    delete_before(&app, 15).await;
+    deliver(&app, &events(21, 30)).await;
     let verifications = "SELECT count(*)::text FROM countersign.outbox_verification";
-    assert_eq!(texts(&scene, verifications).await, ["0"]);
+    assert_eq!(texts(&app, verifications).await, ["0"]);
 
-    delete_before(&scene, 30).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(16..=30)).await;
-    operate(&scene, "reconciliation repair");
-    balances(&scene, 1).await;
-    assert_eq!(texts(&scene, verifications).await, ["1"]);
+    delete_before(&app, 30).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(16..=30)).await;
+    operate(&app, "reconciliation repair");
+    balances(&app, 1).await;
+    assert_eq!(texts(&app, verifications).await, ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
-    let mut scene = scene().await;
-    deliver(&scene, &events(1, 60)).await;
-    move_to_mirror(&mut scene, 60, |number| number <= 40).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(41..=60)).await;
-    assert_eq!(scene.output(&VERIFY).status.code(), Some(7));
-    operate(&scene, "reconciliation repair");
-    shows(&scene, &[]).await;
-    assert!(scene.run(&VERIFY).contains(" 60  found"));
+    let mut app = app().await;
+    deliver(&app, &events(1, 60)).await;
+    move_to_mirror(&mut app, 60, |number| number <= 40).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(41..=60)).await;
+    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    operate(&app, "reconciliation repair");
+    shows(&app, &[]).await;
+    assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn age_and_compaction_explain_what_a_mirror_lacks() {
-    let mut scene = scene().await;
-    configure(&scene, "compaction = \"allowed\"");
-    deliver(&scene, &events(1, 20)).await;
-    age(&scene, "8 days").await;
+    let mut app = app().await;
+    configure(&app, "compaction = \"allowed\"");
+    deliver(&app, &events(1, 20)).await;
+    age(&app, "8 days").await;
     deliver(
-        &scene,
+        &app,
         &events(21, 121).replace("'order-' || n", "'hot-' || n % 10"),
     )
     .await;
     // Each of ten keys keeps one record. For the key of e-121, that is an earlier one, which explains nothing.
-    move_to_mirror(&mut scene, 121, |number| (111..=120).contains(&number)).await;
-    alter_topic(&scene, &[("cleanup.policy", "compact,delete")]).await;
-    let _serving = scene.serve_fast();
-    rows(&scene, VERIFIED, 1).await;
+    move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
+    alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
+    let _serving = app.serve_fast();
+    rows(&app, VERIFIED, 1).await;
     let counts = "SELECT concat_ws(' ', found, expired, compacted, missing) FROM countersign.outbox_verification";
-    assert_eq!(texts(&scene, counts).await, ["10 20 90 1"]);
-    lists(&scene, "NOT_IN_TOPIC", &ids([121])).await;
+    assert_eq!(texts(&app, counts).await, ["10 20 90 1"]);
+    lists(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 10)).await;
+    let app = app().await;
+    deliver(&app, &events(1, 10)).await;
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_topic SET cluster_id = 'former', topic_id = 'former'",
     )
     .await;
-    delete_before(&scene, 4).await;
-    let _serving = scene.serve_fast();
-    lists(&scene, "NOT_IN_TOPIC", &ids(1..=4)).await;
-    delete_before(&scene, 10).await;
-    let report = scene.run(&[&["--json"][..], &VERIFY].concat());
+    delete_before(&app, 4).await;
+    let _serving = app.serve_fast();
+    lists(&app, "NOT_IN_TOPIC", &ids(1..=4)).await;
+    delete_before(&app, 10).await;
+    let report = app.run(&[&["--json"][..], &VERIFY].concat());
     assert!(report.contains("\"otherTopic\":10"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_can_declare_its_topic_as_shared() {
-    let (scene, other) = (scene().await, Scene::migrated().await);
-    other.edit(&other.topic, &scene.topic);
+    let (app, other) = (app().await, TestApp::migrated().await);
+    other.edit(&other.topic, &app.topic);
     other.prepare();
     deliver(&other, &events(1, 3)).await;
-    deliver(&scene, &events(4, 5)).await;
+    deliver(&app, &events(4, 5)).await;
     let restart = "UPDATE countersign.outbox_account SET server = 'before', topic_checked_at = NULL; \
                    DELETE FROM countersign.outbox_discrepancy";
-    sql(&scene, restart).await;
-    let serving = scene.serve_fast();
-    let status = shows(&scene, &["UNEXPLAINED_RECORDS"]).await.to_string();
+    sql(&app, restart).await;
+    let serving = app.serve_fast();
+    let status = shows(&app, &["UNEXPLAINED_RECORDS"]).await.to_string();
     assert!(
         status.contains("destinations.shop-events.shared-topic = true"),
         "{status}"
     );
     assert_eq!(serving.stop().await, Some(0));
 
-    configure(&scene, "shared-topic = true");
-    sql(&scene, restart).await;
-    let _serving = scene.serve_fast();
-    rows(&scene, VERIFIED, 1).await;
-    shows(&scene, &[]).await;
+    configure(&app, "shared-topic = true");
+    sql(&app, restart).await;
+    let _serving = app.serve_fast();
+    rows(&app, VERIFIED, 1).await;
+    shows(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
-    let scene = scene().await;
-    configure(&scene, "compaction = \"allowed\"");
-    alter_topic(&scene, &[("cleanup.policy", "compact,delete")]).await;
+    let app = app().await;
+    configure(&app, "compaction = \"allowed\"");
+    alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
     // e-3 and e-4 share a key.
     deliver(
-        &scene,
+        &app,
         &events(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"),
     )
     .await;
-    delete_before(&scene, 2).await;
+    delete_before(&app, 2).await;
     // No record matches e-5 or supersedes it, but its key has records.
     let lose = "UPDATE countersign.outbox_event SET event_id = 'e-5', envelope_sha256 = sha256('') WHERE event_id = 'e-4'";
-    sql(&scene, lose).await;
-    let verify = || String::from_utf8(scene.output(&VERIFY).stdout).unwrap();
-    let unchecked = || super::status(&scene).1["accounts"][0]["notChecked"].to_string();
+    sql(&app, lose).await;
+    let verify = || String::from_utf8(app.output(&VERIFY).stdout).unwrap();
+    let unchecked = || super::status(&app).1["accounts"][0]["notChecked"].to_string();
 
-    age(&scene, "2 days").await;
+    age(&app, "2 days").await;
     let report = verify();
     for count in [" 1  found", " 1  missing", " 2  unknown"] {
         assert!(report.contains(count), "{report}");
     }
     assert!(unchecked().contains("without usable evidence: 2"));
-    assert_eq!(reconciled(&scene).await, ["e-5"]);
+    assert_eq!(reconciled(&app).await, ["e-5"]);
 
     // No tombstone can have expired within `delete.retention.ms`, which is one day.
-    age(&scene, "-2 days").await;
+    age(&app, "-2 days").await;
     assert!(verify().contains(" 3  missing"));
     assert!(!unchecked().contains("without usable evidence"));
-    assert_eq!(reconciled(&scene).await, ["e-1", "e-2", "e-5"]);
+    assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
     // A known loss stays one.
-    age(&scene, "2 days").await;
-    let json = scene.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
+    age(&app, "2 days").await;
+    let json = app.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
     assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));
-    assert_eq!(reconciled(&scene).await, ["e-1", "e-2", "e-5"]);
+    assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.outbox_topic SET topic_id = 'former'",
     )
     .await;
@@ -233,30 +229,30 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
 }
 
 /// Runs one step of reconciliation, and returns the events that are missing from the topic.
-async fn reconciled(scene: &Scene) -> Vec<String> {
+async fn reconciled(app: &TestApp) -> Vec<String> {
     // `reconcile` does nothing while the backend of a stopped relay still holds this lock.
     let step = "SELECT pg_advisory_xact_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events')); \
                 SELECT countersign.reconcile('shop-events', true, 100)";
-    sql(scene, step).await;
+    sql(app, step).await;
     let missing = "SELECT event_id FROM countersign.outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC' ORDER BY 1";
-    texts(scene, missing).await
+    texts(app, missing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verifies_a_topic_after_a_period_with_wrong_settings() {
-    let scene = scene().await;
-    deliver(&scene, &events(1, 5)).await;
-    age(&scene, "30 minutes").await;
-    alter_topic(&scene, &[("cleanup.policy", "compact")]).await;
+    let app = app().await;
+    deliver(&app, &events(1, 5)).await;
+    age(&app, "30 minutes").await;
+    alter_topic(&app, &[("cleanup.policy", "compact")]).await;
     // Like compaction, this changes neither end of the log.
     let lose =
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'";
-    sql(&scene, lose).await;
-    let _serving = scene.serve_fast();
-    rows(&scene, "outbox_changed_destination", 1).await;
+    sql(&app, lose).await;
+    let _serving = app.serve_fast();
+    rows(&app, "outbox_changed_destination", 1).await;
 
-    alter_topic(&scene, &[("cleanup.policy", "delete")]).await;
-    lists(&scene, "NOT_IN_TOPIC", &ids([3])).await;
-    operate(&scene, "reconciliation acknowledge");
-    shows(&scene, &[]).await;
+    alter_topic(&app, &[("cleanup.policy", "delete")]).await;
+    lists(&app, "NOT_IN_TOPIC", &ids([3])).await;
+    operate(&app, "reconciliation acknowledge");
+    shows(&app, &[]).await;
 }

@@ -1,29 +1,29 @@
 //! A broker that changes the spelling of its name, or is slow to log clients in.
 
+use crate::app::TestApp;
 use crate::receiver::Receiver;
-use crate::scene::Scene;
 use std::time::Duration;
 use testkit::kafka::gateway::{Gateway, replace};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_of_letter_case_replaces_no_client() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    let gateway = Gateway::to(&scene.brokers).await;
-    scene.edit(&scene.brokers, &gateway.address.to_string());
-    receiver.subscribe(&scene, "billing", "");
-    scene.append(0..3).await;
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    let gateway = Gateway::to(&app.brokers).await;
+    app.edit(&app.brokers, &gateway.address.to_string());
+    receiver.subscribe(&app, "billing", "");
+    app.append(0..3).await;
     let name = |host: &'static [u8]| {
         gateway.edit(move |_, response| replace(response, b"127.0.0.1", host))
     };
     name(b"localhost");
-    let serving = scene.serve();
+    let serving = app.serve();
     receiver.accepts(3).await;
     // Each client checks the brokers' addresses every five seconds.
     testkit::wait::pass(Duration::from_secs(6)).await;
     let before = serving.log().len();
     name(b"LocalHost");
     testkit::wait::pass(Duration::from_secs(12)).await;
-    scene.append(3..6).await;
+    app.append(3..6).await;
     receiver.accepts(6).await;
     let log = serving.log().split_off(before);
     assert!(!log.contains("replacing a Kafka client") && !log.contains("partitions revoked"));
@@ -32,10 +32,10 @@ async fn a_change_of_letter_case_replaces_no_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     const FIND_COORDINATOR: i16 = 10;
-    let scene = Scene::ready().await;
-    let advertised = Gateway::to(&scene.brokers).await;
-    let listed = advertised.sibling(&scene.brokers).await;
-    scene.edit(&scene.brokers, &listed.address.to_string());
+    let app = TestApp::ready().await;
+    let advertised = Gateway::to(&app.brokers).await;
+    let listed = advertised.sibling(&app.brokers).await;
+    app.edit(&app.brokers, &listed.address.to_string());
     // A client closes its first connection once it has the metadata. Whether this response arrives before that is a race.
     listed.edit(|key, response| {
         if key == FIND_COORDINATOR {
@@ -46,14 +46,14 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     let receivers =
         [("billing", ""), ("audit", "start = '2020-01-01T00:00:00Z'")].map(|(name, settings)| {
             let receiver = Receiver::start(Duration::ZERO);
-            receiver.subscribe(&scene, name, settings);
+            receiver.subscribe(&app, name, settings);
             receiver
         });
-    scene.append(0..3).await;
+    app.append(0..3).await;
     for gateway in [&listed, &advertised] {
         gateway.delay_logins(Duration::from_millis(3_500));
     }
-    let serving = scene.serve();
+    let serving = app.serve();
     for receiver in receivers {
         receiver.accepts(3).await;
     }
@@ -64,16 +64,16 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_offset_request_is_not_blamed_on_the_database() {
     const LIST_OFFSETS: i16 = 2;
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    let gateway = Gateway::to(&scene.brokers).await;
-    scene.edit(&scene.brokers, &gateway.address.to_string());
-    receiver.subscribe(&scene, "billing", "");
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    let gateway = Gateway::to(&app.brokers).await;
+    app.edit(&app.brokers, &gateway.address.to_string());
+    receiver.subscribe(&app, "billing", "");
     gateway.edit(|key, response| {
         if key == LIST_OFFSETS {
             response.clear();
         }
     });
-    let serving = scene.serve();
+    let serving = app.serve();
     serving.logged("cannot read the offsets of topic").await;
     let log = serving.log();
     assert!(!log.contains("a database request failed"), "{log}");

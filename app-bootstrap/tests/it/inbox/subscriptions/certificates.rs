@@ -1,7 +1,7 @@
 //! `preflight` with certificates as the `openssl` command writes them, against its test server.
 
+use crate::app::TestApp;
 use crate::receiver::Receiver;
-use crate::scene::Scene;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use testkit::server::Program;
@@ -21,10 +21,10 @@ const VERSION_1: &str = "
 
 /// Runs `prepare`, starts a server with these options, and returns the verdict and output of `preflight`.
 async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool, String) {
-    let (scene, [port]) = (Scene::ready().await, testkit::ports::reserve());
+    let (app, [port]) = (TestApp::ready().await, testkit::ports::reserve());
     let made = Command::new("bash")
         .args(["-ec", &format!("{ISSUE}\n{prepare}")])
-        .current_dir(scene.path())
+        .current_dir(app.path())
         .output()
         .unwrap();
     assert!(made.status.success(), "{made:?}");
@@ -32,23 +32,23 @@ async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool
     let mut openssl = Command::new("openssl");
     openssl
         .args(arguments.split(' '))
-        .current_dir(scene.path())
+        .current_dir(app.path())
         .stdout(Stdio::null());
     let _server = Program::listening(&mut openssl, port);
     let setting = |(key, file): &(&str, &str)| {
-        format!("{key} = 'secret://file{}/{file}'\n", scene.path().display())
+        format!("{key} = 'secret://file{}/{file}'\n", app.path().display())
     };
     let unused = Receiver::start(Duration::ZERO);
     unused.subscribe(
-        &scene,
+        &app,
         "billing",
         &String::from_iter(files.iter().map(setting)),
     );
-    scene.edit(
+    app.edit(
         &format!("http://{}", unused.address),
         &format!("https://127.0.0.1:{port}"),
     );
-    let output = scene.output(&["preflight"]);
+    let output = app.output(&["preflight"]);
     (
         output.status.success(),
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),

@@ -1,45 +1,41 @@
 //! The findings of a failing subscription, in `status` and in the process that the alerts watch.
 
+use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{listed, operate, rows};
 use crate::receiver::{Receiver, append};
-use crate::scene::{Scene, eventually};
 use crate::status::shows;
 use crate::wire::sql;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Waits until `status` and the process both have exactly these findings, and the process is ready.
-pub(super) async fn reports(scene: &Scene, codes: &[&str]) -> Value {
+pub(super) async fn reports(app: &TestApp, codes: &[&str]) -> Value {
     eventually(&format!("the process reports {codes:?}"), async || {
-        let process = scene.described().pop()?;
+        let process = app.described().pop()?;
         let reasons = process["reasons"].as_array()?.iter();
         let found = Vec::from_iter(reasons.filter_map(|one| one["code"].as_str()));
         let is_same = found.len() == codes.len() && codes.iter().all(|code| found.contains(code));
         (is_same && process["ready"] == true).then_some(())
     })
     .await;
-    shows(scene, codes).await
+    shows(app, codes).await
 }
 
 /// Gives every record in backoff one failure of this age and status.
-async fn failed(scene: &Scene, minutes: u32, status: u16) {
+async fn failed(app: &TestApp, minutes: u32, status: u16) {
     let update = format!(
         "UPDATE countersign.inbox_hold SET failures = jsonb_build_array(
              jsonb_build_object('at', now() - interval '{minutes} minutes', 'status', {status}, 'reason', 'failed'))"
     );
-    sql(scene, &update).await;
+    sql(app, &update).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    use_least_privilege(&scene).await;
-    receiver.subscribe(
-        &scene,
-        "billing",
-        "concurrency = 1\nretry-schedule = ['10h']",
-    );
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&app).await;
+    receiver.subscribe(&app, "billing", "concurrency = 1\nretry-schedule = ['10h']");
     receiver.answer(|_, earlier| {
         if earlier % 3 == 0 {
             "500 Broken"
@@ -47,90 +43,86 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
             "200 OK"
         }
     });
-    append(&scene, "order", 36, 36).await;
-    let _serving = scene.serve_fast();
-    listed(&scene, json!({"retrying": 12, "unread": 0})).await;
+    append(&app, "order", 36, 36).await;
+    let _serving = app.serve_fast();
+    listed(&app, json!({"retrying": 12, "unread": 0})).await;
     // Time in a backlog does not count.
-    sql(&scene, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
+    sql(&app, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
                  UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
-    reports(&scene, &[]).await;
+    reports(&app, &[]).await;
 
-    failed(&scene, 11, 500).await;
-    let status = reports(&scene, &["DELIVERY_RETRIED"]).await;
+    failed(&app, 11, 500).await;
+    let status = reports(&app, &["DELIVERY_RETRIED"]).await;
     assert_eq!(status["problems"][0]["severity"], "ticket");
     assert!(status["subscriptions"][0]["oldestFailureSeconds"].as_u64() >= Some(660));
-    failed(&scene, 16, 429).await;
-    reports(&scene, &[]).await;
-    failed(&scene, 61, 429).await;
-    reports(&scene, &["DELIVERY_RETRIED"]).await;
-    failed(&scene, 16, 500).await;
-    let status = reports(&scene, &["SUBSCRIPTION_FAILING"]).await;
+    failed(&app, 16, 429).await;
+    reports(&app, &[]).await;
+    failed(&app, 61, 429).await;
+    reports(&app, &["DELIVERY_RETRIED"]).await;
+    failed(&app, 16, 500).await;
+    let status = reports(&app, &["SUBSCRIPTION_FAILING"]).await;
     assert_eq!(status["problems"][0]["severity"], "page");
 
     // The same keys are a small share of more traffic.
-    sql(
-        &scene,
-        "UPDATE countersign.inbox_hold SET stored_at = now()",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.inbox_hold SET stored_at = now()").await;
     receiver.answer(|_, _| "200 OK");
-    append(&scene, "more", 37, 37).await;
-    reports(&scene, &["DELIVERY_RETRIED"]).await;
+    append(&app, "more", 37, 37).await;
+    reports(&app, &["DELIVERY_RETRIED"]).await;
 
-    operate(&scene, "subscriptions pause billing");
-    listed(&scene, json!({"state": "PAUSED"})).await;
-    reports(&scene, &["SUBSCRIPTION_PAUSED"]).await;
+    operate(&app, "subscriptions pause billing");
+    listed(&app, json!({"state": "PAUSED"})).await;
+    reports(&app, &["SUBSCRIPTION_PAUSED"]).await;
     // The records stay stored, but their periods start again.
     receiver.stalled.send_replace(true);
-    operate(&scene, "subscriptions unpause billing");
-    listed(&scene, json!({"state": "ACTIVE", "retrying": 12})).await;
-    reports(&scene, &[]).await;
+    operate(&app, "subscriptions unpause billing");
+    listed(&app, json!({"state": "ACTIVE", "retrying": 12})).await;
+    reports(&app, &[]).await;
     receiver.stalled.send_replace(false);
-    rows(&scene, "inbox_hold", 0).await;
+    rows(&app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    use_least_privilege(&scene).await;
-    let dead_letters = format!("{}.dead", scene.topic);
-    scene.create_topic(&dead_letters, 1).await;
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&app).await;
+    let dead_letters = format!("{}.dead", app.topic);
+    app.create_topic(&dead_letters, 1).await;
     receiver.subscribe(
-        &scene,
+        &app,
         "billing",
         &format!("dead-letter-topic = '{dead_letters}'"),
     );
     sql(
-        &scene,
+        &app,
         "REVOKE DELETE ON countersign.inbox_consumption FROM countersign_consumer",
     )
     .await;
-    let serving = scene.serve_fast();
-    reports(&scene, &["INBOX_KEEPS_ALL"]).await;
+    let serving = app.serve_fast();
+    reports(&app, &["INBOX_KEEPS_ALL"]).await;
     sql(
-        &scene,
+        &app,
         "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer",
     )
     .await;
 
     receiver.answer(|_, _| "422 Unprocessable Content");
-    append(&scene, "order", 1, 1).await;
-    reports(&scene, &["DEAD_LETTER"]).await;
+    append(&app, "order", 1, 1).await;
+    reports(&app, &["DEAD_LETTER"]).await;
     sql(
-        &scene,
+        &app,
         "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'",
     )
     .await;
 
-    scene.edit("MfKQ9r8G", "not-base64!");
-    let status = reports(&scene, &["SECRETS_REFUSED"]).await;
+    app.edit("MfKQ9r8G", "not-base64!");
+    let status = reports(&app, &["SECRETS_REFUSED"]).await;
     assert!(!status.to_string().contains("not-base64"));
-    scene.edit("not-base64!", "MfKQ9r8G");
-    reports(&scene, &[]).await;
+    app.edit("not-base64!", "MfKQ9r8G");
+    reports(&app, &[]).await;
 
     assert!(!serving.log().contains("need a restart"));
-    receiver.subscribe(&scene, "shipping", "");
-    scene.edit("[kafka]", "[relay]\nbatch-size = 7\n[kafka]");
+    receiver.subscribe(&app, "shipping", "");
+    app.edit("[kafka]", "[relay]\nbatch-size = 7\n[kafka]");
     serving.signal("-HUP");
     serving
         .logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"")
@@ -139,17 +131,17 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_missing_socket_and_missing_token_keys() {
-    let (scene, [port]) = (Scene::ready().await, testkit::ports::reserve());
+    let (app, [port]) = (TestApp::ready().await, testkit::ports::reserve());
     let operators = format!(
         "runtime-directory = 'countersign.toml/run'\n[operators]\nlisten = '127.0.0.1:{port}'\nissuer = 'https://login.test/'\n\
          audience = 'outbox'\nkeys = 'missing.json'\nroles.viewer.permissions = ['outbox:read']\n[kafka]"
     );
-    scene.edit("[kafka]", &operators);
-    let _serving = scene.serve_fast();
-    shows(&scene, &["NO_SOCKET"]).await;
+    app.edit("[kafka]", &operators);
+    let _serving = app.serve_fast();
+    shows(&app, &["NO_SOCKET"]).await;
     // Its header is {"alg":"ES256","kid":"a"}.
     let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImEifQ.e30.AA";
-    let mut request = scene.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
+    let mut request = app.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
     assert!(
         !request
             .env("COUNTERSIGN_TOKEN", token)
@@ -158,5 +150,5 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
             .status
             .success()
     );
-    shows(&scene, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
+    shows(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
 }

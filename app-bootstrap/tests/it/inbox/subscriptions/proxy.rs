@@ -32,17 +32,17 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
         "app.version",
     ];
     let reader = Reader::new(&format!("id = 'offset'\nforward-headers = {names:?}")).await;
-    let (scene, [front, back]) = (&reader.scene, testkit::ports::reserve());
+    let (app, [front, back]) = (&reader.app, testkit::ports::reserve());
     let shell = |script: String| {
         let mut shell = Command::new("sh");
-        shell.args(["-ec", &script]).current_dir(scene.path());
+        shell.args(["-ec", &script]).current_dir(app.path());
         shell
     };
     let client = testkit::root().join("shared-contract/clients/python");
     let install = "python3 -m pip install --quiet --target packages gunicorn==23.0.0 jsonschema-rs psycopg psycopg-binary";
     assert!(shell(install.to_owned()).status().unwrap().success());
     fs::write(
-        scene.path().join("app.py"),
+        app.path().join("app.py"),
         APPLICATION.replace("NAMES", &format!("{names:?}")),
     )
     .unwrap();
@@ -59,22 +59,22 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
         "daemon off; pid nginx.pid; error_log stderr; events {{}} http {{ access_log off; {folders}
          server {{ listen 127.0.0.1:{front}; location / {{ proxy_pass http://127.0.0.1:{back}; }} }} }}"
     );
-    fs::write(scene.path().join("nginx.conf"), settings).unwrap();
+    fs::write(app.path().join("nginx.conf"), settings).unwrap();
     let _nginx = Program::listening(
         &mut shell("exec nginx -p . -c nginx.conf".to_owned()),
         front,
     );
 
-    scene.edit(
+    app.edit(
         "\nurl = ",
         &format!("\nurl = 'http://127.0.0.1:{front}/' # "),
     );
     reader
         .send(b"k", Some(b"{}"), &names.map(|name| (name, name)))
         .await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 1).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 1).await;
     let found: Value =
-        serde_json::from_slice(&fs::read(scene.path().join("found.json")).unwrap()).unwrap();
+        serde_json::from_slice(&fs::read(app.path().join("found.json")).unwrap()).unwrap();
     assert_eq!(found, json!(names));
 }

@@ -1,22 +1,22 @@
 //! An operator lists, holds and skips stored records, and previews their republish.
 
 use super::pause::assert_rejected;
+use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, audited, listed, operate, rows, texts};
 use crate::operator::actions::door;
 use crate::receiver::{Receiver, append};
 use crate::relay::scale::look;
-use crate::scene::{Scene, eventually};
 use crate::wire::{assert_fails, sql};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-fn list(scene: &Scene, flags: &str) -> Vec<Value> {
+fn list(app: &TestApp, flags: &str) -> Vec<Value> {
     let command = ["--json", "inbox", "list"]
         .into_iter()
         .chain(flags.split_whitespace());
-    let printed = scene.run(&Vec::from_iter(command));
+    let printed = app.run(&Vec::from_iter(command));
     printed
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -25,60 +25,50 @@ fn list(scene: &Scene, flags: &str) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    use_least_privilege(&scene).await;
-    receiver.subscribe(
-        &scene,
-        "billing",
-        "timeout = '60s'\nretry-schedule = ['10h']",
-    );
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    use_least_privilege(&app).await;
+    receiver.subscribe(&app, "billing", "timeout = '60s'\nretry-schedule = ['10h']");
     receiver.answer(|_, earlier| if earlier < 4 { "500 Broken" } else { "200 OK" });
-    append(&scene, "order", 4, 2).await;
-    let _serving = scene.serve();
-    rows(&scene, "inbox_hold", 4).await;
-    let retrying = list(&scene, "--retrying");
+    append(&app, "order", 4, 2).await;
+    let _serving = app.serve();
+    rows(&app, "inbox_hold", 4).await;
+    let retrying = list(&app, "--retrying");
     let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
     assert!(
-        scene
-            .run(&["inbox", "show", held])
+        app.run(&["inbox", "show", held])
             .contains("countersign inbox hold")
     );
     receiver.stalled.send_replace(true);
-    operate(&scene, "subscriptions retry billing");
+    operate(&app, "subscriptions retry billing");
     eventually("both are in flight", async || {
         (receiver.requests().len() == 4).then_some(())
     })
     .await;
 
-    operate(&scene, &format!("inbox hold {held}"));
-    assert_rejected(&scene, &format!("inbox hold {held}"), "No such record");
-    assert_rejected(&scene, &format!("inbox skip {skipped}"), "approval");
-    operate(&scene, &format!("inbox skip {skipped} --approval CHG-1"));
+    operate(&app, &format!("inbox hold {held}"));
+    assert_rejected(&app, &format!("inbox hold {held}"), "No such record");
+    assert_rejected(&app, &format!("inbox skip {skipped}"), "approval");
+    operate(&app, &format!("inbox skip {skipped} --approval CHG-1"));
     receiver.stalled.send_replace(false);
     receiver.accepts(1).await;
-    rows(
-        &scene,
-        "inbox_hold WHERE jsonb_array_length(failures) = 2",
-        1,
-    )
-    .await;
+    rows(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
     // The circuit breaker of any release ends holds in this way.
-    sql(&scene, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
-    listed(&scene, json!({"held": 1, "retrying": 0, "stored": 2})).await;
-    assert_eq!(audited(&scene, "hold_record").await[0]["record"], held);
-    let timeline = scene.run(&["events", "show", retrying[1]["eventId"].as_str().unwrap()]);
+    sql(&app, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
+    listed(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
+    assert_eq!(audited(&app, "hold_record").await[0]["record"], held);
+    let timeline = app.run(&["events", "show", retrying[1]["eventId"].as_str().unwrap()]);
     assert!(timeline.contains("skipped by an operator"), "{timeline}");
 
-    operate(&scene, &format!("inbox retry {held}"));
-    rows(&scene, "inbox_hold", 0).await;
+    operate(&app, &format!("inbox retry {held}"));
+    rows(&app, "inbox_hold", 0).await;
     assert_eq!(receiver.requests().len(), 7);
     receiver.assert_each_once_in_order();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn filters_and_counts_beyond_the_first_thousand() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
     let store = r#"
         INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value,
                                             envelope_sha256, tenant_scope, contract_id, trouble, reason, retry_at, failures, stored_at)
@@ -87,14 +77,14 @@ async fn filters_and_counts_beyond_the_first_thousand() {
           FROM (VALUES ('billing', 1100, 'shop.order.placed', 'HANDLER_FAILED', 500), ('shipping', 1, 'shop.order.paid', 'UNREADABLE', 429))
                AS given (name, records, contract, class, status), generate_series(1, records) AS n, unnest('{t,f}'::boolean[]) AS held
          ORDER BY name"#;
-    sql(&scene, store).await;
+    sql(&app, store).await;
     for (kind, cause) in [("", "UNREADABLE"), ("--retrying", "HTTP_429")] {
         for filter in [
             "--subscription shipping",
             "--contract shop.order.paid",
             &format!("--failure {cause}"),
         ] {
-            let found = list(&scene, &format!("{kind} {filter}"));
+            let found = list(&app, &format!("{kind} {filter}"));
             assert_eq!(found.len(), 1, "{kind} {filter}");
             assert!(
                 found[0]["record"]
@@ -103,10 +93,10 @@ async fn filters_and_counts_beyond_the_first_thousand() {
                     .starts_with("shipping:")
             );
         }
-        let all = list(&scene, &format!("{kind} --limit 5000"));
+        let all = list(&app, &format!("{kind} --limit 5000"));
         let distinct = BTreeSet::from_iter(all.iter().map(|one| one["record"].as_str()));
         assert_eq!((all.len(), distinct.len()), (1_101, 1_101));
-        let counts = &list(&scene, &format!("{kind} --counts"))[0];
+        let counts = &list(&app, &format!("{kind} --counts"))[0];
         assert_eq!(
             counts["subscriptions"],
             json!({"billing": 1_100, "shipping": 1})
@@ -120,11 +110,11 @@ async fn filters_and_counts_beyond_the_first_thousand() {
         );
     }
     assert_fails(
-        &scene,
+        &app,
         &["inbox", "list", "--failure", "BROKEN"],
         "must be one of",
     );
-    let serving = scene.serve();
+    let serving = app.serve();
     let page = look(
         &door(&serving).await,
         "/console/inbox?subscription=shipping",
@@ -135,7 +125,7 @@ async fn filters_and_counts_beyond_the_first_thousand() {
             && !page.contains("billing:t"),
         "{page}"
     );
-    let status = crate::status::status(&scene).to_string();
+    let status = crate::status::status(&app).to_string();
     assert!(
         status.contains("Held records of subscription shipping"),
         "{status}"
@@ -144,25 +134,22 @@ async fn filters_and_counts_beyond_the_first_thousand() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_republish_warns_a_subscription_that_has_only_later_events() {
-    let scene = Scene::ready().await;
-    use_least_privilege(&scene).await;
-    Receiver::start(Duration::ZERO).subscribe(&scene, "complete", "");
-    let serving = scene.serve();
-    append(&scene, "order", 4, 4).await;
-    rows(&scene, "inbox_consumption", 4).await;
+    let app = TestApp::ready().await;
+    use_least_privilege(&app).await;
+    Receiver::start(Duration::ZERO).subscribe(&app, "complete", "");
+    let serving = app.serve();
+    append(&app, "order", 4, 4).await;
+    rows(&app, "inbox_consumption", 4).await;
     serving.stop().await;
-    Billing::subscribe(&scene, "start = 'latest'").await;
-    let serving = scene.serve();
-    rows(&scene, "inbox_subscription", 2).await;
-    append(&scene, "order", 3, 3).await;
-    rows(&scene, "inbox_consumption", 10).await;
-    rows(&scene, "outbox_waiting", 0).await;
+    Billing::subscribe(&app, "start = 'latest'").await;
+    let serving = app.serve();
+    rows(&app, "inbox_subscription", 2).await;
+    append(&app, "order", 3, 3).await;
+    rows(&app, "inbox_consumption", 10).await;
+    rows(&app, "outbox_waiting", 0).await;
 
-    let preview = operate(
-        &scene,
-        "events republish --destination shop-events --dry-run",
-    );
-    let id = &texts(&scene, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
+    let preview = operate(&app, "events republish --destination shop-events --dry-run");
+    let id = &texts(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
     for text in [
         preview,
         look(&door(&serving).await, &format!("/console/bulk/{id}")),
@@ -174,6 +161,6 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
             "{text}"
         );
     }
-    let preview = operate(&scene, "events republish --aggregate order-3 --dry-run");
+    let preview = operate(&app, "events republish --aggregate order-3 --dry-run");
     assert!(!preview.contains("out of order"), "{preview}");
 }

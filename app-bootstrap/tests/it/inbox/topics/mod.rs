@@ -3,7 +3,7 @@
 mod operation;
 mod recovery;
 
-use crate::scene::{LIMIT, Scene, Serving, eventually};
+use crate::app::{LIMIT, Serving, TestApp, eventually};
 use fixture::{
     Billing, REASON, RELAY_ONLY, audited, grow, listed, operate, recreate, resend_missed, rows,
     texts,
@@ -18,67 +18,67 @@ use std::iter::repeat_n;
 pub(crate) use testkit::service::billing as fixture;
 
 /// A published destination. The product runs with its documented roles, not as the superuser.
-async fn scene(partitions: i32) -> Scene {
-    let scene = Scene::migrated().await;
-    recreate(&scene, partitions).await;
-    scene.prepare();
-    let name = &scene.topic;
+async fn app(partitions: i32) -> TestApp {
+    let app = TestApp::migrated().await;
+    recreate(&app, partitions).await;
+    app.prepare();
+    let name = &app.topic;
     let users = format!(
         "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer;
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
     sqlx::raw_sql(sqlx::AssertSqlSafe(users))
-        .execute(&mut scene.connect().await)
+        .execute(&mut app.connect().await)
         .await
         .unwrap();
-    let (_, server) = scene.url.split_once('@').unwrap();
-    scene.edit(
+    let (_, server) = app.url.split_once('@').unwrap();
+    app.edit(
         "secret://env/DATABASE_URL",
         &format!("postgres://{name}_relay:test@{server}"),
     );
-    scene.edit(
+    app.edit(
         "[kafka]",
         &format!("[operators]\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]"),
     );
-    scene
+    app
 }
 
-fn client(scene: &Scene) -> ClientConfig {
+fn client(app: &TestApp) -> ClientConfig {
     ClientConfig::new()
-        .set("bootstrap.servers", &scene.brokers)
+        .set("bootstrap.servers", &app.brokers)
         .clone()
 }
 
-fn offset(scene: &Scene, offset: i64) -> TopicPartitionList {
+fn offset(app: &TestApp, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
-    list.add_partition_offset(&scene.topic, 0, Offset::Offset(offset))
+    list.add_partition_offset(&app.topic, 0, Offset::Offset(offset))
         .unwrap();
     list
 }
 
 /// Commits in partition 0 from outside the group, as Kafka's tools do.
-async fn commit(scene: &Scene, group: &str, next: i64) {
-    let tool: BaseConsumer = client(scene).set("group.id", group).create().unwrap();
+async fn commit(app: &TestApp, group: &str, next: i64) {
+    let tool: BaseConsumer = client(app).set("group.id", group).create().unwrap();
     eventually("the commit", async || {
-        tool.commit(&offset(scene, next), CommitMode::Sync).ok()
+        tool.commit(&offset(app, next), CommitMode::Sync).ok()
     })
     .await;
 }
 
 /// Delivers 5 events, then stops the subscription and relays 10 more. Returns the relay and the group.
-async fn fall_behind(scene: &Scene, billing: &Billing) -> (Serving, String) {
-    let serving = scene.serve();
-    scene.append(0..5).await;
+async fn fall_behind(app: &TestApp, billing: &Billing) -> (Serving, String) {
+    let serving = app.serve();
+    app.append(0..5).await;
     billing.receives(5).await;
-    rows(scene, "inbox_partition WHERE next_offset = 5", 1).await;
-    rows(scene, "outbox_topic", 1).await;
+    rows(app, "inbox_partition WHERE next_offset = 5", 1).await;
+    rows(app, "outbox_topic", 1).await;
     serving.stop().await;
-    let relay = scene.serve_profile(RELAY_ONLY);
-    scene.append(5..15).await;
-    rows(scene, "outbox_waiting", 0).await;
+    let relay = app.serve_profile(RELAY_ONLY);
+    app.append(5..15).await;
+    rows(app, "outbox_waiting", 0).await;
     (
         relay,
-        listed(scene, json!({})).await["group"]
+        listed(app, json!({})).await["group"]
             .as_str()
             .unwrap()
             .to_owned(),
@@ -87,23 +87,23 @@ async fn fall_behind(scene: &Scene, billing: &Billing) -> (Serving, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_a_recreated_topic_from_its_start() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let serving = scene.serve();
-    scene.append(repeat_n(1, 20)).await;
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let serving = app.serve();
+    app.append(repeat_n(1, 20)).await;
     billing.receives(20).await;
-    let old = listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
+    let old = listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
 
     // First the new log grows past the consumer's position, then it stays short of it.
     for (events, total) in [(50, 70), (3, 73)] {
-        rows(&scene, "outbox_waiting", 0).await;
-        recreate(&scene, 1).await;
-        scene.append(repeat_n(1, events)).await;
+        rows(&app, "outbox_waiting", 0).await;
+        recreate(&app, 1).await;
+        app.append(repeat_n(1, events)).await;
         billing.receives(total).await;
     }
     billing.assert_order();
-    let new = listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
-    let audit = audited(&scene, "topic_recreated").await;
+    let new = listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    let audit = audited(&app, "topic_recreated").await;
     assert_eq!(audit.len(), 2);
     assert_eq!(audit[0]["oldTopicId"], old["topicId"]);
     assert_eq!(audit[1]["topicId"], new["topicId"]);
@@ -115,72 +115,68 @@ async fn reads_a_recreated_topic_from_its_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
     billing.respond(|_| 422);
-    let serving = scene.serve();
-    scene.append(repeat_n(1, 5)).await;
-    let old = listed(&scene, json!({"held": 1, "stored": 5, "lag": 5})).await;
+    let serving = app.serve();
+    app.append(repeat_n(1, 5)).await;
+    let old = listed(&app, json!({"held": 1, "stored": 5, "lag": 5})).await;
     serving.stop().await;
 
-    recreate(&scene, 1).await;
-    let _serving = scene.serve();
-    scene.append(repeat_n(1, 8)).await;
-    listed(&scene, json!({"held": 1, "stored": 13, "lag": 13})).await;
+    recreate(&app, 1).await;
+    let _serving = app.serve();
+    app.append(repeat_n(1, 8)).await;
+    listed(&app, json!({"held": 1, "stored": 13, "lag": 13})).await;
     let origins = "SELECT original_topic_id FROM countersign.inbox_hold WHERE original_offset < 5";
     assert_eq!(
-        texts(&scene, origins).await,
+        texts(&app, origins).await,
         [old["topicId"].as_str().unwrap(); 5]
     );
 
     billing.respond(|_| 200);
-    let held = scene.run(&["inbox", "list"]);
+    let held = app.run(&["inbox", "list"]);
     let (record, _) = held.split_once(' ').unwrap();
-    let attempts = operate(&scene, &format!("inbox attempts {record}"));
+    let attempts = operate(&app, &format!("inbox attempts {record}"));
     assert!(
         attempts.contains("  422  ") && attempts.contains("billing body"),
         "{attempts}"
     );
-    operate(&scene, &format!("inbox retry {record}"));
+    operate(&app, &format!("inbox retry {record}"));
     billing.receives(13).await;
     billing.assert_order();
-    rows(&scene, "inbox_hold", 0).await;
+    rows(&app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let (_relay, group) = fall_behind(&scene, &billing).await;
-    recreate(&scene, 1).await;
-    scene.append(15..23).await;
-    commit(&scene, &group, 5).await;
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let (_relay, group) = fall_behind(&app, &billing).await;
+    recreate(&app, 1).await;
+    app.append(15..23).await;
+    commit(&app, &group, 5).await;
 
-    let _serving = scene.serve_fast();
+    let _serving = app.serve_fast();
     billing.receives(13).await;
-    rows(&scene, "inbox_consumption", 13).await;
-    rows(&scene, "inbox_missed_event", 10).await;
-    resend_missed(&scene).await;
+    rows(&app, "inbox_consumption", 13).await;
+    rows(&app, "inbox_missed_event", 10).await;
+    resend_missed(&app).await;
     billing.receives(23).await;
-    rows(&scene, "inbox_missed_event", 0).await;
+    rows(&app, "inbox_missed_event", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
-    let scene = scene(1).await;
-    let letters = format!("{}.dead", scene.topic);
-    scene.create_topic(&letters, 1).await;
-    Billing::subscribe(&scene, &format!("dead-letter-topic = \"{letters}\"")).await;
-    let _serving = scene.serve();
-    let reader = crate::scene::consumer(&scene.brokers, &letters, 1);
+    let app = app(1).await;
+    let letters = format!("{}.dead", app.topic);
+    app.create_topic(&letters, 1).await;
+    Billing::subscribe(&app, &format!("dead-letter-topic = \"{letters}\"")).await;
+    let _serving = app.serve();
+    let reader = crate::app::consumer(&app.brokers, &letters, 1);
     let dead_letter_id = async || {
-        let producer: BaseProducer = client(&scene).create().unwrap();
+        let producer: BaseProducer = client(&app).create().unwrap();
         producer
-            .send(
-                BaseRecord::to(&scene.topic)
-                    .key("k")
-                    .payload("not an event"),
-            )
+            .send(BaseRecord::to(&app.topic).key("k").payload("not an event"))
             .unwrap();
         producer.flush(LIMIT).unwrap();
         let letter = eventually("a dead letter", async || {
@@ -195,35 +191,32 @@ async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
         id.unwrap().value.unwrap().to_vec()
     };
     let first = dead_letter_id().await;
-    operate(
-        &scene,
-        &format!("replay count billing --topic {}", scene.topic),
-    );
+    operate(&app, &format!("replay count billing --topic {}", app.topic));
     rows(
-        &scene,
+        &app,
         "inbox_replay WHERE matched = 1 AND topic_id IS NOT NULL",
         1,
     )
     .await;
 
-    recreate(&scene, 1).await;
+    recreate(&app, 1).await;
     assert_ne!(dead_letter_id().await, first);
-    assert!(scene.run(&["replay", "list"]).contains("CANCELLED"));
+    assert!(app.run(&["replay", "list"]).contains("CANCELLED"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let (_relay, group) = fall_behind(&scene, &billing).await;
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let (_relay, group) = fall_behind(&app, &billing).await;
     let reset = [&["subscriptions", "reset", "billing"][..], &REASON].concat();
     assert_eq!(
-        scene.output(&reset).status.code(),
+        app.output(&reset).status.code(),
         Some(10),
         "nothing is stopped yet"
     );
-    scene.kafka().delete_before(0, 12).await;
-    let (admin, options) = (scene.admin(), AdminOptions::new());
+    app.kafka().delete_before(0, 12).await;
+    let (admin, options) = (app.admin(), AdminOptions::new());
     eventually("the group is deleted", async || {
         admin
             .delete_groups(&[&group], &options)
@@ -234,107 +227,107 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     })
     .await;
 
-    let serving = scene.serve();
-    listed(&scene, json!({"state": "LOG_TRUNCATED", "lag": 10})).await;
+    let serving = app.serve();
+    listed(&app, json!({"state": "LOG_TRUNCATED", "lag": 10})).await;
     serving.logged("LOG_TRUNCATED").await;
     assert_eq!(billing.ids().len(), 5);
-    scene.run(&reset);
+    app.run(&reset);
     billing.receives(8).await;
-    listed(&scene, json!({"state": "ACTIVE", "lag": 0})).await;
+    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     assert_eq!(
-        audited(&scene, "reset_subscription").await[0]["topics"][0]["truncated"][0]["nextOffset"],
+        audited(&app, "reset_subscription").await[0]["topics"][0]["truncated"][0]["nextOffset"],
         5
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let (_relay, group) = fall_behind(&scene, &billing).await;
-    commit(&scene, &group, 17).await;
-    let serving = scene.serve();
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let (_relay, group) = fall_behind(&app, &billing).await;
+    commit(&app, &group, 17).await;
+    let serving = app.serve();
     rows(
-        &scene,
+        &app,
         "inbox_partition WHERE truncated AND next_offset = 17",
         1,
     )
     .await;
     serving.stop().await;
 
-    scene.append(15..20).await;
-    let serving = scene.serve();
-    listed(&scene, json!({"state": "LOG_TRUNCATED", "lag": 3})).await;
+    app.append(15..20).await;
+    let serving = app.serve();
+    listed(&app, json!({"state": "LOG_TRUNCATED", "lag": 3})).await;
     serving.stop().await;
     assert_eq!(billing.ids().len(), 5);
 
-    commit(&scene, &group, 5).await;
-    let _serving = scene.serve();
+    commit(&app, &group, 5).await;
+    let _serving = app.serve();
     billing.receives(20).await;
     assert_eq!(
-        audited(&scene, "offset_moved").await,
-        [json!({"topic": scene.topic, "partition": 0, "from": 17, "to": 5})]
+        audited(&app, "offset_moved").await,
+        [json!({"topic": app.topic, "partition": 0, "from": 17, "to": 5})]
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_order_when_partitions_are_added() {
-    let scene = scene(2).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let relay = scene.serve_profile(RELAY_ONLY);
-    scene.append((0..20).cycle().take(100)).await;
-    grow(&scene, 6).await;
-    scene.append((0..20).cycle().take(100)).await;
+    let app = app(2).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let relay = app.serve_profile(RELAY_ONLY);
+    app.append((0..20).cycle().take(100)).await;
+    grow(&app, 6).await;
+    app.append((0..20).cycle().take(100)).await;
     relay.logged("HANDOVER_WAITS").await;
-    rows(&scene, "outbox_waiting", 100).await;
+    rows(&app, "outbox_waiting", 100).await;
 
-    let _serving = scene.serve();
+    let _serving = app.serve();
     billing.receives(200).await;
     // A running subscription finds the partitions long before librdkafka's default refresh of 300 seconds.
-    grow(&scene, 12).await;
-    scene.append(0..20).await;
+    grow(&app, 12).await;
+    app.append(0..20).await;
     billing.receives(220).await;
     billing.assert_order();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced() {
-    let scene = scene(1).await;
-    scene.edit(
+    let app = app(1).await;
+    app.edit(
         "[destinations.shop-events]",
         &format!(
             "[destinations.shop-events]\nconsumer-groups = [\"{}\"]",
-            scene.topic
+            app.topic
         ),
     );
-    let _relay = scene.serve();
+    let _relay = app.serve();
     let waits_for = async |text: &str| {
         eventually(text, async || {
-            scene.described().first()?["reasons"]
+            app.described().first()?["reasons"]
                 .to_string()
                 .contains(text)
                 .then_some(())
         })
         .await;
     };
-    scene.append(0..4).await;
+    app.append(0..4).await;
     // If nothing had been sent yet, publishing would move these events to the new partitions.
-    rows(&scene, "outbox_waiting", 0).await;
-    grow(&scene, 2).await;
-    scene.append(0..3).await;
-    grow(&scene, 3).await;
-    scene.append(0..2).await;
+    rows(&app, "outbox_waiting", 0).await;
+    grow(&app, 2).await;
+    app.append(0..3).await;
+    grow(&app, 3).await;
+    app.append(0..2).await;
     waits_for("has 4 records left").await;
-    rows(&scene, "outbox_waiting", 5).await;
+    rows(&app, "outbox_waiting", 5).await;
 
-    commit(&scene, &scene.topic, 4).await;
+    commit(&app, &app.topic, 4).await;
     waits_for("has 3 records left").await;
-    rows(&scene, "outbox_waiting", 2).await;
+    rows(&app, "outbox_waiting", 2).await;
 
-    operate(&scene, "subscriptions force-handover shop-events");
-    rows(&scene, "outbox_waiting", 0).await;
+    operate(&app, "subscriptions force-handover shop-events");
+    rows(&app, "outbox_waiting", 0).await;
     assert_eq!(
-        audited(&scene, "force_handover").await[0]["handovers"][0]["groups"],
-        json!([scene.topic])
+        audited(&app, "force_handover").await[0]["handovers"][0]["groups"],
+        json!([app.topic])
     );
 }

@@ -1,9 +1,9 @@
 //! Operating subscriptions: lag, bulk decisions, failed attempts and filtered replays.
 
 use super::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
-use super::{client, scene};
+use super::{app, client};
+use crate::app::{LIMIT, TestApp, eventually, get};
 use crate::health::watch;
-use crate::scene::{LIMIT, Scene, eventually, get};
 use application_core::inbox::ports::{
     AttachOutcome, Consumer, Headers, Inbox as _, Record, TopicStore as _,
 };
@@ -21,16 +21,16 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-fn store(scene: &Scene) -> PostgresStore {
-    PostgresStore::new(scene.url.parse().unwrap(), 2)
+fn store(app: &TestApp) -> PostgresStore {
+    PostgresStore::new(app.url.parse().unwrap(), 2)
 }
 
-fn inbox(scene: &Scene, name: &str) -> PostgresInbox {
+fn inbox(app: &TestApp, name: &str) -> PostgresInbox {
     let consumer = Consumer {
         id: name.parse().unwrap(),
         effect_generation: 0,
     };
-    store(scene).inbox(
+    store(app).inbox(
         consumer,
         Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
         1,
@@ -38,8 +38,8 @@ fn inbox(scene: &Scene, name: &str) -> PostgresInbox {
     )
 }
 
-fn operators(scene: &Scene) -> (Operators, Principal, Justification) {
-    let store = Arc::new(store(scene));
+fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
+    let store = Arc::new(store(app));
     let why = Justification {
         reason_code: "TEST".parse().unwrap(),
         reason: "a test".parse().unwrap(),
@@ -79,40 +79,40 @@ fn envelope(id: &str, contract: &str, version: u32) -> String {
     )
 }
 
-fn produce(producer: &BaseProducer, scene: &Scene, key: &str, value: &str) {
+fn produce(producer: &BaseProducer, app: &TestApp, key: &str, value: &str) {
     producer
-        .send(BaseRecord::to(&scene.topic).key(key).payload(value))
+        .send(BaseRecord::to(&app.topic).key(key).payload(value))
         .unwrap();
     producer.flush(LIMIT).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
-    let scene = scene(1).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let address = watch(&scene);
-    let producer: BaseProducer = client(&scene)
-        .set("transactional.id", &scene.topic)
+    let app = app(1).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let address = watch(&app);
+    let producer: BaseProducer = client(&app)
+        .set("transactional.id", &app.topic)
         .create()
         .unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
-    produce(&producer, &scene, "a", "not an event");
+    produce(&producer, &app, "a", "not an event");
     produce(
         &producer,
-        &scene,
+        &app,
         "a",
         &envelope("behind", "shop.order.placed", 1),
     );
     produce(
         &producer,
-        &scene,
+        &app,
         "b",
         &envelope("healthy", "shop.order.placed", 1),
     );
     produce(
         &producer,
-        &scene,
+        &app,
         "c",
         &envelope("other", "shop.order.paid", 1),
     );
@@ -120,16 +120,16 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     producer.begin_transaction().unwrap();
     produce(
         &producer,
-        &scene,
+        &app,
         "d",
         &envelope("aborted", "shop.order.placed", 1),
     );
     producer.abort_transaction(LIMIT).unwrap();
 
-    let _serving = scene.serve();
-    rows(&scene, "inbox_partition WHERE next_offset = 7", 1).await;
+    let _serving = app.serve();
+    rows(&app, "inbox_partition WHERE next_offset = 7", 1).await;
     listed(
-        &scene,
+        &app,
         json!({"state": "ACTIVE", "unread": 0, "stored": 2, "held": 1, "lag": 2}),
     )
     .await;
@@ -143,22 +143,22 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
-    let scene = scene(1).await;
+    let app = app(1).await;
     let receiver = crate::receiver::Receiver::start(Duration::ZERO);
-    receiver.subscribe(&scene, "billing", "timeout = \"60s\"");
+    receiver.subscribe(&app, "billing", "timeout = \"60s\"");
     receiver.stalled.send_replace(true);
-    let address = watch(&scene);
-    let producer: BaseProducer = client(&scene).create().unwrap();
+    let address = watch(&app);
+    let producer: BaseProducer = client(&app).create().unwrap();
     produce(
         &producer,
-        &scene,
+        &app,
         "a",
         &envelope("in-flight", "shop.order.placed", 1),
     );
-    produce(&producer, &scene, "b", "not an event");
+    produce(&producer, &app, "b", "not an event");
 
-    let _serving = scene.serve();
-    listed(&scene, json!({"unread": 1, "stored": 1, "lag": 2})).await;
+    let _serving = app.serve();
+    listed(&app, json!({"unread": 1, "stored": 1, "lag": 2})).await;
     let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
     eventually(metric, async || {
         get(&address, "/metrics")?.contains(metric).then_some(())
@@ -168,67 +168,66 @@ async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_a_record_in_backoff_and_shows_its_attempts() {
-    let scene = scene(1).await;
-    Billing::subscribe(&scene, r#"retry-schedule = ["1h"]"#)
+    let app = app(1).await;
+    Billing::subscribe(&app, r#"retry-schedule = ["1h"]"#)
         .await
         .respond(|_| 500);
-    let serving = scene.serve();
-    scene.append([1, 1].into_iter()).await;
+    let serving = app.serve();
+    app.append([1, 1].into_iter()).await;
     listed(
-        &scene,
+        &app,
         json!({"retrying": 1, "held": 0, "stored": 2, "lag": 2}),
     )
     .await;
-    let record = format!("billing:{}:0:0", scene.topic);
+    let record = format!("billing:{}:0:0", app.topic);
     assert!(
-        scene
-            .run(&["subscriptions", "list"])
+        app.run(&["subscriptions", "list"])
             .contains(&format!("retrying {record}, next"))
     );
-    assert!(operate(&scene, &format!("inbox attempts {record}")).contains("  500  "));
+    assert!(operate(&app, &format!("inbox attempts {record}")).contains("  500  "));
     serving.logged("DELIVERY_RETRIED").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replays_one_contract_version() {
-    let scene = scene(1).await;
-    Billing::subscribe(&scene, "").await;
-    let producer: BaseProducer = client(&scene).create().unwrap();
+    let app = app(1).await;
+    Billing::subscribe(&app, "").await;
+    let producer: BaseProducer = client(&app).create().unwrap();
     for (id, version) in [("a", 2), ("b", 1), ("c", 2)] {
         produce(
             &producer,
-            &scene,
+            &app,
             id,
             &envelope(id, "shop.order.placed", version),
         );
     }
-    let _serving = scene.serve();
-    rows(&scene, "inbox_partition WHERE next_offset = 3", 1).await;
+    let _serving = app.serve();
+    rows(&app, "inbox_partition WHERE next_offset = 3", 1).await;
     for (key, filter, matched) in [
         ("none", "paid", 0),
         ("all", "placed", 3),
         ("v2", "placed --payload-version 2", 2),
     ] {
         operate(
-            &scene,
+            &app,
             &format!(
                 "replay count billing --topic {} --key {key} --contract shop.order.{filter}",
-                scene.topic
+                app.topic
             ),
         );
         rows(
-            &scene,
+            &app,
             &format!("inbox_replay WHERE replay_id = '{key}' AND matched = {matched}"),
             1,
         )
         .await;
     }
-    texts(&scene, "DELETE FROM countersign.inbox_consumption").await;
-    operate(&scene, "replay begin v2");
-    rows(&scene, "inbox_replay WHERE state = 'DONE'", 1).await;
+    texts(&app, "DELETE FROM countersign.inbox_consumption").await;
+    operate(&app, "replay begin v2");
+    rows(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
     assert_eq!(
         texts(
-            &scene,
+            &app,
             "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1"
         )
         .await,
@@ -238,16 +237,15 @@ async fn replays_one_contract_version() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_and_skips_held_records_in_bulk() {
-    let scene = scene(1).await;
-    let (billing, mail) = (inbox(&scene, "billing"), inbox(&scene, "mail"));
+    let app = app(1).await;
+    let (billing, mail) = (inbox(&app, "billing"), inbox(&app, "mail"));
     for offset in 0..3 {
         hold(&billing, offset, "a", TroubleClass::HandlerFailed).await;
         hold(&mail, offset, "a", TroubleClass::HandlerFailed).await;
     }
     hold(&billing, 3, "a", TroubleClass::Unreadable).await;
     let exit = |command: &str| {
-        scene
-            .output(&command.split(' ').chain(REASON).collect::<Vec<_>>())
+        app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>())
             .status
             .code()
     };
@@ -267,7 +265,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     assert_eq!(exit("inbox retry billing:t:1:0 --dry-run"), Some(2));
 
     let preview = operate(
-        &scene,
+        &app,
         "inbox retry --all --subscription billing --failure HANDLER_FAILED --dry-run --key r",
     );
     assert!(
@@ -276,13 +274,13 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         "{preview}"
     );
-    rows(&scene, "inbox_hold WHERE released", 0).await;
+    rows(&app, "inbox_hold WHERE released", 0).await;
     // One record fails again after the preview, and another arrives.
     hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
     hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
     assert_eq!(exit("bulk apply r"), Some(12));
-    rows(&scene, "inbox_hold WHERE released", 2).await;
-    assert_eq!(audited(&scene, "retry_held_record").await.len(), 2);
+    rows(&app, "inbox_hold WHERE released", 2).await;
+    assert_eq!(audited(&app, "retry_held_record").await.len(), 2);
 
     assert_eq!(
         exit(
@@ -290,13 +288,13 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         Some(10)
     );
-    operate(&scene, "bulk approve s");
+    operate(&app, "bulk approve s");
     assert_eq!(
         exit("bulk apply s"),
         Some(10),
         "the approver must be another person"
     );
-    let (operators, grace, why) = operators(&scene);
+    let (operators, grace, why) = operators(&app);
     let limited = Principal {
         tenants: Reach::Only(
             [domain_core::identity::TenantScope::from_stored("system").unwrap()].into(),
@@ -319,47 +317,40 @@ async fn retries_and_skips_held_records_in_bulk() {
         )
         .await
         .unwrap();
-    operate(&scene, "bulk apply s");
+    operate(&app, "bulk apply s");
     assert_eq!(
-        texts(&scene, "SELECT consumer_id FROM countersign.inbox_hold").await,
+        texts(&app, "SELECT consumer_id FROM countersign.inbox_hold").await,
         ["billing"; 5]
     );
-    assert_eq!(audited(&scene, "skip_held_record").await.len(), 3);
+    assert_eq!(audited(&app, "skip_held_record").await.len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_attempts_need_the_payload_permission_and_are_audited() {
-    let scene = scene(1).await;
-    hold(
-        &inbox(&scene, "billing"),
-        0,
-        "a",
-        TroubleClass::HandlerFailed,
-    )
-    .await;
-    inbox(&scene, "billing")
+    let app = app(1).await;
+    hold(&inbox(&app, "billing"), 0, "a", TroubleClass::HandlerFailed).await;
+    inbox(&app, "billing")
         .attach("t", "g", &TopicIdentity::default(), 2)
         .await
         .unwrap();
     let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
-    texts(&scene, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
+    texts(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
     assert!(
-        scene
-            .run(&["inbox", "list", "--retrying"])
+        app.run(&["inbox", "list", "--retrying"])
             .starts_with("billing:t:1:0  1 failed")
     );
-    let shown = operate(&scene, "--json inbox attempts billing:t:1:0");
+    let shown = operate(&app, "--json inbox attempts billing:t:1:0");
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), attempt);
-    assert!(operate(&scene, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
-    assert_eq!(audited(&scene, "read_failed_attempts").await.len(), 2);
+    assert!(operate(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
+    assert_eq!(audited(&app, "read_failed_attempts").await.len(), 2);
     rows(
-        &scene,
+        &app,
         "failed_attempts('billing', 0, 't', 1, 0) AS unaudited WHERE unaudited IS NULL",
         1,
     )
     .await;
 
-    let (operators, owner, why) = operators(&scene);
+    let (operators, owner, why) = operators(&app);
     let reader = Principal {
         permissions: [Permission::Read].into(),
         ..owner.clone()
@@ -390,13 +381,13 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         ));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }
-    assert_eq!(audited(&scene, "denied").await.len(), 6);
+    assert_eq!(audited(&app, "denied").await.len(), 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions() {
-    let scene = scene(1).await;
-    let inbox = inbox(&scene, "billing");
+    let app = app(1).await;
+    let inbox = inbox(&app, "billing");
     let revision = async |topic_id: Option<&str>, partitions| {
         let observed = TopicIdentity {
             cluster_id: Some("c".to_owned()),
@@ -420,7 +411,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
     );
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
 
-    operate(&scene, "inbox retry --all --no-input");
+    operate(&app, "inbox retry --all --no-input");
     let released = inbox.released("t", 0).await.unwrap();
     let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
     assert_eq!(values, [&b"first"[..], b"second"]);
@@ -430,7 +421,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
         .collect();
     assert_eq!(
         texts(
-            &scene,
+            &app,
             "SELECT encode(scope, 'escape') FROM countersign.inbox_hold ORDER BY came"
         )
         .await,

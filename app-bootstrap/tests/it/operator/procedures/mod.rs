@@ -2,9 +2,9 @@
 
 mod terminal;
 
+use crate::app::{TestApp, eventually};
 use crate::inbox::copies::{finding, sent};
 use crate::receiver::{self, Receiver};
-use crate::scene::{Scene, eventually};
 use crate::second_operator::{approve_bulk, approve_erasure};
 use crate::wire::{append, sql, wait_until_delivered};
 use serde_json::{Value, json};
@@ -16,10 +16,10 @@ use testkit::service::billing::{Billing, RELAY_ONLY, audited, listed, operate, r
 const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
 /// Appends events whose ids are `AGGREGATE-NAME`.
-async fn place(scene: &Scene, ids: &[&str]) {
+async fn place(app: &TestApp, ids: &[&str]) {
     for id in ids {
         let aggregate = id.split_once('-').unwrap().0;
-        append(scene, "shop.order.placed", id, aggregate, ORDER).await;
+        append(app, "shop.order.placed", id, aggregate, ORDER).await;
     }
 }
 
@@ -33,14 +33,14 @@ fn accepted(receiver: &Receiver) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_sends_no_erased_or_skipped_event() {
-    let scene = Scene::ready().await;
-    let mut terminal = Terminal::open(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let relay = scene.serve_fast();
-    place(&scene, &["a-evidence"]).await;
-    rows(&scene, "inbox_consumption", 1).await;
+    let app = TestApp::ready().await;
+    let mut terminal = Terminal::open(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let relay = app.serve_fast();
+    place(&app, &["a-evidence"]).await;
+    rows(&app, "inbox_consumption", 1).await;
     relay.stop().await;
-    place(&scene, &["a-skipped", "a-pending", "gone-erased"]).await;
+    place(&app, &["a-skipped", "a-pending", "gone-erased"]).await;
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
@@ -49,15 +49,15 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
         &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#),
     );
 
-    operate(&scene, "events place-legal-hold a-evidence");
-    operate(&scene, "events hold a-skipped");
-    operate(&scene, "events skip a-skipped --approval CHG-1");
-    operate(&scene, "events erase --aggregate gone --key original");
-    approve_erasure(&scene, "original").await;
-    operate(&scene, "erasures apply original");
-    place(&scene, &["b-lost"]).await;
-    let relay = scene.serve_fast();
-    rows(&scene, "inbox_consumption", 3).await;
+    operate(&app, "events place-legal-hold a-evidence");
+    operate(&app, "events hold a-skipped");
+    operate(&app, "events skip a-skipped --approval CHG-1");
+    operate(&app, "events erase --aggregate gone --key original");
+    approve_erasure(&app, "original").await;
+    operate(&app, "erasures apply original");
+    place(&app, &["b-lost"]).await;
+    let relay = app.serve_fast();
+    rows(&app, "inbox_consumption", 3).await;
     relay.stop().await;
     terminal.expect(
         0,
@@ -68,20 +68,20 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     terminal.set("AGGREGATE", "gone");
     for step in steps("database.md", "After a restore or failover") {
         if step.text.contains("Start `serve`") {
-            let holds = texts(&scene, "SELECT '' FROM countersign.outbox_legal_hold").await;
-            relay = Some(scene.serve_fast());
-            place(&scene, &["a-later"]).await;
-            wait_until_delivered(&scene).await;
-            let sent = sent(&scene).await;
+            let holds = texts(&app, "SELECT '' FROM countersign.outbox_legal_hold").await;
+            relay = Some(app.serve_fast());
+            place(&app, &["a-later"]).await;
+            wait_until_delivered(&app).await;
+            let sent = sent(&app).await;
             assert_eq!(sent, ["a-evidence", "a-later", "a-pending"]);
             assert_eq!(holds.len(), 1);
-            finding(&scene, "UNEXPLAINED_RECORDS").await;
+            finding(&app, "UNEXPLAINED_RECORDS").await;
         }
         let is_hold = step.block.contains("legal-hold");
         terminal.set("EVENT", if is_hold { "a-evidence" } else { "a-skipped" });
         let printed = terminal.expect(0, &step.block);
         if printed.contains("erasures approve") {
-            approve_erasure(&scene, first_word(&printed)).await;
+            approve_erasure(&app, first_word(&printed)).await;
             terminal.set("ERASURE", first_word(&printed));
         }
     }
@@ -97,16 +97,16 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_subscription_delivers_each_event_once() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    let terminal = Terminal::open(&scene).await;
-    receiver.subscribe(&scene, "billing", "");
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    let terminal = Terminal::open(&app).await;
+    receiver.subscribe(&app, "billing", "");
     receiver.answer(|aggregate, _| match aggregate {
         "order-0" => "422 Unprocessable",
         _ => "200 OK",
     });
-    let mut relay = Some(scene.serve_fast());
-    receiver::append(&scene, "order", 12, 4).await;
-    listed(&scene, json!({"held": 1, "stored": 3})).await;
+    let mut relay = Some(app.serve_fast());
+    receiver::append(&app, "order", 12, 4).await;
+    listed(&app, json!({"held": 1, "stored": 3})).await;
     receiver.accepts(9).await;
     receiver.answer(|_, _| "200 OK");
 
@@ -119,14 +119,14 @@ async fn a_renamed_subscription_delivers_each_event_once() {
         let starts = step.text.contains("under the new name");
         if let Some(old) = relay.take_if(|_| starts || step.text.contains("Stop it")) {
             old.stop().await;
-            receiver::append(&scene, "order", 4, 4).await;
+            receiver::append(&app, "order", 4, 4).await;
         }
         if starts {
-            scene.edit("[subscriptions.billing]", &table);
+            app.edit("[subscriptions.billing]", &table);
             let age =
                 "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
-            sql(&scene, age).await;
-            relay = Some(scene.serve_fast());
+            sql(&app, age).await;
+            relay = Some(app.serve_fast());
             receiver.accepts(16).await;
         }
         if step.block.starts_with('[') {
@@ -136,38 +136,38 @@ async fn a_renamed_subscription_delivers_each_event_once() {
             printed = terminal.expect(0, &step.block);
         }
         if step.text.contains("until it has no stored records") {
-            listed(&scene, json!({"stored": 0})).await;
+            listed(&app, json!({"stored": 0})).await;
         }
     }
-    receiver::append(&scene, "order", 4, 4).await;
+    receiver::append(&app, "order", 4, 4).await;
     receiver.accepts(20).await;
     terminal.verify_recovery("consumers.md").await;
     receiver.assert_each_once_in_order();
     assert_eq!(accepted(&receiver), 20);
-    listed(&scene, json!({"name": "invoicing"})).await;
+    listed(&app, json!({"name": "invoicing"})).await;
 }
 
 /// With `is_old`, the lost events are past their requeue horizon, so that `republish` needs a second operator.
 async fn restore_deleted_topic(is_old: bool) {
-    let scene = Scene::ready().await;
-    let mut terminal = Terminal::open(&scene).await;
-    let billing = Billing::subscribe(&scene, "").await;
-    let _relay = scene.serve_with(RELAY_ONLY, &[Scene::SHORT_INTERVALS]);
-    place(&scene, &["a-1", "a-2", "b-1"]).await;
-    wait_until_delivered(&scene).await;
-    scene.await_topic_check("shop-events").await;
+    let app = TestApp::ready().await;
+    let mut terminal = Terminal::open(&app).await;
+    let billing = Billing::subscribe(&app, "").await;
+    let _relay = app.serve_with(RELAY_ONLY, &[TestApp::SHORT_INTERVALS]);
+    place(&app, &["a-1", "a-2", "b-1"]).await;
+    wait_until_delivered(&app).await;
+    app.await_topic_check("shop-events").await;
     if is_old {
         sql(
-            &scene,
+            &app,
             "UPDATE countersign.outbox_event SET created_at = now() - interval '8 days'",
         )
         .await;
     }
-    scene.kafka().delete().await;
+    app.kafka().delete().await;
 
     for step in steps("topics.md", "DESTINATION_MISSING") {
         if step.block.contains("outbox verify") {
-            place(&scene, &["a-3", "b-2"]).await;
+            place(&app, &["a-3", "b-2"]).await;
             let printed = terminal.expect(7, &step.block);
             terminal.set(
                 "REPORT",
@@ -176,14 +176,14 @@ async fn restore_deleted_topic(is_old: bool) {
         } else if is_old && step.block.contains("republish") {
             let preview = terminal.expect(10, &step.block);
             assert!(terminal.expect(7, "countersign status").contains("FENCED"));
-            approve_bulk(&scene, first_word(&preview)).await;
-            operate(&scene, &format!("bulk apply {}", first_word(&preview)));
+            approve_bulk(&app, first_word(&preview)).await;
+            operate(&app, &format!("bulk apply {}", first_word(&preview)));
             terminal.expect(0, step.block.lines().last().unwrap());
         } else {
             terminal.expect(0, &step.block);
         }
     }
-    let _subscription = scene.serve_fast();
+    let _subscription = app.serve_fast();
     billing.receives(5).await;
     billing.assert_order();
     terminal.verify_recovery("topics.md").await;
@@ -203,8 +203,8 @@ async fn a_failed_republish_leaves_the_destination_paused() {
 async fn refused_production_is_claimed_and_its_copy_is_detached() {
     // The database that joins the group first owns it, whichever of the two is the clone.
     let mut server = Server::start("postgres", &[]);
-    let mut production = Scene::new().await;
-    let staging = Scene::on(server.url().await, production.brokers.clone()).await;
+    let mut production = TestApp::new().await;
+    let staging = TestApp::on(server.url().await, production.brokers.clone()).await;
     staging.prepare();
     let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
     production.url = testkit::postgres::url(&clone.url().await, &staging.topic);
@@ -214,7 +214,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let staging_relay = staging.serve_fast();
     listed(&staging, json!({"state": "ACTIVE"})).await;
     let terminal = Terminal::open(&production).await;
-    let topic = |scene: &Scene| format!("\"{}\"", scene.topic);
+    let topic = |app: &TestApp| format!("\"{}\"", app.topic);
     production.edit(&topic(&production), &topic(&staging));
     let billing = Billing::subscribe(&production, "").await;
     place(&production, &["a-1", "a-2"]).await;
@@ -246,23 +246,23 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_schema_delivers_nothing_again() {
-    let (scene, receiver) = (Scene::ready().await, Receiver::start(Duration::ZERO));
-    let terminal = Terminal::open(&scene).await;
-    receiver.subscribe(&scene, "billing", "");
-    let relay = scene.serve_fast();
-    receiver::append(&scene, "old", 12, 12).await;
-    rows(&scene, "inbox_consumption", 12).await;
-    let line = listed(&scene, json!({"name": "billing"})).await;
+    let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
+    let terminal = Terminal::open(&app).await;
+    receiver.subscribe(&app, "billing", "");
+    let relay = app.serve_fast();
+    receiver::append(&app, "old", 12, 12).await;
+    rows(&app, "inbox_consumption", 12).await;
+    let line = listed(&app, json!({"name": "billing"})).await;
     relay.stop().await;
 
     let table = format!(
         "[subscriptions.billing]\nstart = 'group:{}'",
         line["group"].as_str().unwrap()
     );
-    scene.edit("[subscriptions.billing]", &table);
+    app.edit("[subscriptions.billing]", &table);
     terminal.expect(0, &steps("database.md", "SCHEMA_MISSING")[0].block);
-    let _relay = scene.serve_fast();
-    receiver::append(&scene, "new", 12, 12).await;
+    let _relay = app.serve_fast();
+    receiver::append(&app, "new", 12, 12).await;
     receiver.accepts(24).await;
     terminal.verify_recovery("database.md").await;
     receiver.assert_each_once_in_order();

@@ -1,7 +1,7 @@
 //! Reads a runbook's steps, and pastes its blocks into a shell.
 
+use crate::app::{LIMIT, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::scene::{LIMIT, Scene, eventually};
 use std::collections::BTreeMap;
 use std::process::{Command, Output};
 
@@ -29,20 +29,20 @@ pub(super) fn steps(page: &str, heading: &str) -> Vec<Step> {
 }
 
 pub(super) struct Terminal<'s> {
-    scene: &'s Scene,
+    app: &'s TestApp,
     variables: BTreeMap<&'static str, String>,
 }
 
 impl<'s> Terminal<'s> {
     /// Also gives the profile a relay's and an operator's user with only the documented roles.
-    pub(super) async fn open(scene: &'s Scene) -> Self {
-        use_least_privilege(scene).await;
-        let server = scene.url.split_once('@').unwrap().1;
-        let relay = format!("postgres://{}_relay:test@{server}", scene.topic);
+    pub(super) async fn open(app: &'s TestApp) -> Self {
+        use_least_privilege(app).await;
+        let server = app.url.split_once('@').unwrap().1;
+        let relay = format!("postgres://{}_relay:test@{server}", app.topic);
         let variables = [
             ("DATABASE_URL", relay.as_str()),
-            ("OWNER_URL", &scene.url),
-            ("KAFKA", &scene.brokers),
+            ("OWNER_URL", &app.url),
+            ("KAFKA", &app.brokers),
             ("INCIDENT", "INC-1"),
             ("CHANGE", "CHG-1"),
             ("APPROVAL", "CHG-2"),
@@ -50,24 +50,24 @@ impl<'s> Terminal<'s> {
         let variables = variables
             .map(|(name, value)| (name, value.to_owned()))
             .into();
-        Self { scene, variables }
+        Self { app, variables }
     }
 
     pub(super) fn set(&mut self, name: &'static str, value: &str) {
         self.variables.insert(name, value.to_owned());
     }
 
-    /// Runs a whole block, for the scene's topic on a single broker.
+    /// Runs a whole block, for the app's topic on a single broker.
     pub(super) fn paste(&self, block: &str) -> Output {
         let block = block
-            .replace("shop.events", &self.scene.topic)
+            .replace("shop.events", &self.app.topic)
             .replace("--replication-factor 3", "--replication-factor 1")
             .replace("min.insync.replicas=2", "min.insync.replicas=1");
         let mut shell = Command::new("bash");
         shell
             .args(["-c", &format!("{PRELUDE}{block}")])
             .arg(testkit::built("countersign"))
-            .current_dir(self.scene.path())
+            .current_dir(self.app.path())
             .envs(&self.variables);
         let output = testkit::wait::output(LIMIT, &mut shell);
         println!("$ {block}\n{output:?}");

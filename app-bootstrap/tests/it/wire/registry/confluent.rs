@@ -2,9 +2,9 @@
 //! `getSchemaKeyUsingContexts` in `AbstractSchemaRegistry.java`.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
+use crate::app::TestApp;
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::{rows, texts};
-use crate::scene::Scene;
 use crate::wire::consumers::{accept, wait_for_offset};
 use crate::wire::{append, assert_fails, sql, wait_for_state};
 use serde_json::{Value, json};
@@ -28,8 +28,8 @@ fn switch() -> (impl Fn(bool), impl Fn() -> bool + Send + Sync) {
     )
 }
 
-fn preflight(scene: &Scene) -> String {
-    String::from_utf8_lossy(&scene.output(&["preflight"]).stdout).into_owned()
+fn preflight(app: &TestApp) -> String {
+    String::from_utf8_lossy(&app.output(&["preflight"]).stdout).into_owned()
 }
 
 fn rules(kind: &str) -> Value {
@@ -41,8 +41,8 @@ fn rules(kind: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matches_a_reference_by_its_text_in_another_registry() {
-    let (scene, (set_production, is_production)) = (Scene::migrated().await, switch());
-    add_destination(&scene, "avro").await;
+    let (app, (set_production, is_production)) = (TestApp::migrated().await, switch());
+    add_destination(&app, "avro").await;
     let currency = |symbols: &[&str]| {
         json!({"type": "enum", "name": "Currency", "symbols": symbols}).to_string()
     };
@@ -52,7 +52,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         let link = json!({"name": "Currency", "subject": "currency", "version": version});
         json!({"id": version, "schema": record("currency", "Currency"), "references": [link]})
     };
-    let _registry = use_mock_with(&scene, move |target, body| {
+    let _registry = use_mock_with(&app, move |target, body| {
         let versions = if is_production() {
             vec![&old, &new]
         } else {
@@ -74,71 +74,71 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         })
     })
     .await;
-    run(&scene, COPY);
+    run(&app, COPY);
     set_production(true);
-    scene.run(&PUBLISH);
+    app.run(&PUBLISH);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
-    assert_eq!(texts(&scene, id).await, ["2"]);
-    assert!(!preflight(&scene).contains("no longer names"));
+    assert_eq!(texts(&app, id).await, ["2"]);
+    assert!(!preflight(&app).contains("no longer names"));
 
     let wrong = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
                  UPDATE countersign.outbox_schema_pin SET schema_id = 1";
-    sql(&scene, wrong).await;
-    assert!(preflight(&scene).contains("id 1 no longer names"));
+    sql(&app, wrong).await;
+    assert!(preflight(&app).contains("id 1 no longer names"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
-    let (scene, (set_rule, has_rule)) = (Scene::migrated().await, switch());
-    add_destination(&scene, "avro").await;
-    let _registry = use_mock_with(&scene, move |_, _| {
+    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
+    add_destination(&app, "avro").await;
+    let _registry = use_mock_with(&app, move |_, _| {
         let rules = has_rule().then(|| rules("TRANSFORM"));
         Some(json!({"id": 1, "schema": record("iban", "string"), "ruleSet": rules}))
     })
     .await;
     set_rule(true);
     assert_fails(
-        &scene,
+        &app,
         &Vec::from_iter(COPY.split(' ')),
         "rule conceal (ENCRYPT)",
     );
     set_rule(false);
-    run(&scene, COPY);
+    run(&app, COPY);
     set_rule(true);
-    assert_fails(&scene, &PUBLISH, "rule conceal (ENCRYPT)");
+    assert_fails(&app, &PUBLISH, "rule conceal (ENCRYPT)");
     set_rule(false);
-    scene.run(&PUBLISH);
+    app.run(&PUBLISH);
     set_rule(true);
-    scene.run(&PUBLISH);
-    assert!(preflight(&scene).contains("rule conceal (ENCRYPT)"));
+    app.run(&PUBLISH);
+    assert!(preflight(&app).contains("rule conceal (ENCRYPT)"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registering_fails_if_the_pinned_id_names_another_schema() {
-    let (scene, (set_replaced, is_replaced)) = (Scene::migrated().await, switch());
-    add_destination(&scene, "avro").await;
-    let _registry = use_mock_with(&scene, move |target, _| {
+    let (app, (set_replaced, is_replaced)) = (TestApp::migrated().await, switch());
+    add_destination(&app, "avro").await;
+    let _registry = use_mock_with(&app, move |target, _| {
         match target.starts_with("/schemas/ids/1") {
             true => Some(json!({"schema": record("other", "int")})),
             false => Some(json!({"id": if is_replaced() { 2 } else { 1 }})),
         }
     })
     .await;
-    add_version(&scene, "avro", 1);
-    scene.run(&REGISTER);
+    add_version(&app, "avro", 1);
+    app.run(&REGISTER);
     set_replaced(true);
-    assert_fails(&scene, &REGISTER, "is sent with schema id 1");
+    assert_fails(&app, &REGISTER, "is sent with schema id 1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     let reader = Reader::new("id = 'offset'").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     let (subject, is_known) = (
-        format!("subject={}-value", scene.topic),
+        format!("subject={}-value", app.topic),
         AtomicBool::new(false),
     );
-    let _registry = use_mock_with(scene, move |target, _| {
+    let _registry = use_mock_with(app, move |target, _| {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (field, rules) = match path.rsplit('/').next()? {
             "1" if query == subject => ("context", None),
@@ -160,8 +160,8 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     reader
         .send(b"g", Some(&[&[1][..], &[7; 16], &[2]].concat()), &[])
         .await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 5).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 5).await;
     let mut payloads = Vec::from_iter(
         bodies
             .lock()
@@ -175,7 +175,7 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         ["checked", "context", "guid", "late"].map(|name| json!({name: 1}))
     );
     rows(
-        scene,
+        app,
         "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'",
         1,
     )
@@ -184,31 +184,28 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_that_does_not_compile_holds_only_its_own_events() {
-    let scene = Scene::ready().await;
-    let (_registry, _) = (
-        use_mock(&scene).await,
-        add_destination(&scene, "avro").await,
-    );
-    add_version(&scene, "avro", 1);
-    scene.run(&PUBLISH);
+    let app = TestApp::ready().await;
+    let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
+    add_version(&app, "avro", 1);
+    app.run(&PUBLISH);
     let damage = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
                   UPDATE countersign.outbox_schema_pin SET definition = replace(definition, 'string', 'text')";
-    sql(&scene, damage).await;
-    append(&scene, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
-    scene.append(0..1).await;
-    let _relay = scene.serve();
-    wait_for_state(&scene, "e-1", "HOLD").await;
-    rows(&scene, "outbox_status WHERE state = 'DELIVERY_RECORDED'", 1).await;
+    sql(&app, damage).await;
+    append(&app, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
+    app.append(0..1).await;
+    let _relay = app.serve();
+    wait_for_state(&app, "e-1", "HOLD").await;
+    rows(&app, "outbox_status WHERE state = 'DELIVERY_RECORDED'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn warns_of_a_logical_type_that_it_ignores() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": "9"});
     let schema = json!({"type": "record", "name": "Row", "fields": [{"name": "total", "type": ["null", decimal]}]});
-    std::fs::write(scene.path().join("row.avsc"), schema.to_string()).unwrap();
+    std::fs::write(app.path().join("row.avsc"), schema.to_string()).unwrap();
     let add = "contracts add --name shop.row --to shop-events --aggregate order --avro row.avsc";
-    let output = scene.output(&Vec::from_iter(add.split(' ')));
+    let output = app.output(&Vec::from_iter(add.split(' ')));
     let warnings = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success() && warnings.contains("Row.total: the logical type \"decimal\""),
@@ -219,19 +216,19 @@ async fn warns_of_a_logical_type_that_it_ignores() {
 /// A registration goes to the leader, and a lookup to any replica (`registerOrForward` in `KafkaSchemaRegistry.java`).
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
-    let (scene, (set_rule, has_rule)) = (Scene::migrated().await, switch());
-    add_destination(&scene, "avro").await;
-    let _registry = use_mock_with(&scene, move |target, _| {
+    let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
+    add_destination(&app, "avro").await;
+    let _registry = use_mock_with(&app, move |target, _| {
         let rules = has_rule().then(|| rules("TRANSFORM"));
         let is_registration = target.ends_with("/versions");
         is_registration.then(|| json!({"id": 7, "ruleSet": rules}))
     })
     .await;
-    add_version(&scene, "avro", 1);
+    add_version(&app, "avro", 1);
     set_rule(true);
-    assert_fails(&scene, &REGISTER, "rule conceal (ENCRYPT)");
+    assert_fails(&app, &REGISTER, "rule conceal (ENCRYPT)");
     set_rule(false);
-    scene.run(&REGISTER);
+    app.run(&REGISTER);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
-    assert_eq!(texts(&scene, id).await, ["7"]);
+    assert_eq!(texts(&app, id).await, ["7"]);
 }

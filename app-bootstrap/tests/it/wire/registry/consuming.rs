@@ -1,10 +1,10 @@
 //! Subscriptions that decode registry formats.
 
 use super::{PUBLISH, add_destination, add_version, use_mock, values};
+use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::{Billing, rows, texts};
-use crate::scene::Scene;
 use crate::status::shows;
 use crate::wire::append;
 use crate::wire::consumers::{accept, replay, resolve, wait_for_offset};
@@ -15,8 +15,8 @@ const TEA: &[u8] = b"\0\0\0\0\x01\x06tea";
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     let reader = Reader::new("id = 'json:/item'").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
-    let mut registry = use_mock(scene).await;
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let mut registry = use_mock(app).await;
     registry.cut().await;
     let deep = [&b"\0\0\0\0\x02"[..], &vec![2; 100_000]].concat();
     let records = [
@@ -29,24 +29,24 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     for (value, key) in records.into_iter().zip(b'a'..) {
         reader.send(&[key], Some(value), &[]).await;
     }
-    let _serving = scene.serve_fast();
-    let status = shows(scene, &["CONSUMER_WAITS"]).await.to_string();
+    let _serving = app.serve_fast();
+    let status = shows(app, &["CONSUMER_WAITS"]).await.to_string();
     assert!(
         status.contains("the schema registry is unavailable"),
         "{status}"
     );
-    rows(scene, "inbox_hold", 0).await;
+    rows(app, "inbox_hold", 0).await;
 
     registry.mend().await;
-    wait_for_offset(scene, 5).await;
+    wait_for_offset(app, 5).await;
     rows(
-        scene,
+        app,
         "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'",
         4,
     )
     .await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
-    shows(scene, &["RECORDS_HELD"]).await;
+    shows(app, &["RECORDS_HELD"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,58 +55,55 @@ async fn a_dead_letter_keeps_its_bytes_and_can_be_replayed() {
         "id = 'json:/item'\ndead-letter-topic = 'TOPIC.dead'\nretry-schedule = ['10ms']",
     )
     .await;
-    let (scene, dead) = (&reader.scene, format!("{}.dead", reader.scene.topic));
-    let _registry = use_mock(scene).await;
-    scene.create_topic(&dead, 1).await;
+    let (app, dead) = (&reader.app, format!("{}.dead", reader.app.topic));
+    let _registry = use_mock(app).await;
+    app.create_topic(&dead, 1).await;
     reader.billing.respond(|_| 422);
     reader.send(b"k", Some(TEA), &[]).await;
-    let _serving = scene.serve();
-    assert_eq!(values(scene, &dead, 1), [TEA]);
-    rows(scene, "inbox_hold", 0).await;
+    let _serving = app.serve();
+    assert_eq!(values(app, &dead, 1), [TEA]);
+    rows(app, "inbox_hold", 0).await;
     let bodies = accept(&reader.billing);
-    replay(scene, &dead, 1).await;
+    replay(app, &dead, 1).await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart() {
-    let scene = Scene::migrated().await;
-    let (_registry, _) = (
-        use_mock(&scene).await,
-        add_destination(&scene, "avro").await,
-    );
-    add_version(&scene, "avro", 1);
-    scene.run(&PUBLISH);
-    let billing = Billing::subscribe(&scene, "retry-schedule = ['10ms']").await;
-    scene.edit(
+    let app = TestApp::migrated().await;
+    let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
+    add_version(&app, "avro", 1);
+    app.run(&PUBLISH);
+    let billing = Billing::subscribe(&app, "retry-schedule = ['10ms']").await;
+    app.edit(
         "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
         "'avro'\ncontracts = ['shop.avro']",
     );
     billing.respond(|_| 422);
     append(
-        &scene,
+        &app,
         "shop.avro",
         "erased",
         "a",
         r#"{"item": "a private matter"}"#,
     )
     .await;
-    append(&scene, "shop.avro", "kept", "b", r#"{"item": "tea"}"#).await;
-    let serving = scene.serve();
-    rows(&scene, "inbox_hold WHERE trouble = 'HANDLER_FAILED'", 2).await;
+    append(&app, "shop.avro", "kept", "b", r#"{"item": "tea"}"#).await;
+    let serving = app.serve();
+    rows(&app, "inbox_hold WHERE trouble = 'HANDLER_FAILED'", 2).await;
     assert_eq!(
-        erase(&scene, "--aggregate a").await["erased"]["heldRecords"],
+        erase(&app, "--aggregate a").await["erased"]["heldRecords"],
         1
     );
-    assert!(!dump_contains(&scene, "a private matter"));
+    assert!(!dump_contains(&app, "a private matter"));
     assert_eq!(serving.stop().await, Some(0));
 
     let bodies = accept(&billing);
-    resolve(&scene, "retry", "HANDLER_FAILED").await;
-    let _serving = scene.serve();
-    rows(&scene, "inbox_hold", 0).await;
+    resolve(&app, "retry", "HANDLER_FAILED").await;
+    let _serving = app.serve();
+    rows(&app, "inbox_hold", 0).await;
     let stored = texts(
-        &scene,
+        &app,
         "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event",
     )
     .await;
@@ -126,22 +123,22 @@ mod release_tier {
     async fn confluent_records_reach_a_webhook_and_a_rust_handler_once() {
         let mut registry = testkit::server::Server::start("registry", &[]);
         let reader = Reader::new("id = 'json:/item'").await;
-        let (scene, bodies, url) = (&reader.scene, accept(&reader.billing), registry.url().await);
-        super::super::use_registry(scene, &url);
+        let (app, bodies, url) = (&reader.app, accept(&reader.billing), registry.url().await);
+        super::super::use_registry(app, &url);
         let mut requests = Vec::new();
         for format in FORMATS {
             requests.push(request(
                 format,
-                &write_schema(scene, format, 1),
+                &write_schema(app, format, 1),
                 &json!({ "item": format }),
             ));
             requests.push(request(
                 format,
-                &write_schema(scene, format, 2),
+                &write_schema(app, format, 2),
                 &json!({ "item": format!("{format} é"), "count": 2 }),
             ));
         }
-        for value in convert(scene, &url, &requests).iter().cycle().take(12) {
+        for value in convert(app, &url, &requests).iter().cycle().take(12) {
             reader
                 .send(
                     b"k",
@@ -150,9 +147,9 @@ mod release_tier {
                 )
                 .await;
         }
-        let _serving = scene.serve();
-        sql(scene, "CREATE TABLE seen (payload json, place serial)").await;
-        let consumer = Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&scene.url).unwrap())
+        let _serving = app.serve();
+        sql(app, "CREATE TABLE seen (payload json, place serial)").await;
+        let consumer = Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&app.url).unwrap())
             .on_any(|mut tx, received: Received<Value>| async move {
                 sqlx::query("INSERT INTO seen VALUES ($1::json)")
                     .bind(received.payload.to_string())
@@ -162,13 +159,13 @@ mod release_tier {
             })
             .mapping(Mapping::default().id("json:/item"))
             .registry(Registry::new(&url, None).unwrap())
-            .subscribe(crate::inbox::rust_consumer::configuration(scene))
+            .subscribe(crate::inbox::rust_consumer::configuration(app))
             .unwrap();
-        consumer.run(wait_for_offset(scene, 24)).await.unwrap();
+        consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
         assert_eq!(
             texts(
-                scene,
+                app,
                 "SELECT reason FROM countersign.inbox_hold WHERE reason IS NOT NULL"
             )
             .await,
@@ -177,7 +174,7 @@ mod release_tier {
         let payloads =
             |all: &[Value]| Value::from_iter(all.iter().map(|one| one["payload"].clone()));
         let seen = texts(
-            scene,
+            app,
             "SELECT json_agg(payload ORDER BY place)::text FROM seen",
         )
         .await;

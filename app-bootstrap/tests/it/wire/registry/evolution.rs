@@ -1,7 +1,7 @@
 //! New versions of a contract that has an Avro or Protobuf schema.
 
 use super::{REGISTER, add_destination, add_version, run, use_mock_with};
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::wire::assert_fails;
 use serde_json::json;
 use std::fs;
@@ -10,15 +10,15 @@ const CHECK: [&str; 4] = ["contracts", "check", "--require", "backward"];
 
 /// Each case has the fields of version 2, and the expected reason unless it is compatible.
 async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str, Option<&str>)]) {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let add = |version: u32, fields: &str| {
         fs::write(
-            scene.path().join("schema"),
+            app.path().join("schema"),
             template.replace("FIELDS", fields),
         )
         .unwrap();
         run(
-            &scene,
+            &app,
             &format!(
                 "contracts add --name bank.paid --to shop-events --aggregate a --version {version} {option} schema"
             ),
@@ -28,10 +28,10 @@ async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str
     for (fields, reason) in cases {
         add(2, fields);
         match reason {
-            None => drop(scene.run(&CHECK)),
+            None => drop(app.run(&CHECK)),
             Some(reason) => {
-                assert_fails(&scene, &CHECK, reason);
-                assert!(scene.run(&CHECK[..2]).contains(reason));
+                assert_fails(&app, &CHECK, reason);
+                assert!(app.run(&CHECK[..2]).contains(reason));
             }
         }
     }
@@ -92,35 +92,33 @@ async fn checks_avros_types() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
-    let scene = Scene::migrated().await;
-    let _registry = use_mock_with(&scene, |_, body| {
+    let app = TestApp::migrated().await;
+    let _registry = use_mock_with(&app, |_, body| {
         Some(match body.to_string().contains("count") {
             true => json!({"error_code": 409, "message": "no"}),
             false => json!({"id": 1, "schema": body["schema"]}),
         })
     })
     .await;
-    add_destination(&scene, "avro").await;
-    add_version(&scene, "avro", 1);
-    add_version(&scene, "avro", 2);
-    run(&scene, "contracts lock");
+    add_destination(&app, "avro").await;
+    add_version(&app, "avro", 1);
+    add_version(&app, "avro", 2);
+    run(&app, "contracts lock");
     let advice = "shop.avro.v2.*, leave contracts.lock as it is, and add the corrected schema with --version 3";
-    assert_fails(&scene, &REGISTER, advice);
+    assert_fails(&app, &REGISTER, advice);
     for ending in ["toml", "schema.json", "registry.json"] {
         fs::remove_file(
-            scene
-                .path()
+            app.path()
                 .join(format!("messaging/contracts/shop.avro.v2.{ending}")),
         )
         .unwrap();
     }
     run(
-        &scene,
+        &app,
         "contracts add --name shop.avro --version 3 --avro order1.avsc",
     );
     assert!(
-        scene
-            .run(&REGISTER)
+        app.run(&REGISTER)
             .contains("published contract shop.avro.v3")
     );
 }

@@ -16,8 +16,8 @@ const ROW_KEY: &[u8] = b"\0\0\0\0\x01\xd2\x0f";
 
 /// The ids exist only in the context of the topic's key subject.
 async fn use_key_schemas(reader: &Reader) -> Line {
-    let subject = format!("?subject={}-key", reader.scene.topic);
-    use_mock_with(&reader.scene, move |target, _| {
+    let subject = format!("?subject={}-key", reader.app.topic);
+    use_mock_with(&reader.app, move |target, _| {
         let row =
             json!({"type": "record", "name": "Key", "fields": [{"name": "id", "type": "int"}]});
         Some(match target.strip_suffix(&subject)? {
@@ -44,14 +44,14 @@ fn aggregate_ids(bodies: &[Value]) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_names_its_entity_only_after_opting_in() {
     let reader = Reader::new("id = 'offset'").await;
-    let (scene, bodies) = (&reader.scene, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept(&reader.billing));
     let _registry = use_key_schemas(&reader).await;
     reader.send(ROW_KEY, None, &[]).await;
-    let serving = scene.serve();
-    wait_for_offset(scene, 1).await;
+    let serving = app.serve();
+    wait_for_offset(app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("id = 'offset'", DECODING);
+    app.edit("id = 'offset'", DECODING);
     for key in [
         ROW_KEY,
         b"\0\0\0\0\x02\x06c-7",
@@ -64,8 +64,8 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
     let in_header = [("__key_schema_id", "\0\0\0\0\x02")];
     reader.send(b"\x06c-8", Some(b"{}"), &in_header).await;
     reader.send(b"\0\0\0\0\x01\x80", None, &[]).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 8).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 8).await;
     let hash = domain_core::hashing::Sha256Digest::of(ROW_KEY).to_hex();
     let (row, product) = (r#"{"id":1001}"#, r#"{"sku":"tea"}"#);
     assert_eq!(
@@ -73,36 +73,36 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
         [&hash, row, "c-7", "cmF3", product, "plain", "c-8"]
     );
     let held = "inbox_hold WHERE reason LIKE 'cannot decode the key: %schema 1%'";
-    rows(scene, held, 1).await;
+    rows(app, held, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_stored_records_by_their_decoded_key() {
     let reader = Reader::new(DECODING).await;
-    let scene = &reader.scene;
-    assert_fails(scene, &["config", "check"], "needs registry.url");
+    let app = &reader.app;
+    assert_fails(app, &["config", "check"], "needs registry.url");
     let _registry = use_key_schemas(&reader).await;
     for key in [&b"\0\0\0\0\x02\x06c-7"[..], b"\0\0\0\0\x02\x08ac-7"] {
         reader.send(key, Some(b"not JSON"), &[]).await;
         reader.send(key, Some(b"{}"), &[]).await;
     }
-    let _serving = scene.serve();
-    rows(scene, "inbox_hold", 4).await;
-    let erased = erase(scene, "--aggregate c-7").await;
+    let _serving = app.serve();
+    rows(app, "inbox_hold", 4).await;
+    let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 2);
-    rows(scene, "inbox_hold WHERE record_offset >= 2", 2).await;
+    rows(app, "inbox_hold WHERE record_offset >= 2", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_an_oversized_record_whose_key_schema_was_not_cached() {
     let reader = Reader::new(&format!("{DECODING}\nrecord-bytes = 8192")).await;
-    let scene = &reader.scene;
+    let app = &reader.app;
     let _registry = use_key_schemas(&reader).await;
     let value = json!({"note": "x".repeat(8_192)}).to_string();
     let key = b"\0\0\0\0\x02\x06c-7";
     reader.send(key, Some(value.as_bytes()), &[]).await;
-    let _serving = scene.serve();
-    rows(scene, "inbox_hold WHERE reason LIKE '%limit of 8192'", 1).await;
-    let erased = erase(scene, "--aggregate c-7").await;
+    let _serving = app.serve();
+    rows(app, "inbox_hold WHERE reason LIKE '%limit of 8192'", 1).await;
+    let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 1);
 }

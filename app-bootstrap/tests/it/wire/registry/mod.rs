@@ -9,7 +9,7 @@ mod publishing;
 mod release_tier;
 mod types;
 
-use crate::scene::{LIMIT, Scene, consumer};
+use crate::app::{LIMIT, TestApp, consumer};
 use rdkafka::Message as _;
 use serde_json::json;
 use testkit::line::Line;
@@ -20,10 +20,10 @@ const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const REGISTER: [&str; 3] = ["contracts", "publish", "--register"];
 
 /// Adds a destination that is named after its format, and returns its topic, which has one partition.
-async fn add_destination(scene: &Scene, format: &str) -> String {
-    let topic = format!("{}.{format}", scene.topic);
-    scene.create_topic(&topic, 1).await;
-    scene.edit(
+async fn add_destination(app: &TestApp, format: &str) -> String {
+    let topic = format!("{}.{format}", app.topic);
+    app.create_topic(&topic, 1).await;
+    app.edit(
         "[kafka]",
         &format!("[destinations.{format}]\ntopic = '{topic}'\nformat = '{format}'\n[kafka]"),
     );
@@ -35,28 +35,28 @@ fn contract(format: &str) -> String {
 }
 
 /// Adds a version of the format's contract, and returns the command's output.
-fn add_version(scene: &Scene, format: &str, version: u32) -> String {
+fn add_version(app: &TestApp, format: &str, version: u32) -> String {
     let flag = match format {
         "avro" => "--avro",
         "protobuf" => "--message Order --proto",
         _ => "--schema",
     };
-    let (name, file) = (contract(format), write_schema(scene, format, version));
+    let (name, file) = (contract(format), write_schema(app, format, version));
     run(
-        scene,
+        app,
         &format!(
             "contracts add --name {name} --version {version} --to {format} --aggregate order {flag} {file}"
         ),
     )
 }
 
-fn run(scene: &Scene, command: &str) -> String {
-    scene.run(&command.split(' ').collect::<Vec<_>>())
+fn run(app: &TestApp, command: &str) -> String {
+    app.run(&command.split(' ').collect::<Vec<_>>())
 }
 
 /// The first values of partition 0.
-fn values(scene: &Scene, topic: &str, count: usize) -> Vec<Vec<u8>> {
-    let consumer = consumer(&scene.brokers, topic, 1);
+fn values(app: &TestApp, topic: &str, count: usize) -> Vec<Vec<u8>> {
+    let consumer = consumer(&app.brokers, topic, 1);
     let next = |_| {
         consumer
             .poll(LIMIT)
@@ -70,11 +70,10 @@ fn values(scene: &Scene, topic: &str, count: usize) -> Vec<Vec<u8>> {
 }
 
 /// Configures a mock registry that requires a login, and has version 1 of the Avro schema as id 1 and a recursive one as id 2.
-async fn use_mock(scene: &Scene) -> Line {
-    let schema =
-        std::fs::read_to_string(scene.path().join(write_schema(scene, "avro", 1))).unwrap();
+async fn use_mock(app: &TestApp) -> Line {
+    let schema = std::fs::read_to_string(app.path().join(write_schema(app, "avro", 1))).unwrap();
     let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;
-    use_mock_with(scene, move |target, _| match target.split('?').next()? {
+    use_mock_with(app, move |target, _| match target.split('?').next()? {
         "/schemas/ids/2" => Some(json!({ "schema": recursive })),
         path if path == "/schemas/ids/1" || path.contains(".avro-value") => {
             Some(json!({ "id": 1, "schema": schema }))

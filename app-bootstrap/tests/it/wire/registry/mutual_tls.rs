@@ -1,7 +1,7 @@
 //! A registry that requires a client certificate.
 
 use super::{add_destination, use_registry};
-use crate::scene::Scene;
+use crate::app::TestApp;
 use crate::wire::assert_fails;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::pki_types::pem::PemObject as _;
@@ -59,14 +59,14 @@ fn respond(stream: impl Read + Write) -> io::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn presents_a_client_certificate_and_explains_an_unusable_one() {
-    let (scene, ca) = (Scene::migrated().await, Authority::create("registry CA"));
-    add_destination(&scene, "avro").await;
-    use_registry(&scene, &start(&ca));
+    let (app, ca) = (TestApp::migrated().await, Authority::create("registry CA"));
+    add_destination(&app, "avro").await;
+    use_registry(&app, &start(&ca));
     let set = |key: &str, pem: &str| {
-        let file = scene.path().join(format!("registry-{key}.pem"));
+        let file = app.path().join(format!("registry-{key}.pem"));
         if !file.exists() {
             let line = format!("[registry]\n{key} = 'secret://file{}'", file.display());
-            scene.edit("[registry]", &line);
+            app.edit("[registry]", &line);
         }
         std::fs::write(file, pem).unwrap();
     };
@@ -75,13 +75,13 @@ async fn presents_a_client_certificate_and_explains_an_unusable_one() {
     let (certificate, key) = ca.issue("relay", ClientAuth);
 
     set("ca", &ca.pem);
-    assert_fails(&scene, &copy, "the schema registry is unavailable");
+    assert_fails(&app, &copy, "the schema registry is unavailable");
     set("certificate", &certificate);
-    assert_fails(&scene, &copy, "registry.certificate needs it");
+    assert_fails(&app, &copy, "registry.certificate needs it");
     set("key", "sesame");
-    assert_fails(&scene, &copy, "must be an unencrypted PEM private key");
+    assert_fails(&app, &copy, "must be an unencrypted PEM private key");
     set("key", &ca.issue("other", ClientAuth).1);
-    assert_fails(&scene, &copy, "cannot use the client certificate");
+    assert_fails(&app, &copy, "cannot use the client certificate");
     set("key", &key);
-    scene.run(&copy);
+    app.run(&copy);
 }

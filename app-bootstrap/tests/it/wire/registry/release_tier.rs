@@ -1,9 +1,9 @@
 //! Scheduled and direct Avro events, with declared headers and `crc32`, from one database to another under relay kills.
 
 use super::{REGISTER, add_version, run, use_registry};
+use crate::app::{LIMIT, PARTITIONS, TestApp, consumer};
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::{rows, texts};
-use crate::scene::{LIMIT, PARTITIONS, Scene, consumer};
 use crate::status::shows;
 use crate::wire::consumers::accept;
 use crate::wire::{sql, wait_for, wait_until_delivered};
@@ -14,20 +14,20 @@ use testkit::server::Server;
 async fn each_event_takes_effect_once_and_in_order() {
     let mut registry = Server::start("registry", &[]);
     let (shop, reader, url) = (
-        Scene::migrated().await,
+        TestApp::migrated().await,
         Reader::new("").await,
         registry.url().await,
     );
-    let (topic, bodies) = (&reader.scene.topic, accept(&reader.billing));
+    let (topic, bodies) = (&reader.app.topic, accept(&reader.billing));
     shop.edit("[kafka]", &format!(
         "[destinations.avro]\ntopic = '{topic}'\nformat = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\nheaders.item = '{{/item}}'\n[kafka]"));
-    for scene in [&shop, &reader.scene] {
-        use_registry(scene, &url);
+    for app in [&shop, &reader.app] {
+        use_registry(app, &url);
     }
     add_version(&shop, "avro", 1);
     shop.run(&REGISTER);
     let (_subscriber, mut relays) = (
-        reader.scene.serve_fast(),
+        reader.app.serve_fast(),
         [shop.serve_fast(), shop.serve_fast()],
     );
     for round in 0..4 {
@@ -52,8 +52,8 @@ async fn each_event_takes_effect_once_and_in_order() {
         verified.replace(',', "").contains("1200  found"),
         "{verified}"
     );
-    for scene in [&shop, &reader.scene] {
-        shows(scene, &[]).await;
+    for app in [&shop, &reader.app] {
+        shows(app, &[]).await;
     }
     let mut bodies = bodies.lock().unwrap().clone();
     bodies.sort_by_key(|body| body["aggregate"]["id"].to_string());

@@ -1,10 +1,10 @@
 //! Topics with several types: schema type names, Avro unions and `Any`. Also the framings that are not Confluent's.
 
 use super::{PUBLISH, add_destination, run, use_mock_with, values};
+use crate::app::TestApp;
 use crate::inbox::external::Reader;
 use crate::inbox::external_metadata::record_requests;
 use crate::inbox::topics::fixture::{Billing, rows, texts};
-use crate::scene::Scene;
 use crate::wire::consumers::{resolve, wait_for_offset};
 use crate::wire::{append, assert_fails};
 use serde_json::{Value, json};
@@ -15,8 +15,8 @@ const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/an
     message Audit { google.protobuf.Any detail = 1; }";
 
 /// The union refers to its records' own subjects, as Confluent advises.
-async fn use_bank_schemas(scene: &Scene) -> Line {
-    use_mock_with(scene, |target, _| {
+async fn use_bank_schemas(app: &TestApp) -> Line {
+    use_mock_with(app, |target, _| {
         let names = ["bank.Deposited", "bank.Withdrawn"];
         let record = |branch: usize| json!({"id": branch + 2, "version": 1, "schema": bank_union()[branch].to_string()});
         let path = Vec::from_iter(target.split('?').next()?.split('/').skip(2));
@@ -45,15 +45,15 @@ fn schema_types(names: &[&str]) -> Value {
 /// The payloads and metadata that a subscription delivers for the values of one key.
 async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
     let reader = Reader::new(settings).await;
-    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
-    let _registry = use_bank_schemas(scene).await;
+    let (app, requests) = (&reader.app, record_requests(&reader.billing));
+    let _registry = use_bank_schemas(app).await;
     for value in values {
         reader
             .send(b"k", Some(value), &[("countersign-schema-type", "forged")])
             .await;
     }
-    let _serving = scene.serve();
-    wait_for_offset(scene, values.len()).await;
+    let _serving = app.serve();
+    wait_for_offset(app, values.len()).await;
     requests("payload")
 }
 
@@ -120,21 +120,21 @@ async fn finds_the_id_inside_a_union_and_keeps_the_body() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
     let reader = Reader::new("# settings").await;
-    let (scene, requests) = (&reader.scene, record_requests(&reader.billing));
-    let mut registry = use_bank_schemas(scene).await;
+    let (app, requests) = (&reader.app, record_requests(&reader.billing));
+    let mut registry = use_bank_schemas(app).await;
     reader.send(b"k", Some(&bank_value(1, "b", 2)), &[]).await;
-    let serving = scene.serve();
-    wait_for_offset(scene, 1).await;
+    let serving = app.serve();
+    wait_for_offset(app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
     registry.cut().await;
-    scene.edit(
+    app.edit(
         "# settings",
         "id = 'json:/bank.Withdrawn/id'\nunions = 'unwrap'",
     );
-    let serving = scene.serve();
-    resolve(scene, "retry", "UNREADABLE").await;
-    rows(scene, "inbox_consumption WHERE event_id = 'b'", 1).await;
+    let serving = app.serve();
+    resolve(app, "retry", "UNREADABLE").await;
+    rows(app, "inbox_consumption WHERE event_id = 'b'", 1).await;
     assert_eq!(
         requests("payload"),
         (
@@ -144,40 +144,40 @@ async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
     );
     assert_eq!(serving.stop().await, Some(0));
 
-    scene.edit("unions = 'unwrap'", "");
-    scene.serve().logged("`unions` cannot change").await;
+    app.edit("unions = 'unwrap'", "");
+    app.serve().logged("`unions` cannot change").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_two_contracts_under_one_union() {
-    let scene = Scene::migrated().await;
+    let app = TestApp::migrated().await;
     let (_registry, topic) = (
-        use_bank_schemas(&scene).await,
-        add_destination(&scene, "avro").await,
+        use_bank_schemas(&app).await,
+        add_destination(&app, "avro").await,
     );
     let add = "contracts add --to avro --aggregate account --subject bank --name";
-    run(&scene, &format!("{add} bank.in --message Deposited"));
-    run(&scene, &format!("{add} bank.out --message bank.Withdrawn"));
+    run(&app, &format!("{add} bank.in --message Deposited"));
+    run(&app, &format!("{add} bank.out --message bank.Withdrawn"));
     let unknown = format!("{add} bank.lent --message Lent");
     assert_fails(
-        &scene,
+        &app,
         &Vec::from_iter(unknown.split(' ')),
         "--message: bank.Deposited, bank.Withdrawn",
     );
-    scene.run(&PUBLISH);
-    let billing = Billing::subscribe(&scene, "").await;
-    scene.edit(
+    app.run(&PUBLISH);
+    let billing = Billing::subscribe(&app, "").await;
+    app.edit(
         "\"shop-events\"\ncontracts = [\"shop.order.placed\"]",
         "'avro'\ncontracts = ['bank.in', 'bank.out']",
     );
     let (requests, payload) = (record_requests(&billing), json!({"id": "a", "n": 1}));
     for contract in ["bank.in", "bank.out"] {
-        append(&scene, contract, contract, "a", &payload.to_string()).await;
+        append(&app, contract, contract, "a", &payload.to_string()).await;
     }
-    let _serving = scene.serve();
+    let _serving = app.serve();
     billing.receives(2).await;
     assert_eq!(
-        values(&scene, &topic, 2),
+        values(&app, &topic, 2),
         [0, 1].map(|branch| bank_value(branch, "a", 1))
     );
     assert_eq!(
@@ -192,8 +192,8 @@ async fn publishes_two_contracts_under_one_union() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_names_apicurios_framing() {
     let reader = Reader::new("id = 'offset'\nkey-format = 'registry'").await;
-    let scene = &reader.scene;
-    let _registry = use_bank_schemas(scene).await;
+    let app = &reader.app;
+    let _registry = use_bank_schemas(app).await;
     let (header, long_id) = (
         [("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")],
         b"\0\0\0\0\0\0\0\0\x02\x02a\x02",
@@ -202,10 +202,10 @@ async fn a_hold_names_apicurios_framing() {
     reader.send(b"b", Some(long_id), &[]).await;
     reader.send(long_id, Some(b"{}"), &[]).await;
     reader.send(b"c", Some(b"{}"), &header).await;
-    let _serving = scene.serve();
-    wait_for_offset(scene, 4).await;
+    let _serving = app.serve();
+    wait_for_offset(app, 4).await;
     let reasons = texts(
-        scene,
+        app,
         "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset",
     )
     .await;

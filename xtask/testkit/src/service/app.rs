@@ -1,4 +1,4 @@
-//! A service of a test's own: a folder from `countersign init`, a database and a topic.
+//! A test application: a project folder from `countersign init`, with its own database and topic.
 
 pub use crate::environment;
 pub use crate::kafka::topic::leaders;
@@ -32,7 +32,7 @@ const COMMAND_LIMIT: Duration = Duration::from_mins(5);
 
 type Admin = AdminClient<DefaultClientContext>;
 
-pub struct Scene {
+pub struct TestApp {
     folder: tempfile::TempDir,
     /// The database's URL.
     pub url: String,
@@ -41,7 +41,7 @@ pub struct Scene {
     cleanup: Cleanup,
 }
 
-impl Scene {
+impl TestApp {
     /// A folder, an empty database and a topic; nothing is migrated or published.
     pub async fn new() -> Self {
         Self::at(environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
@@ -59,18 +59,18 @@ impl Scene {
     }
 
     async fn with_database(server: &str, name: String, brokers: String) -> Self {
-        let scene = Self {
+        let app = Self {
             folder: tempfile::tempdir().unwrap(),
             url: postgres::url(server, &name),
             cleanup: Cleanup::new(server, &name),
             topic: name,
             brokers,
         };
-        scene.create_topic(&scene.topic, PARTITIONS).await;
-        scene.run(&["init", "."]);
-        scene.edit("localhost:9092", &scene.brokers.replace(',', "\", \""));
-        scene.edit("shop.events", &scene.topic);
-        scene
+        app.create_topic(&app.topic, PARTITIONS).await;
+        app.run(&["init", "."]);
+        app.edit("localhost:9092", &app.brokers.replace(',', "\", \""));
+        app.edit("shop.events", &app.topic);
+        app
     }
 
     /// Like [`Self::new`], with a database that is copied from a migrated template.
@@ -85,22 +85,22 @@ impl Scene {
     pub async fn without_broker() -> Self {
         let name = crate::unique_name("boot");
         postgres::create_migrated(&name).await;
-        let scene = Self {
+        let app = Self {
             folder: tempfile::tempdir().unwrap(),
             url: postgres::url(&postgres::server(), &name),
             cleanup: Cleanup::new(&postgres::server(), &name),
             topic: name,
             brokers: String::new(),
         };
-        scene.run(&["init", "."]);
-        scene
+        app.run(&["init", "."]);
+        app
     }
 
     /// [`Self::migrated`] with published contracts: everything is ready for `serve`.
     pub async fn ready() -> Self {
-        let scene = Self::migrated().await;
-        scene.run(&["contracts", "publish"]);
-        scene
+        let app = Self::migrated().await;
+        app.run(&["contracts", "publish"]);
+        app
     }
 
     pub fn prepare(&self) {
@@ -113,7 +113,7 @@ impl Scene {
         self.topic_named(name).create(partitions, &[]).await;
     }
 
-    /// Changes the scene's topic.
+    /// Changes the app's topic.
     pub fn kafka(&self) -> Topic {
         self.topic_named(&self.topic)
     }
@@ -365,7 +365,7 @@ impl Drop for Serving {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            // Its scene may be gone, and a second panic would abort and leave the other processes running.
+            // Its app may be gone, and a second panic would abort and leave the other processes running.
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             eprintln!("log of {}:\n{log}", self.child.id());
         }

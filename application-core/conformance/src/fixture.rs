@@ -23,7 +23,7 @@ pub struct Contract {
     pub id: &'static str,
     /// Its version.
     pub version: u32,
-    /// Where its events go.
+    /// The destination of its events.
     pub destination: &'static str,
     /// The kind of aggregate.
     pub aggregate_type: &'static str,

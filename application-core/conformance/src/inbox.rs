@@ -28,7 +28,7 @@ pub struct FakeInboxes {
 struct Tables {
     applied: BTreeMap<(Consumer, String, String), ([u8; 32], DatabaseInstant)>,
     /// Each consumer's purge horizon.
-    forgotten: BTreeMap<Consumer, DatabaseInstant>,
+    purge_horizon: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
     /// The number of records stored so far.
     arrival: usize,
@@ -36,7 +36,7 @@ struct Tables {
     /// The number of upcoming calls that fail because the store is unavailable.
     unavailable_calls: u32,
     /// The number of upcoming calls that fail because the handler's dependency is unavailable.
-    late: u32,
+    deferred_calls: u32,
 }
 
 #[derive(Clone)]
@@ -53,7 +53,7 @@ struct Stored {
 
 impl Stored {
     /// Whether the record blocks its key.
-    fn holds(&self) -> bool {
+    fn is_held(&self) -> bool {
         self.trouble.is_some() && !self.released
     }
 }
@@ -62,7 +62,7 @@ impl Stored {
 pub struct FakeInbox {
     tables: Arc<FakeInboxes>,
     consumer: Consumer,
-    most_stored: usize,
+    max_stored: usize,
 }
 
 impl FakeInboxes {
@@ -78,11 +78,11 @@ impl FakeInboxes {
     }
 
     /// One consumer's view.
-    pub fn inbox(self: &Arc<Self>, consumer: &Consumer, most_stored: u32) -> FakeInbox {
+    pub fn inbox(self: &Arc<Self>, consumer: &Consumer, max_stored: u32) -> FakeInbox {
         FakeInbox {
             tables: Arc::clone(self),
             consumer: consumer.clone(),
-            most_stored: usize::try_from(most_stored).expect("a small number"),
+            max_stored: usize::try_from(max_stored).expect("a small number"),
         }
     }
 
@@ -93,7 +93,7 @@ impl FakeInboxes {
 
     /// Makes the next `calls` batches fail as if the handler's dependency were unavailable.
     pub fn be_late(&self, calls: u32) {
-        self.tables().late = calls;
+        self.tables().deferred_calls = calls;
     }
 
     /// Makes the next `calls` calls fail as if the database were unavailable.
@@ -105,7 +105,7 @@ impl FakeInboxes {
         self.tables.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reach(&self) -> Result<MutexGuard<'_, Tables>, StoreError> {
+    fn connect(&self) -> Result<MutexGuard<'_, Tables>, StoreError> {
         let mut tables = self.tables();
         if tables.unavailable_calls > 0 {
             tables.unavailable_calls -= 1;
@@ -124,10 +124,10 @@ impl Tables {
     /// The first stored record of an ordering key.
     fn first(&self, consumer: &Consumer, scope: &[u8]) -> Option<&Stored> {
         let stored = self.stored.iter();
-        let of_scope = stored
-            .filter(|((whose, ..), stored)| whose == consumer && stored.record.scope() == scope);
-        let of_scope = of_scope.map(|(_, stored)| stored);
-        of_scope.min_by_key(|stored| stored.arrival)
+        let same_key = stored
+            .filter(|((owner, ..), stored)| owner == consumer && stored.record.scope() == scope);
+        let same_key = same_key.map(|(_, stored)| stored);
+        same_key.min_by_key(|stored| stored.arrival)
     }
 }
 
@@ -156,10 +156,10 @@ impl FakeInbox {
                 .stored
                 .insert((key.0.clone(), key.1, old.record.offset), old);
         }
-        let of_partition = |(whose, partition, _): &&(Consumer, i32, i64)| {
-            *whose == self.consumer && *partition == record.partition
+        let of_partition = |(owner, partition, _): &&(Consumer, i32, i64)| {
+            *owner == self.consumer && *partition == record.partition
         };
-        let full = tables.stored.keys().filter(of_partition).count() >= self.most_stored;
+        let full = tables.stored.keys().filter(of_partition).count() >= self.max_stored;
         if full && !tables.stored.contains_key(&key) {
             return HoldOutcome::Full;
         }
@@ -185,9 +185,9 @@ impl FakeInbox {
     fn apply_one(&self, tables: &mut Tables, event: &Received) -> Result<Answer, ApplyError> {
         let record = &event.record;
         let first = tables.first(&self.consumer, &record.scope());
-        let place = (record.partition, record.offset);
+        let location = (record.partition, record.offset);
         let released = first.is_some_and(|first| {
-            !first.holds() && (first.record.partition, first.record.offset) == place
+            !first.is_held() && (first.record.partition, first.record.offset) == location
         });
         if first.is_some() && !released {
             return match self.store(tables, record, None) {
@@ -215,9 +215,9 @@ impl FakeInbox {
                     let trouble = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
                     return Err(ApplyError::Failed(trouble));
                 }
-                let forgotten = tables.forgotten.get(&self.consumer);
-                let forgotten = forgotten.map(|before| before.epoch_micros() / 1_000);
-                if record.timestamp.is_some_and(|at| Some(at) <= forgotten) {
+                let purge_horizon = tables.purge_horizon.get(&self.consumer);
+                let purge_horizon = purge_horizon.map(|before| before.epoch_micros() / 1_000);
+                if record.timestamp.is_some_and(|at| Some(at) <= purge_horizon) {
                     let trouble = Trouble::new(TroubleClass::Forgotten, "it may have been applied");
                     return Err(ApplyError::Failed(trouble));
                 }
@@ -238,9 +238,9 @@ impl FakeInbox {
 #[async_trait::async_trait]
 impl Inbox for FakeInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
-        let mut tables = self.tables.reach()?;
-        if let Some(left) = tables.late.checked_sub(1) {
-            tables.late = left;
+        let mut tables = self.tables.connect()?;
+        if let Some(left) = tables.deferred_calls.checked_sub(1) {
+            tables.deferred_calls = left;
             return Err(ApplyError::Later(Later("not now".to_owned())));
         }
         let mut copy = tables.clone();
@@ -251,18 +251,18 @@ impl Inbox for FakeInbox {
     }
 
     async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
-        let mut tables = self.tables.reach()?;
+        let mut tables = self.tables.connect()?;
         Ok(self.store(&mut tables, record, Some(trouble)))
     }
 
     async fn released(&self, _: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
-        let tables = self.tables.reach()?;
-        let free = tables.stored.iter().filter(|((whose, at, _), stored)| {
-            let kept_back = tables.stored.iter().any(|((of, ..), other)| {
-                let same = of == whose && other.record.scope() == stored.record.scope();
-                same && other.holds() && other.arrival <= stored.arrival
+        let tables = self.tables.connect()?;
+        let free = tables.stored.iter().filter(|((owner, at, _), stored)| {
+            let is_blocked = tables.stored.iter().any(|((of, ..), other)| {
+                let same = of == owner && other.record.scope() == stored.record.scope();
+                same && other.is_held() && other.arrival <= stored.arrival
             });
-            *whose == self.consumer && *at == partition && !kept_back
+            *owner == self.consumer && *at == partition && !is_blocked
         });
         let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
         free.sort_by_key(|stored| stored.arrival);
@@ -279,22 +279,22 @@ impl Inbox for FakeInbox {
         Ok(released.collect())
     }
 
-    async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
+    async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError> {
         let now = self.tables.now();
-        let mut tables = self.tables.reach()?;
-        let (before, mut left) = (tables.applied.len(), most);
-        tables.applied.retain(|(whose, ..), (_, at)| {
-            let goes = left > 0 && *whose == self.consumer && at.plus(older_than) < now;
-            left -= u32::from(goes);
-            !goes
+        let mut tables = self.tables.connect()?;
+        let (before, mut left) = (tables.applied.len(), limit);
+        tables.applied.retain(|(owner, ..), (_, at)| {
+            let is_purged = left > 0 && *owner == self.consumer && at.plus(older_than) < now;
+            left -= u32::from(is_purged);
+            !is_purged
         });
-        let gone = before - tables.applied.len();
-        if gone > 0 {
+        let purged = before - tables.applied.len();
+        if purged > 0 {
             let micros = i64::try_from(older_than.as_micros()).expect("short");
             let until = DatabaseInstant::from_epoch_micros(now.epoch_micros() - micros);
-            tables.forgotten.insert(self.consumer.clone(), until);
+            tables.purge_horizon.insert(self.consumer.clone(), until);
         }
-        Ok(u64::try_from(gone).expect("a count"))
+        Ok(u64::try_from(purged).expect("a count"))
     }
 }
 
@@ -305,8 +305,8 @@ impl FakeInboxes {
         let held = tables.stored.iter();
         let held = held.filter_map(|((consumer, partition, offset), stored)| {
             let scope = stored.record.scope();
-            let behind = tables.stored.iter().filter(|((whose, ..), other)| {
-                whose == consumer && other.arrival > stored.arrival && other.record.scope() == scope
+            let behind = tables.stored.iter().filter(|((owner, ..), other)| {
+                owner == consumer && other.arrival > stored.arrival && other.record.scope() == scope
             });
             Some(Hold {
                 record: HeldRecord {
@@ -357,9 +357,9 @@ impl FakeInboxes {
         }
         let record = held.record.clone();
         if request.how == Resume::Skip {
-            tables.stored.retain(|(whose, ..), other| {
+            tables.stored.retain(|(owner, ..), other| {
                 let other = &other.record;
-                whose != consumer || other.scope() != record.scope() || other.value != record.value
+                owner != consumer || other.scope() != record.scope() || other.value != record.value
             });
             if let Some(id) = &record.headers.id {
                 let key = (

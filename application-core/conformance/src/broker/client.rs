@@ -41,11 +41,11 @@ pub enum BrokerBug {
 struct Producers {
     /// The producer that lanes share.
     shared: Option<Arc<Producer>>,
-    own: BTreeMap<i32, Arc<Producer>>,
-    last: BTreeMap<i32, ([u8; 16], Window)>,
+    dedicated: BTreeMap<i32, Arc<Producer>>,
+    last: BTreeMap<i32, ([u8; 16], SharedResult)>,
 }
 
-type Window = Shared<BoxFuture<'static, PublishResult>>;
+type SharedResult = Shared<BoxFuture<'static, PublishResult>>;
 
 /// One generation of a producer. A failure ends it for all lanes.
 struct Producer {
@@ -78,11 +78,11 @@ impl FakeBroker {
 impl Broker for FakeBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut producers = lock(&self.producers);
-        let before = producers.last.remove(&batch.lane.number);
-        let before = match batch.follows.filter(|_| self.bug.is_none()) {
+        let previous = producers.last.remove(&batch.lane.number);
+        let previous = match batch.follows.filter(|_| self.bug.is_none()) {
             None => None,
-            Some(follows) => match before {
-                Some((window, ended)) if window == follows => Some(ended),
+            Some(follows) => match previous {
+                Some((batch_id, ended)) if batch_id == follows => Some(ended),
                 _ => {
                     return futures_util::future::ready(PublishResult::nothing(
                         BatchOutcome::Short,
@@ -91,13 +91,13 @@ impl Broker for FakeBroker {
                 }
             },
         };
-        let (lane, window) = (batch.lane.number, batch.window);
+        let (lane, batch_id) = (batch.lane.number, batch.window);
         let cluster = Arc::clone(&self.cluster);
         // The producers own this future, so a strong reference would be a cycle.
         let all = Arc::downgrade(&self.producers);
         let sent = async move {
-            if let Some(before) = before
-                && before.await.end != BatchOutcome::Complete
+            if let Some(previous) = previous
+                && previous.await.end != BatchOutcome::Complete
             {
                 let latency = Duration::from_micros(cluster.draw(MAX_LATENCY_MICROS));
                 cluster.time.sleep(latency).await;
@@ -113,7 +113,7 @@ impl Broker for FakeBroker {
             producer.send(&cluster, batch).await
         };
         let sent = sent.boxed().shared();
-        producers.last.insert(lane, (window, sent.clone()));
+        producers.last.insert(lane, (batch_id, sent.clone()));
         sent.boxed()
     }
 
@@ -150,11 +150,11 @@ impl Producers {
     /// The producer of a batch; a new generation when the last one has ended.
     fn producer(&mut self, cluster: &Cluster, batch: &Batch) -> Arc<Producer> {
         let lane = batch.lane.number;
-        let place = match batch.alone {
-            true => self.own.get(&lane),
+        let current = match batch.alone {
+            true => self.dedicated.get(&lane),
             false => self.shared.as_ref(),
         };
-        if let Some(producer) = place.filter(|producer| !lock(&producer.state).ended) {
+        if let Some(producer) = current.filter(|producer| !lock(&producer.state).ended) {
             return Arc::clone(producer);
         }
         let number = cluster.new_producer();
@@ -164,7 +164,7 @@ impl Producers {
             state: Mutex::default(),
         });
         match batch.alone {
-            true => drop(self.own.insert(lane, Arc::clone(&producer))),
+            true => drop(self.dedicated.insert(lane, Arc::clone(&producer))),
             false => self.shared = Some(Arc::clone(&producer)),
         }
         producer
@@ -177,27 +177,27 @@ impl Producer {
         let since = cluster.time.now();
         let deadline = since.plus(DEADLINE);
         let mut offsets = Vec::with_capacity(batch.events.len());
-        let mut left = batch.events.as_slice();
+        let mut remaining = batch.events.as_slice();
         // Send a producer's first record alone, because the broker learns its sequence numbers from it.
         let first = !lock(&self.state).known.contains(&lane);
         if first {
-            left = &left[..1.min(left.len())];
+            remaining = &remaining[..1.min(remaining.len())];
         }
         let end = loop {
-            if left.is_empty() {
+            if remaining.is_empty() {
                 break match offsets.len() < batch.events.len() {
                     true => BatchOutcome::Short,
                     false => BatchOutcome::Complete,
                 };
             }
             let size = 1 + usize::try_from(cluster.draw(40)).unwrap_or(0);
-            let (chunk, rest) = left.split_at(size.min(left.len()));
+            let (chunk, rest) = remaining.split_at(size.min(remaining.len()));
             match self.send_batch(cluster, lane, chunk, deadline).await {
                 Ok(offset) => {
-                    let known = |place| if offset < 0 { -1 } else { offset + place };
+                    let known = |index| if offset < 0 { -1 } else { offset + index };
                     offsets.extend((0..).take(chunk.len()).map(known));
                     lock(&self.state).known.insert(lane);
-                    left = rest;
+                    remaining = rest;
                 }
                 Err(end) => {
                     lock(&self.state).ended = true;

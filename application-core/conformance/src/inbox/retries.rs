@@ -34,7 +34,7 @@ impl RetryStore for FakeInbox {
         _: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
-        let (mut tables, now) = (self.tables.reach()?, self.tables.now());
+        let (mut tables, now) = (self.tables.connect()?, self.tables.now());
         let held = self.store(&mut tables, record, retry.is_none().then_some(trouble));
         if let Some(stored) =
             tables
@@ -58,7 +58,7 @@ impl RetryStore for FakeInbox {
         except: &[Vec<u8>],
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
-        let (tables, now) = (self.tables.reach()?, self.tables.now());
+        let (tables, now) = (self.tables.connect()?, self.tables.now());
         let own = tables
             .stored
             .iter()
@@ -70,7 +70,7 @@ impl RetryStore for FakeInbox {
             let early = stored
                 .failures
                 .is_some_and(|failures| now < failures.retry_at);
-            if early || stored.holds() || stored.record.partition != partition {
+            if early || stored.is_held() || stored.record.partition != partition {
                 blocked.insert(stored.record.scope());
             }
             !blocked.contains(&stored.record.scope())
@@ -90,7 +90,7 @@ impl RetryStore for FakeInbox {
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {
-        self.tables.reach()?.stored.remove(&(
+        self.tables.connect()?.stored.remove(&(
             self.consumer.clone(),
             record.partition,
             record.offset,
@@ -100,7 +100,7 @@ impl RetryStore for FakeInbox {
 
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
-        for ((consumer, ..), stored) in &mut self.tables.reach()?.stored {
+        for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {
             let recent = stored
                 .failures
                 .is_some_and(|failures| now <= failures.last.plus(outage));

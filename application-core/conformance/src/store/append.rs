@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub struct FakeTransaction {
     store: Arc<FakeStore>,
     events: Vec<Event>,
-    taken: Vec<String>,
+    unique_keys: Vec<String>,
     /// An append was refused: the transaction cannot commit any more.
     aborted: bool,
 }
@@ -30,7 +30,7 @@ impl FakeStore {
         FakeTransaction {
             store: Arc::clone(self),
             events: Vec::new(),
-            taken: Vec::new(),
+            unique_keys: Vec::new(),
             aborted: false,
         }
     }
@@ -69,17 +69,20 @@ impl FakeTransaction {
             contract.aggregate_type,
             &append.aggregate_id,
         );
-        let taken = [
+        let unique_keys = [
             format!("event {event_id}"),
             format!("place {} {sequence} {}", key.as_str(), append.event_index),
         ];
-        if taken.iter().any(|taken| tables.taken.contains(taken)) {
+        if unique_keys
+            .iter()
+            .any(|unique_keys| tables.unique_keys.contains(unique_keys))
+        {
             return Err(AppendError::Duplicate);
         }
-        tables.taken.extend(taken.clone());
+        tables.unique_keys.extend(unique_keys.clone());
         tables.position = position;
-        tables.appending += usize::from(self.taken.is_empty());
-        self.taken.extend(taken);
+        tables.appending += usize::from(self.unique_keys.is_empty());
+        self.unique_keys.extend(unique_keys);
 
         let document = Envelope {
             event_id: &event_id,
@@ -107,7 +110,7 @@ impl FakeTransaction {
             .find(|(name, _)| *name == contract.destination);
         let partition = partition_of(key.as_bytes(), partitions.map_or(1, |(_, count)| *count));
         self.events.push(Event {
-            sent: OutboxEvent {
+            stored: OutboxEvent {
                 position,
                 event_id: event_id.clone(),
                 key: key.as_str().to_owned(),
@@ -134,11 +137,11 @@ impl FakeTransaction {
             return Err(AppendError::Spoilt);
         }
         let mut tables = self.store.tables();
-        tables.appending -= usize::from(!self.taken.is_empty());
-        self.taken.clear();
+        tables.appending -= usize::from(!self.unique_keys.is_empty());
+        self.unique_keys.clear();
         for event in self.events.drain(..) {
-            let position = event.sent.position;
-            tables.by_id.insert(event.sent.event_id.clone(), position);
+            let position = event.stored.position;
+            tables.by_id.insert(event.stored.event_id.clone(), position);
             if tables.epoch().authority == Authority::PollingV2 {
                 tables
                     .waiting
@@ -157,9 +160,9 @@ impl FakeTransaction {
 impl Drop for FakeTransaction {
     fn drop(&mut self) {
         let mut tables = self.store.tables();
-        tables.appending -= usize::from(!self.taken.is_empty());
-        for taken in &self.taken {
-            tables.taken.remove(taken);
+        tables.appending -= usize::from(!self.unique_keys.is_empty());
+        for unique_keys in &self.unique_keys {
+            tables.unique_keys.remove(unique_keys);
         }
     }
 }
@@ -208,7 +211,7 @@ fn check(
                 .is_none(),
         ),
     ];
-    let refused = findings.iter().filter(|(_, fine)| !fine);
+    let refused = findings.iter().filter(|(_, is_valid)| !is_valid);
     let refused: Vec<_> = refused.map(|(field, _)| (*field).to_owned()).collect();
     match contract {
         Some(contract) if refused.is_empty() => Ok(contract),

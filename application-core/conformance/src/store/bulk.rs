@@ -23,7 +23,7 @@ pub(super) struct Bulk {
     rate: u64,
     paced_to: DatabaseInstant,
     done_to: i64,
-    pub(super) standing: BulkStatus,
+    pub(super) status: BulkStatus,
 }
 
 #[async_trait::async_trait]
@@ -48,7 +48,7 @@ impl BulkTransaction for Tx<'_> {
             self.tables.parked.iter().filter(|(key, position)| {
                 scopes.binary_search(key).is_ok() && !selected(*position)
             });
-        let standing = BulkStatus {
+        let status = BulkStatus {
             id: id.clone(),
             state: BulkState::Previewed,
             disposition: selection.disposition,
@@ -62,7 +62,7 @@ impl BulkTransaction for Tx<'_> {
             failed: 0,
             refusals: Vec::new(),
         };
-        let counts = [standing.matched, standing.scopes, standing.waiting].map(u64::cast_signed);
+        let counts = [status.matched, status.scopes, status.waiting].map(u64::cast_signed);
         let bulk = Bulk {
             number: self.tables.bulks.len(),
             events,
@@ -71,7 +71,7 @@ impl BulkTransaction for Tx<'_> {
             rate: selection.rate.into(),
             paced_to: DatabaseInstant::from_epoch_micros(0),
             done_to: 0,
-            standing,
+            status,
         };
         self.tables.bulks.insert(id.to_string(), bulk);
         Ok(Some(counts))
@@ -79,9 +79,9 @@ impl BulkTransaction for Tx<'_> {
 
     async fn lock_bulk(&mut self, id: &CommandId) -> Result<Option<StoredBulk>> {
         Ok(self.tables.bulks.get(id.as_str()).map(|bulk| StoredBulk {
-            state: bulk.standing.state,
-            disposition: bulk.standing.disposition,
-            approver: bulk.standing.approver.clone(),
+            state: bulk.status.state,
+            disposition: bulk.status.disposition,
+            approver: bulk.status.approver.clone(),
         }))
     }
 
@@ -94,17 +94,13 @@ impl BulkTransaction for Tx<'_> {
     ) -> Result<()> {
         let now = self.now;
         let bulk = self.bulk(id);
-        bulk.standing.state = state;
+        bulk.status.state = state;
         bulk.paced_to = now;
         match step {
-            BulkStep::Approve => bulk.standing.approver = Some(context.operator.to_string()),
+            BulkStep::Approve => bulk.status.approver = Some(context.operator.to_string()),
             BulkStep::Apply => {
                 bulk.audit = context.entry("", "", &Value::Null);
-                bulk.audit.approval = bulk
-                    .audit
-                    .approval
-                    .take()
-                    .or(bulk.standing.approver.clone());
+                bulk.audit.approval = bulk.audit.approval.take().or(bulk.status.approver.clone());
             }
             // Resuming confirms the canary.
             BulkStep::Resume => bulk.canary = 0,
@@ -115,10 +111,10 @@ impl BulkTransaction for Tx<'_> {
 
     async fn next_bulk(&mut self) -> Result<Option<RunningBulk>> {
         let mut bulks = self.tables.bulks.values();
-        let next = bulks.find(|bulk| bulk.standing.state == BulkState::Running);
+        let next = bulks.find(|bulk| bulk.status.state == BulkState::Running);
         Ok(next.map(|bulk| RunningBulk {
-            id: bulk.standing.id.clone(),
-            disposition: bulk.standing.disposition,
+            id: bulk.status.id.clone(),
+            disposition: bulk.status.disposition,
             of_held_records: false,
             pace: Pace {
                 canary: bulk.canary,
@@ -155,7 +151,7 @@ impl BulkTransaction for Tx<'_> {
         let bulk = self.bulk(id);
         let event = bulk.events.iter().find(|event| event.position == position);
         let refusal = event.map(|event| (event.event_id.clone(), reason));
-        bulk.standing.refusals.extend(refusal);
+        bulk.status.refusals.extend(refusal);
         Ok(())
     }
 
@@ -170,10 +166,10 @@ impl BulkTransaction for Tx<'_> {
         }
         bulk.canary = bulk.canary.saturating_sub(processed.into());
         bulk.done_to = progress.done_to;
-        bulk.standing.state = progress.state;
-        bulk.standing.applied += progress.applied.unsigned_abs();
-        bulk.standing.conflicted += progress.conflicted.unsigned_abs();
-        bulk.standing.failed += progress.failed.unsigned_abs();
+        bulk.status.state = progress.state;
+        bulk.status.applied += progress.applied.unsigned_abs();
+        bulk.status.conflicted += progress.conflicted.unsigned_abs();
+        bulk.status.failed += progress.failed.unsigned_abs();
         Ok(())
     }
 }

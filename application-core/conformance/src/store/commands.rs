@@ -1,6 +1,6 @@
 //! Sessions and their commands.
 
-use super::{FakeStore, History, Pending, Tables};
+use super::{FakeStore, PendingCommand, SessionLog, Tables};
 use application_core::operator::ports::{
     CommandStatus, CommandStore, Dispatched, Receipt, Report, Reported,
 };
@@ -26,7 +26,7 @@ impl CommandStore for FakeStore {
         let mut tables = self.tables();
         let receipt = tables.admit(command, now);
         if let Receipt::Accepted(sequence) = receipt {
-            let pending = Pending {
+            let pending = PendingCommand {
                 command: command.id.clone(),
                 owner: None,
             };
@@ -47,8 +47,8 @@ impl CommandStore for FakeStore {
         let until = now.plus(lease);
         let mut tables = self.tables();
         let mut next = None;
-        for ((of, sequence), pending) in &mut tables.pending {
-            if of != session {
+        for ((session_id, sequence), pending) in &mut tables.pending {
+            if session_id != session {
                 continue;
             }
             match pending.owner {
@@ -91,14 +91,14 @@ impl CommandStore for FakeStore {
             .pending
             .iter()
             .find(|(_, pending)| pending.command == *command);
-        let Some((place, pending)) = held else {
+        let Some((key, pending)) = held else {
             let ended = tables.outcome(command).cloned();
             return Ok(ended.map_or(Reported::NotYours, Reported::Ended));
         };
         if !pending.owner.is_some_and(|(owner, _)| owner == worker) {
             return Ok(Reported::NotYours);
         }
-        let place = place.clone();
+        let key = key.clone();
         let update = Update {
             sequence: 0,
             command: command.clone(),
@@ -107,11 +107,11 @@ impl CommandStore for FakeStore {
             data: report.data.clone(),
             written_at: now,
         };
-        let Some(sequence) = tables.save(&place.0, update) else {
+        let Some(sequence) = tables.save(&key.0, update) else {
             return Ok(Reported::Full);
         };
         if report.kind.is_outcome() {
-            tables.pending.remove(&place);
+            tables.pending.remove(&key);
         }
         Ok(Reported::Saved(sequence))
     }
@@ -141,7 +141,7 @@ impl CommandStore for FakeStore {
     ) -> Result<Option<CommandStatus>, StoreError> {
         let tables = self.tables();
         let accepted = tables.admission(command);
-        let accepted = accepted.filter(|(of, _)| *of == session);
+        let accepted = accepted.filter(|(session_id, _)| *session_id == session);
         Ok(accepted.map(|(_, accepted)| CommandStatus {
             accepted: accepted.clone(),
             outcome: tables.outcome(command).cloned(),
@@ -149,19 +149,19 @@ impl CommandStore for FakeStore {
     }
 }
 
-impl History {
+impl SessionLog {
     fn head(&self) -> i64 {
         self.updates.last().map_or(0, |update| update.sequence)
     }
 }
 
 impl Tables {
-    fn session(&mut self, session: Session) -> &mut History {
+    fn session(&mut self, session: Session) -> &mut SessionLog {
         self.sessions
             .entry(session.id.clone())
-            .or_insert_with(|| History {
+            .or_insert_with(|| SessionLog {
                 session,
-                taken: 0,
+                used: 0,
                 updates: Vec::new(),
             })
     }
@@ -201,19 +201,19 @@ impl Tables {
         let Some(sequence) = self.save(&command.session, accepted) else {
             return Receipt::Full;
         };
-        let place = (command.session.clone(), sequence);
-        self.admissions.insert(command.id.to_string(), place);
+        let key = (command.session.clone(), sequence);
+        self.admissions.insert(command.id.to_string(), key);
         Receipt::Accepted(sequence)
     }
 
     /// Saves the next update of a session, if there is room for it.
     pub(super) fn save(&mut self, session: &SessionId, mut update: Update) -> Option<i64> {
         let history = self.sessions.get_mut(session)?;
-        let taken = history.taken + update.kind.room();
-        if taken > history.session.capacity {
+        let used = history.used + update.kind.room();
+        if used > history.session.capacity {
             return None;
         }
-        history.taken = taken;
+        history.used = used;
         update.sequence = history.head() + 1;
         history.updates.push(update);
         Some(history.head())

@@ -11,36 +11,36 @@ impl FakeStore {
         let Some(position) = tables.by_id.get(event_id.as_str()) else {
             return EventHistory::default();
         };
-        let most = EventHistory::MOST as usize;
-        let windows = tables.windows.values();
-        let windows = windows.filter(|window| window.events.contains(position));
-        let mut attempts: Vec<_> = windows
-            .map(|window| Attempt {
-                sent_at: window.opened_at,
-                end: match window.acknowledged.contains(position) {
+        let limit = EventHistory::MOST as usize;
+        let batches = tables.batches.values();
+        let batches = batches.filter(|batch| batch.events.contains(position));
+        let mut attempts: Vec<_> = batches
+            .map(|batch| Attempt {
+                sent_at: batch.opened_at,
+                end: match batch.acknowledged.contains(position) {
                     true => AttemptEnd::Acknowledged {
                         offset: tables.offsets.get(position).copied(),
-                        late: window.late,
+                        late: batch.late,
                     },
-                    false if window.ended => AttemptEnd::NotAcknowledged {
-                        failure: window.failure.clone(),
-                        others: (window.events.len() - window.acknowledged.len() - 1) as u64,
+                    false if batch.ended => AttemptEnd::NotAcknowledged {
+                        failure: batch.failure.clone(),
+                        others: (batch.events.len() - batch.acknowledged.len() - 1) as u64,
                     },
                     false => AttemptEnd::Unknown,
                 },
             })
             .collect();
         attempts.sort_by_key(|attempt| attempt.sent_at);
-        let about = tables.audit.iter();
-        let about = about.filter(|row| row.entry.subject == event_id.as_str());
-        let decided = about.clone().count();
-        let key = &tables.events[position].sent.key;
+        let audit_rows = tables.audit.iter();
+        let audit_rows = audit_rows.filter(|row| row.entry.subject == event_id.as_str());
+        let decided = audit_rows.clone().count();
+        let key = &tables.events[position].stored.key;
         let before = tables
             .parked
             .range((key.clone(), 1)..(key.clone(), *position));
         let first = before
             .map(|(_, before)| *before)
-            .find(|before| tables.in_trouble(*before));
+            .find(|before| tables.has_failed(*before));
         let parked = tables.parked.contains(&(key.clone(), *position));
         let destination = tables.lanes[&tables.events[position].lane]
             .lane
@@ -53,14 +53,17 @@ impl FakeStore {
             Fence::Scope(scope),
         ];
         EventHistory {
-            attempts: attempts.split_off(attempts.len().saturating_sub(most)),
-            decisions: about.skip(decided.saturating_sub(most)).cloned().collect(),
+            attempts: attempts.split_off(attempts.len().saturating_sub(limit)),
+            decisions: audit_rows
+                .skip(decided.saturating_sub(limit))
+                .cloned()
+                .collect(),
             waits_for: first.filter(|_| parked).map(|before| {
-                EventId::parse(tables.events[&before].sent.event_id.clone()).expect("checked")
+                EventId::parse(tables.events[&before].stored.event_id.clone()).expect("checked")
             }),
             kept_back: fences
                 .into_iter()
-                .find(|fence| tables.fences.contains(fence)),
+                .find(|fence| tables.pauses.contains(fence)),
         }
     }
 }

@@ -66,7 +66,7 @@ struct Tables {
     events: BTreeMap<i64, Event>,
     by_id: BTreeMap<String, i64>,
     /// The unique keys of committed and open transactions.
-    taken: BTreeSet<String>,
+    unique_keys: BTreeSet<String>,
     /// The pending events by lane and position, with the time since which each is pending.
     waiting: BTreeMap<(i32, i64), DatabaseInstant>,
     /// By key and position: failed ordered events, and the events that they block.
@@ -74,32 +74,32 @@ struct Tables {
     lanes: BTreeMap<i32, LaneRow>,
     /// Each known worker, and the time until which it counts as alive.
     workers: BTreeMap<[u8; 16], DatabaseInstant>,
-    windows: BTreeMap<[u8; 16], Window>,
+    batches: BTreeMap<[u8; 16], BatchRow>,
     /// Events that have failed, now or earlier.
     deliveries: BTreeMap<i64, Delivery>,
     /// Each event's broker offset, even if the acknowledgement came after the lease expired.
     offsets: BTreeMap<i64, i64>,
     /// When an event was acknowledged or disposed of.
     resolved: BTreeMap<i64, DatabaseInstant>,
-    fences: BTreeSet<Fence>,
-    held: BTreeSet<i64>,
+    pauses: BTreeSet<Fence>,
+    legal_holds: BTreeSet<i64>,
     epoch: Option<Epoch>,
     tenants: Option<TenantMode>,
     /// Open transactions that have appended.
     appending: usize,
     audit: Vec<AuditRow>,
     bulks: BTreeMap<String, Bulk>,
-    sessions: BTreeMap<SessionId, History>,
+    sessions: BTreeMap<SessionId, SessionLog>,
     /// Where each command was admitted.
     admissions: BTreeMap<String, (SessionId, i64)>,
-    pending: BTreeMap<(SessionId, i64), Pending>,
+    pending: BTreeMap<(SessionId, i64), PendingCommand>,
     /// For [`StoreBug::ReadsForward`] alone.
     read_to: BTreeMap<i32, (i64, u32)>,
 }
 
 #[derive(Clone)]
 struct Event {
-    sent: OutboxEvent,
+    stored: OutboxEvent,
     lane: i32,
     tenant: TenantScope,
     contract: &'static Contract,
@@ -107,15 +107,15 @@ struct Event {
     created_at: DatabaseInstant,
 }
 
-/// A session with everything that was saved in it.
-struct History {
+/// A session and its updates.
+struct SessionLog {
     session: Session,
-    taken: i64,
+    used: i64,
     updates: Vec<Update>,
 }
 
 /// A command without an outcome.
-struct Pending {
+struct PendingCommand {
     command: CommandId,
     owner: Option<(ClaimToken, DatabaseInstant)>,
 }
@@ -127,7 +127,7 @@ struct LaneRow {
     revision: i64,
 }
 
-struct Window {
+struct BatchRow {
     lane: i32,
     owner: ClaimToken,
     events: Vec<i64>,
@@ -205,24 +205,24 @@ impl FakeStore {
     pub fn kept_back(&self, position: i64) -> bool {
         let tables = self.tables();
         let behind = |event| tables.is_behind_parked(event);
-        tables.in_trouble(position) || tables.events.get(&position).is_some_and(behind)
+        tables.has_failed(position) || tables.events.get(&position).is_some_and(behind)
     }
 
     /// The events of an opened batch.
-    pub fn window(&self, window: &[u8; 16]) -> Option<Vec<i64>> {
+    pub fn window(&self, batch_id: &[u8; 16]) -> Option<Vec<i64>> {
         let tables = self.tables();
         tables
-            .windows
-            .get(window)
-            .map(|window| window.events.clone())
+            .batches
+            .get(batch_id)
+            .map(|batch| batch.events.clone())
     }
 
     /// The number of batches that a live worker has opened and not settled.
     pub fn under_way(&self) -> usize {
         let now = self.now();
         let tables = self.tables();
-        let open = tables.windows.values().filter(|window| !window.ended);
-        open.filter(|window| tables.owned(window.lane, window.owner, now).is_some())
+        let open = tables.batches.values().filter(|batch| !batch.ended);
+        open.filter(|batch| tables.owned(batch.lane, batch.owner, now).is_some())
             .count()
     }
 
@@ -250,13 +250,13 @@ impl Tables {
         })
     }
 
-    /// Whether the lane may be sent at all.
-    fn open(&self, lane: &Lane) -> bool {
-        let fenced = self.fences.contains(&Fence::Everything)
+    /// Whether the relay may send the lane: it is not paused, and the relay is the publication authority.
+    fn may_send(&self, lane: &Lane) -> bool {
+        let is_paused = self.pauses.contains(&Fence::Everything)
             || self
-                .fences
+                .pauses
                 .contains(&Fence::Destination(lane.destination.clone()));
-        !fenced && self.epoch().authority == Authority::PollingV2
+        !is_paused && self.epoch().authority == Authority::PollingV2
     }
 
     /// The lane, if this worker holds an unexpired lease on it.
@@ -266,7 +266,7 @@ impl Tables {
     }
 
     /// Whether the event has failed and needs an operator's decision.
-    fn in_trouble(&self, position: i64) -> bool {
+    fn has_failed(&self, position: i64) -> bool {
         let delivery = self.deliveries.get(&position);
         delivery.is_some_and(|delivery| delivery.state.is_trouble())
     }
@@ -277,7 +277,7 @@ impl Tables {
             return;
         };
         if self.waiting.remove(&(event.lane, position)).is_some() && blocks {
-            self.parked.insert((event.sent.key.clone(), position));
+            self.parked.insert((event.stored.key.clone(), position));
         }
     }
 }

@@ -69,7 +69,7 @@ impl OperatorStore for FakeStore {
             return Ok(None);
         };
         tables.append_audit(entry.clone(), now);
-        Ok(Some(tables.events[&position].sent.envelope.clone()))
+        Ok(Some(tables.events[&position].stored.envelope.clone()))
     }
 
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
@@ -79,7 +79,7 @@ impl OperatorStore for FakeStore {
         let removable: Vec<i64> = tables
             .resolved
             .iter()
-            .filter(|(position, at)| old(**at) && !tables.held.contains(position))
+            .filter(|(position, at)| old(**at) && !tables.legal_holds.contains(position))
             .map(|(position, _)| *position)
             .take(retention.limit as usize)
             .collect();
@@ -87,7 +87,7 @@ impl OperatorStore for FakeStore {
             tables.resolved.remove(position);
             tables.deliveries.remove(position);
             if let Some(event) = tables.events.remove(position) {
-                tables.by_id.remove(&event.sent.event_id);
+                tables.by_id.remove(&event.stored.event_id);
             }
         }
         Ok(u64::try_from(removable.len()).unwrap_or(u64::MAX))
@@ -147,8 +147,8 @@ impl ControlTransaction for Tx<'_> {
 
     async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
         let changed = match paused {
-            true => self.tables.fences.insert(fence.clone()),
-            false => self.tables.fences.remove(fence),
+            true => self.tables.pauses.insert(fence.clone()),
+            false => self.tables.pauses.remove(fence),
         };
         if changed {
             if let Fence::Scope(key) = fence {
@@ -204,14 +204,14 @@ impl EventTransaction for Tx<'_> {
     async fn is_caused_by(&mut self, id: Option<&EventId>, cause: &EventId) -> Result<bool> {
         let position = id.and_then(|id| self.tables.find(id));
         let envelope = |position: Option<i64>| {
-            let bytes = &self.tables.events[&position?].sent.envelope;
+            let bytes = &self.tables.events[&position?].stored.envelope;
             Envelope::read(str::from_utf8(bytes).ok()?).ok()
         };
         let (Some(event), Some(failed)) = (envelope(position), envelope(self.tables.find(cause)))
         else {
             return Ok(false);
         };
-        let state = position.map(|at| self.tables.standing(at, self.now).state);
+        let state = position.map(|at| self.tables.status(at, self.now).state);
         Ok(event.causation_id == Some(cause.as_str())
             && event.tenant_id == failed.tenant_id
             && !matches!(
@@ -233,7 +233,7 @@ impl EventTransaction for Tx<'_> {
         }
         match status.state {
             State::Hold => tables.park(position, event.ordered),
-            State::Ready if !event.ordered => tables.wait(position, now),
+            State::Ready if !event.ordered => tables.enqueue(position, now),
             State::Ready => {
                 tables.parked.insert((key.clone(), position));
             }
@@ -255,8 +255,8 @@ impl EventTransaction for Tx<'_> {
 
     async fn set_legal_hold(&mut self, id: &EventId, held: bool) -> Result<Option<bool>> {
         Ok(self.tables.find(id).map(|position| match held {
-            true => self.tables.held.insert(position),
-            false => self.tables.held.remove(&position),
+            true => self.tables.legal_holds.insert(position),
+            false => self.tables.legal_holds.remove(&position),
         }))
     }
 }
@@ -310,22 +310,22 @@ impl Tables {
 
     /// The time until which a batch with this event may be in flight.
     fn in_flight(&self, position: i64, now: DatabaseInstant) -> Option<DatabaseInstant> {
-        let open = self.windows.values().filter(|window| !window.ended);
-        open.filter(|window| window.events.contains(&position))
-            .find_map(|window| self.owned(window.lane, window.owner, now))
+        let open = self.batches.values().filter(|batch| !batch.ended);
+        open.filter(|batch| batch.events.contains(&position))
+            .find_map(|batch| self.owned(batch.lane, batch.owner, now))
             .map(|row| row.until)
     }
 
     /// An event's status, from its delivery row if it has one, and otherwise derived from the other tables.
-    pub(super) fn standing(&self, position: i64, now: DatabaseInstant) -> DeliveryStatus {
+    pub(super) fn status(&self, position: i64, now: DatabaseInstant) -> DeliveryStatus {
         let delivery = self.deliveries.get(&position);
         let event = &self.events[&position];
-        let waits = self.waiting.contains_key(&(event.lane, position))
-            || self.parked.contains(&(event.sent.key.clone(), position));
+        let is_pending = self.waiting.contains_key(&(event.lane, position))
+            || self.parked.contains(&(event.stored.key.clone(), position));
         let state = match delivery.map(|delivery| delivery.state) {
             Some(state) if state != State::Ready => state,
-            _ if waits && self.in_flight(position, now).is_some() => State::Claimed,
-            _ if waits => State::Ready,
+            _ if is_pending && self.in_flight(position, now).is_some() => State::Claimed,
+            _ if is_pending => State::Ready,
             _ => State::DeliveryRecorded,
         };
         DeliveryStatus {
@@ -336,24 +336,25 @@ impl Tables {
     }
 
     /// Whether this ordering key is paused.
-    pub(super) fn fenced(&self, key: &str) -> bool {
-        let around = |fence: &Fence| matches!(fence, Fence::Scope(scope) if scope.as_str() == key);
-        self.fences.iter().any(around)
+    pub(super) fn is_key_paused(&self, key: &str) -> bool {
+        let pauses_key =
+            |fence: &Fence| matches!(fence, Fence::Scope(scope) if scope.as_str() == key);
+        self.pauses.iter().any(pauses_key)
     }
 
     /// Returns a key's parked events to their lane, up to its first failed event. Their age is reset, so that the time
     /// spent parked does not expire them.
     fn release(&mut self, key: &str, now: DatabaseInstant, everything: bool) {
-        if self.fenced(key) {
+        if self.is_key_paused(key) {
             return;
         }
         let scope = (key.to_owned(), 0)..=(key.to_owned(), i64::MAX);
         let parked = self.parked.range(scope).map(|(_, position)| *position);
-        let free = parked.take_while(|position| everything || !self.in_trouble(*position));
+        let free = parked.take_while(|position| everything || !self.has_failed(*position));
         for position in free.collect::<Vec<_>>() {
             self.parked.remove(&(key.to_owned(), position));
-            if !self.in_trouble(position) {
-                self.wait(position, now);
+            if !self.has_failed(position) {
+                self.enqueue(position, now);
             }
         }
     }
@@ -361,7 +362,7 @@ impl Tables {
     /// Makes an event pending. An event that was sent before must not be resent after its horizon. The relay gives up
     /// at an age of three quarters of the horizon, so such an event's age starts no later than a quarter after its
     /// creation.
-    fn wait(&mut self, position: i64, now: DatabaseInstant) {
+    fn enqueue(&mut self, position: i64, now: DatabaseInstant) {
         let event = &self.events[&position];
         let latest = event.created_at.plus(HORIZON / 4);
         let requeued = self
@@ -372,7 +373,7 @@ impl Tables {
         self.waiting.insert((event.lane, position), since);
     }
 
-    /// Invalidates what relays have fetched.
+    /// Makes every earlier fetch stale.
     fn invalidate_fetches(&mut self) {
         for lane in self.lanes.values_mut() {
             lane.revision += 1;

@@ -1,6 +1,6 @@
 //! The relay's operations: leases, fetches and writes.
 
-use super::{Delivery, Event, FakeStore, StoreBug, Tables, Window};
+use super::{BatchRow, Delivery, Event, FakeStore, StoreBug, Tables};
 use application_core::relay::ports::{
     EventRef, FetchRequest, FetchedLane, LaneWrite, LeaseRequest, PendingEvent, RelayStore,
     Revision, WriteOutcome,
@@ -30,7 +30,7 @@ impl RelayStore for FakeStore {
         let open: Vec<i32> = tables
             .lanes
             .iter()
-            .filter(|(_, row)| tables.open(&row.lane))
+            .filter(|(_, row)| tables.may_send(&row.lane))
             .map(|(number, _)| *number)
             .collect();
         let share = match lease.leaving {
@@ -55,8 +55,8 @@ impl RelayStore for FakeStore {
         wanted.sort_unstable();
         let mut held = Vec::new();
         for (rank, number) in wanted {
-            let may = open.contains(&number);
-            let keep = rank == 0 || (may && held.len() < share);
+            let may_send = open.contains(&number);
+            let keep = rank == 0 || (may_send && held.len() < share);
             let Some(row) = tables.lanes.get_mut(&number) else {
                 continue;
             };
@@ -66,39 +66,41 @@ impl RelayStore for FakeStore {
             } else if row.owner == Some(token) {
                 (row.owner, row.until) = (None, now);
             }
-            if may && held.len() < share {
+            if may_send && held.len() < share {
                 held.push(row.lane.clone());
             }
         }
         Ok(held)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
         let mut reads = Vec::new();
-        for ask in asks {
+        for request in requests {
             let after = match self.has(StoreBug::ReadsForward) {
-                true => tables.read_on(ask.lane),
+                true => tables.forward_cursor(request.lane),
                 false => 0,
             };
-            let Some(row) = tables.lanes.get(&ask.lane) else {
+            let Some(row) = tables.lanes.get(&request.lane) else {
                 continue;
             };
-            if !tables.open(&row.lane) {
+            if !tables.may_send(&row.lane) {
                 continue;
             }
-            let anew = || {
+            let scan = || {
                 let waiting = tables
                     .waiting
-                    .range((ask.lane, after + 1)..(ask.lane + 1, 0));
+                    .range((request.lane, after + 1)..(request.lane + 1, 0));
                 let found = waiting.map(|((_, position), since)| EventRef {
                     position: *position,
-                    bytes: tables.events[position].sent.envelope.len(),
+                    bytes: tables.events[position].stored.envelope.len(),
                     since: Some(*since),
                 });
-                let found = found.filter(|found| !ask.under_way.contains(&found.position));
-                let found: Vec<_> = found.take((ask.records + ask.ahead) as usize).collect();
+                let found = found.filter(|found| !request.under_way.contains(&found.position));
+                let found: Vec<_> = found
+                    .take((request.records + request.ahead) as usize)
+                    .collect();
                 let last = (found.last().map_or(0, |last| last.position), 0);
                 (
                     Revision {
@@ -108,9 +110,9 @@ impl RelayStore for FakeStore {
                     found,
                 )
             };
-            let (revision, mut rest) = ask.rest.clone().unwrap_or_else(anew);
+            let (revision, mut rest) = request.rest.clone().unwrap_or_else(scan);
             let (mut events, mut bytes) = (Vec::new(), 0);
-            for found in rest.iter().take(ask.records as usize) {
+            for found in rest.iter().take(request.records as usize) {
                 let Some(event) = tables.events.get(&found.position) else {
                     break;
                 };
@@ -119,7 +121,7 @@ impl RelayStore for FakeStore {
                     break;
                 }
                 events.push(PendingEvent {
-                    event: event.sent.clone(),
+                    event: event.stored.clone(),
                     vouched: event.vouched,
                     age: between(found.since.unwrap_or(now), now),
                     blocked: tables.blocked(event),
@@ -127,9 +129,9 @@ impl RelayStore for FakeStore {
             }
             if let Some(last) = events.last() {
                 let last = last.event.position;
-                tables.read_to.entry(ask.lane).or_default().0 = last;
+                tables.read_to.entry(request.lane).or_default().0 = last;
                 reads.push(FetchedLane {
-                    lane: ask.lane,
+                    lane: request.lane,
                     revision,
                     rest: rest.split_off(events.len()),
                     events,
@@ -148,13 +150,13 @@ impl RelayStore for FakeStore {
         let mut tables = self.tables();
         let answers = entries
             .iter()
-            .map(|entry| self.put(&mut tables, token, entry, now));
+            .map(|entry| self.write_entry(&mut tables, token, entry, now));
         Ok(answers.collect())
     }
 }
 
 impl FakeStore {
-    fn put(
+    fn write_entry(
         &self,
         tables: &mut Tables,
         token: ClaimToken,
@@ -173,11 +175,11 @@ impl FakeStore {
                 if current.is_none() {
                     return WriteOutcome::Fenced;
                 }
-                if !tables.windows.contains_key(window) {
+                if !tables.batches.contains_key(window) {
                     if current != Some(revision.acts) {
                         return WriteOutcome::Stale;
                     }
-                    let opened = Window {
+                    let opened = BatchRow {
                         lane: *lane,
                         owner: token,
                         events: positions.clone(),
@@ -187,7 +189,7 @@ impl FakeStore {
                         late: false,
                         failure: None,
                     };
-                    tables.windows.insert(*window, opened);
+                    tables.batches.insert(*window, opened);
                 }
             }
             LaneWrite::Settle {
@@ -199,7 +201,7 @@ impl FakeStore {
                 ..
             } => {
                 let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
-                let Some(row) = tables.windows.get_mut(window) else {
+                let Some(row) = tables.batches.get_mut(window) else {
                     return WriteOutcome::Fenced;
                 };
                 if !std::mem::replace(&mut row.ended, true) {
@@ -207,11 +209,11 @@ impl FakeStore {
                     row.late = fenced;
                     row.failure.clone_from(failure);
                     let rest = row.events.get(positions.len()).copied();
-                    let said = positions
+                    let known_offsets = positions
                         .iter()
                         .zip(offsets)
                         .filter(|(_, offset)| **offset >= 0);
-                    tables.offsets.extend(said);
+                    tables.offsets.extend(known_offsets);
                     if !fenced {
                         tables.acknowledge(*lane, positions, now, self.has(StoreBug::SettlesRange));
                     }
@@ -264,23 +266,23 @@ impl FakeStore {
 impl Tables {
     /// Whether an event is blocked by an earlier failed event or by a pause of its key.
     fn blocked(&self, event: &Event) -> bool {
-        self.is_behind_parked(event) || self.fenced(&event.sent.key)
+        self.is_behind_parked(event) || self.is_key_paused(&event.stored.key)
     }
 
     /// Whether an earlier event with the same ordering key has failed or is parked.
     pub(super) fn is_behind_parked(&self, event: &Event) -> bool {
-        let key = &event.sent.key;
-        let earlier = (key.clone(), 0)..(key.clone(), event.sent.position);
+        let key = &event.stored.key;
+        let earlier = (key.clone(), 0)..(key.clone(), event.stored.position);
         event.contract.ordered && self.parked.range(earlier).next().is_some()
     }
 
     fn acknowledge(&mut self, lane: i32, positions: &[i64], now: DatabaseInstant, range: bool) {
-        let mut gone = positions.to_vec();
+        let mut settled = positions.to_vec();
         if range && let Some(last) = positions.last() {
             let before = self.waiting.range((lane, 0)..=(lane, *last));
-            gone = before.map(|((_, position), _)| *position).collect();
+            settled = before.map(|((_, position), _)| *position).collect();
         }
-        for position in gone {
+        for position in settled {
             if self.waiting.remove(&(lane, position)).is_some() {
                 self.resolved.insert(position, now);
             }
@@ -320,7 +322,7 @@ impl Tables {
     }
 
     /// The injected bug: only every fifth fetch starts from the beginning.
-    fn read_on(&mut self, lane: i32) -> i64 {
+    fn forward_cursor(&mut self, lane: i32) -> i64 {
         let (last, turns) = self.read_to.entry(lane).or_default();
         *turns += 1;
         if *turns % 5 == 0 { 0 } else { *last }

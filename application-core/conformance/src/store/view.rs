@@ -53,26 +53,26 @@ impl OperatorView for FakeStore {
         for (key, position) in &tables.parked {
             firsts.entry(key).or_insert(*position);
         }
-        let mut still: Vec<_> = firsts
+        let mut blocked: Vec<_> = firsts
             .into_iter()
             .filter(|(key, first)| {
                 let event = &tables.events[first];
                 *first > after
-                    && (tables.in_trouble(*first) || tables.fenced(key))
+                    && (tables.has_failed(*first) || tables.is_key_paused(key))
                     && destinations.is_none_or(|some| some.contains(&event.destination()))
                     && tenants.is_none_or(|some| some.contains(&event.tenant))
             })
             .map(|(_, first)| first)
             .collect();
-        still.sort_unstable();
-        let next = still
+        blocked.sort_unstable();
+        let next = blocked
             .get(limit as usize)
-            .and(still.get(limit as usize - 1))
+            .and(blocked.get(limit as usize - 1))
             .copied();
-        still.truncate(limit as usize);
-        let events = still.into_iter().map(|first| EventSummary {
+        blocked.truncate(limit as usize);
+        let events = blocked.into_iter().map(|first| EventSummary {
             blocks: tables.behind(first),
-            ..tables.described(first)
+            ..tables.summary(first)
         });
         Ok(Page {
             events: events.collect(),
@@ -94,11 +94,11 @@ impl OperatorView for FakeStore {
         let mut groups: Vec<Group> = Vec::new();
         for event in tables.matching_events(&filter, 0) {
             let class = event.failure.map(|failure| failure.class);
-            let alike = groups.iter_mut().find(|group| {
+            let existing = groups.iter_mut().find(|group| {
                 (group.class, &group.destination, &group.contract)
                     == (class, &event.destination, &event.contract)
             });
-            if let Some(group) = alike {
+            if let Some(group) = existing {
                 group.count += 1;
                 group.blocks += event.blocks;
                 group.first = group.first.min(event.since);
@@ -126,29 +126,25 @@ impl OperatorView for FakeStore {
         let tables = self.tables();
         let mut bulks: Vec<_> = tables.bulks.values().collect();
         bulks.sort_by_key(|bulk| std::cmp::Reverse(bulk.number));
-        let standing = |bulk: &Bulk| BulkStatus {
+        let status = |bulk: &Bulk| BulkStatus {
             refusals: Vec::new(),
-            ..bulk.standing.clone()
+            ..bulk.status.clone()
         };
-        Ok(bulks
-            .into_iter()
-            .take(limit as usize)
-            .map(standing)
-            .collect())
+        Ok(bulks.into_iter().take(limit as usize).map(status).collect())
     }
 
     async fn bulk(&self, bulk: &CommandId) -> Result<Option<BulkStatus>, StoreError> {
         let tables = self.tables();
         let bulk = tables.bulks.get(bulk.as_str());
-        Ok(bulk.map(|bulk| bulk.standing.clone()))
+        Ok(bulk.map(|bulk| bulk.status.clone()))
     }
 
-    async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError> {
+    async fn outbox(&self, count_limit: u64) -> Result<OutboxStatus, StoreError> {
         let at = self.now();
         let tables = self.tables();
         let unresolved = |position: &&i64| !tables.resolved.contains_key(*position);
         let positions = || tables.events.keys().filter(unresolved);
-        let counted = |count: usize| u64::try_from(count).unwrap_or(u64::MAX).min(enough);
+        let counted = |count: usize| u64::try_from(count).unwrap_or(u64::MAX).min(count_limit);
         let in_state = |state| {
             let deliveries = tables.deliveries.values();
             deliveries.filter(|one| one.state == state).count()
@@ -156,7 +152,7 @@ impl OperatorView for FakeStore {
         let scopes: BTreeSet<_> = tables.parked.iter().map(|(key, _)| key).collect();
         Ok(OutboxStatus {
             epoch: tables.epoch(),
-            fences: tables.fences.iter().cloned().collect(),
+            fences: tables.pauses.iter().cloned().collect(),
             exhausted: counted(in_state(State::Exhausted)),
             held: counted(in_state(State::Hold)),
             scopes: u64::try_from(scopes.len())
@@ -220,7 +216,7 @@ impl OperatorView for FakeStore {
         limit: u32,
     ) -> Result<Vec<AuditRow>, StoreError> {
         let tables = self.tables();
-        let fits = |row: &&AuditRow| {
+        let is_match = |row: &&AuditRow| {
             let wanted = |wanted: &Option<String>, one: &str| {
                 wanted.as_deref().is_none_or(|wanted| wanted == one)
             };
@@ -232,7 +228,7 @@ impl OperatorView for FakeStore {
                 && wanted(&filter.subject, &row.entry.subject)
                 && wanted(&filter.operator, &row.entry.operator)
         };
-        let rows = tables.audit.iter().filter(fits).cloned();
+        let rows = tables.audit.iter().filter(is_match).cloned();
         let limit = limit as usize;
         Ok(match filter.newest_first {
             true => rows.rev().take(limit).collect(),
@@ -252,7 +248,7 @@ impl Event {
     }
 
     fn aggregate(&self) -> String {
-        let document = std::str::from_utf8(&self.sent.envelope).expect("text");
+        let document = std::str::from_utf8(&self.stored.envelope).expect("text");
         let envelope = Envelope::read(document).expect("the fixture's own");
         format!("{} {}", envelope.aggregate_type, envelope.aggregate_id)
     }
@@ -271,10 +267,10 @@ impl Tables {
             contract: (event.contract.id.to_owned(), event.contract.version),
             sensitivity: SENSITIVITY.to_owned(),
             aggregate: event.aggregate(),
-            key: event.sent.key.clone(),
+            key: event.stored.key.clone(),
             created_at: event.created_at,
             created_by: Some(LOGIN.to_owned()),
-            standing: self.standing(position, now),
+            standing: self.status(position, now),
             failure: delivery.and_then(|delivery| delivery.failure.clone()),
             offset: self.offsets.get(&position).copied(),
             blocks: self.blocks(position),
@@ -296,7 +292,7 @@ impl Tables {
             };
             let class = delivery.failure.as_ref().map(|failure| failure.class);
             let contract = ContractId::parse(event.contract.id).expect("the fixture's own");
-            let fits = state
+            let is_match = state
                 && filter.class.is_none_or(|wanted| class == Some(wanted))
                 && filter
                     .contract
@@ -315,22 +311,22 @@ impl Tables {
                             .split_once(' ')
                             .is_some_and(|(_, id)| id == wanted)
                     });
-            fits.then(|| self.described(*position))
+            is_match.then(|| self.summary(*position))
         })
     }
 
     /// An event's summary, as shown in lists.
-    fn described(&self, position: i64) -> EventSummary {
+    fn summary(&self, position: i64) -> EventSummary {
         let event = &self.events[&position];
         let delivery = self.deliveries.get(&position);
         EventSummary {
-            event_id: EventId::parse(event.sent.event_id.clone()).expect("checked"),
+            event_id: EventId::parse(event.stored.event_id.clone()).expect("checked"),
             position,
             destination: event.destination(),
             tenant: event.tenant.clone(),
             contract: ContractId::parse(event.contract.id).expect("the fixture's own"),
             aggregate: event.aggregate(),
-            key: event.sent.key.clone(),
+            key: event.stored.key.clone(),
             standing: DeliveryStatus {
                 generation: delivery.map_or(1, |delivery| delivery.generation),
                 row_version: delivery.map_or(0, |delivery| delivery.row_version),
@@ -345,7 +341,7 @@ impl Tables {
     /// The number of events that this one blocks.
     fn blocks(&self, position: i64) -> u64 {
         let event = &self.events[&position];
-        if !self.in_trouble(position) || !event.contract.ordered {
+        if !self.has_failed(position) || !event.contract.ordered {
             return 0;
         }
         self.behind(position)
@@ -353,7 +349,7 @@ impl Tables {
 
     /// The number of later parked events with the same key.
     fn behind(&self, position: i64) -> u64 {
-        let key = &self.events[&position].sent.key;
+        let key = &self.events[&position].stored.key;
         let behind = (key.clone(), position + 1)..=(key.clone(), i64::MAX);
         let counted = self
             .parked

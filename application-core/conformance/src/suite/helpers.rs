@@ -48,14 +48,14 @@ impl<'s> Worker<'s> {
 
     /// Renews the lease and returns the lanes now held.
     pub(super) async fn lease(&self, busy: &[i32]) -> BTreeSet<i32> {
-        self.ask_for_lanes(busy, false).await
+        self.request_lease(busy, false).await
     }
 
     pub(super) async fn leave(&self, busy: &[i32]) -> BTreeSet<i32> {
-        self.ask_for_lanes(busy, true).await
+        self.request_lease(busy, true).await
     }
 
-    async fn ask_for_lanes(&self, busy: &[i32], leaving: bool) -> BTreeSet<i32> {
+    async fn request_lease(&self, busy: &[i32], leaving: bool) -> BTreeSet<i32> {
         let lease = LeaseRequest {
             worker: self.name(),
             workers: 1,

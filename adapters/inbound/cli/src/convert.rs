@@ -15,7 +15,7 @@ pub struct ConvertedProfile {
     pub profile: Option<String>,
     /// The name and text of each contract file.
     pub contracts: Vec<(String, String)>,
-    /// What the user must know or do.
+    /// Remarks and manual steps to print for the user.
     pub notes: Vec<String>,
 }
 

@@ -59,10 +59,10 @@ impl Configuration {
         if self.dead_letter_topic.as_ref() == Some(&self.topic) {
             findings.push("dead-letter-topic: must differ from the consumed topic".to_owned());
         }
-        for (what, text) in [("topic", Some(&self.topic)), ("group", self.group.as_ref())] {
+        for (key, text) in [("topic", Some(&self.topic)), ("group", self.group.as_ref())] {
             if text.is_some_and(|text| text.is_empty() || text.chars().any(char::is_control)) {
                 findings.push(format!(
-                    "{what}: must not be empty or contain control characters"
+                    "{key}: must not be empty or contain control characters"
                 ));
             }
         }

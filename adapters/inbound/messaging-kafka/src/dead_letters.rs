@@ -70,8 +70,8 @@ fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
 
 #[async_trait::async_trait]
 impl DeadLetters for DeadLetterTopic {
-    async fn send(&self, record: &Record, trouble: &Trouble) -> Result<(), String> {
-        self.send_after(record, trouble, Duration::ZERO).await
+    async fn send(&self, record: &Record, failure: &Trouble) -> Result<(), String> {
+        self.send_after(record, failure, Duration::ZERO).await
     }
 
     fn failing(&self, record: &Record) {
@@ -87,15 +87,16 @@ impl DeadLetters for DeadLetterTopic {
     async fn send_after(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         failing_for: Duration,
     ) -> Result<(), String> {
-        let noted = lock(&self.failing)
+        let failing_since = lock(&self.failing)
             .get(&record.partition)
             .copied()
             .filter(|(offset, _)| *offset == record.offset);
         let last = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let first = last.saturating_sub(noted.map_or(failing_for, |(_, since)| since.elapsed()));
+        let first =
+            last.saturating_sub(failing_since.map_or(failing_for, |(_, since)| since.elapsed()));
         let [first, last] = [first, last].map(|time| time.as_millis().to_string());
         let explain = |reason: &str| format!("dead-letter topic {}: {reason}", self.topic);
         let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
@@ -109,7 +110,7 @@ impl DeadLetters for DeadLetterTopic {
             None => identity(cluster, &self.consumer, record),
         };
         let source = format!("{}/{}/{}", record.topic, record.partition, record.offset);
-        let (consumer, trouble) = (self.consumer.id.as_str(), trouble.to_string());
+        let (consumer, failure) = (self.consumer.id.as_str(), failure.to_string());
         let own = &record.headers;
         let original = record.captured();
         let known = [
@@ -123,7 +124,7 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_ID, Some(id.as_str())),
             (header::DEAD_LETTER_SOURCE, Some(&source)),
             (header::DEAD_LETTER_CONSUMER, Some(consumer)),
-            (header::DEAD_LETTER_TROUBLE, Some(&trouble)),
+            (header::DEAD_LETTER_TROUBLE, Some(&failure)),
             (header::DEAD_LETTER_FIRST_FAILURE, Some(&first)),
             (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
         ];

@@ -1,4 +1,4 @@
-//! Everything that one member of a consumer group is configured with.
+//! The configuration and dependencies of one consumer group member.
 
 use crate::configuration::Configuration;
 use crate::inspector::Inspector;

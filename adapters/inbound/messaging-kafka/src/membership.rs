@@ -286,13 +286,13 @@ impl ClientContext for Membership {
             None | Some(Code::AutoOffsetReset | Code::PartitionEOF) => {}
             Some(code) => {
                 // The group rejects this member until its settings or the broker's change.
-                let unfit = matches!(
+                let is_misconfigured = matches!(
                     code,
                     Code::InconsistentGroupProtocol
                         | Code::InvalidSessionTimeout
                         | Code::GroupMaxSizeReached
                 );
-                let refused = unfit || provider_refusal(code, reason).is_some();
+                let refused = is_misconfigured || provider_refusal(code, reason).is_some();
                 self.shared
                     .status
                     .client_error(format!("{code}: {reason}"), refused);
@@ -364,7 +364,7 @@ mod tests {
             .add_partition_offset("t", 0, Offset::Invalid)
             .expect("added");
         assert!(is_complete(&committed), "it has committed nothing");
-        // The client marks what it refuses: this partition is not its own.
+        // The partition is not assigned, so the client sets an error on its entry.
         client.store_offsets(&committed).expect_err("refused");
         assert!(!is_complete(&committed));
     }

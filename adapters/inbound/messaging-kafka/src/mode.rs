@@ -14,7 +14,7 @@ pub(crate) enum Mode {
     ByKey(Arc<Keyed>),
 }
 
-/// What a consumer needs to deliver by key.
+/// The settings and ports for delivery by key.
 #[derive(Clone)]
 pub(crate) struct ByKey {
     pub(crate) policy: Policy,

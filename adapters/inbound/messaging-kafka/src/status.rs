@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// A rejected client retries, and reports the rejection again, within this time.
 const REPEATED_WITHIN: Duration = Duration::from_secs(10);
 
-/// What a consumer has done since it started.
+/// A consumer's counters since it started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
     /// Events whose effect was committed.
@@ -45,7 +45,7 @@ struct State {
     progress: Progress,
     partitions: BTreeMap<i32, Option<String>>,
     /// Each partition's fetch error and its time. The client reports an error once, however long it lasts.
-    unread: BTreeMap<i32, (String, Instant)>,
+    fetch_errors: BTreeMap<i32, (String, Instant)>,
     /// Records that the group has not passed, by partition.
     behind: BTreeMap<i32, u64>,
     /// The next offset of each partition with unread records, and since when it has finished none.
@@ -111,8 +111,8 @@ impl ConsumerStatus {
         let state = self.state();
         let mut stalled = BTreeMap::<&String, Vec<String>>::new();
         for (partition, reason) in &state.partitions {
-            let unread = state.unread.get(partition).map(|(reason, _)| reason);
-            if let Some(reason) = reason.as_ref().or(unread) {
+            let fetch_error = state.fetch_errors.get(partition).map(|(reason, _)| reason);
+            if let Some(reason) = reason.as_ref().or(fetch_error) {
                 stalled
                     .entry(reason)
                     .or_default()
@@ -220,7 +220,7 @@ impl ConsumerStatus {
     pub(crate) fn revoked(&self, partition: i32) {
         let mut state = self.state();
         state.partitions.remove(&partition);
-        state.unread.remove(&partition);
+        state.fetch_errors.remove(&partition);
         state.behind.remove(&partition);
         state.waiting.remove(&partition);
         state.queued_to.remove(&partition);
@@ -240,16 +240,16 @@ impl ConsumerStatus {
     }
 
     /// An authentication, TLS or ACL error is reported at once. Any other is reported if a probe confirms it.
-    pub(crate) fn client_error(&self, words: String, refused: bool) {
+    pub(crate) fn client_error(&self, message: String, refused: bool) {
         let mut state = self.state();
         state.needs_probe = true;
         if refused {
             let previous = state.refused.replace(Instant::now());
             // Every retry has a slightly different text, so only the first of a series is logged.
             if previous.is_some_and(|at| at.elapsed() < REPEATED_WITHIN) {
-                state.client = Some(words);
+                state.client = Some(message);
             } else {
-                state.set_client(self, Some(words));
+                state.set_client(self, Some(message));
             }
         }
     }
@@ -296,7 +296,7 @@ impl ConsumerStatus {
     /// Records a fetch error, which the client retries.
     pub(crate) fn fetch_failed(&self, partition: i32, reason: String) {
         let mut state = self.state();
-        let known = state.unread.get(&partition).map(|(known, _)| known);
+        let known = state.fetch_errors.get(&partition).map(|(known, _)| known);
         if known != Some(&reason) {
             report!(
                 self,
@@ -307,21 +307,23 @@ impl ConsumerStatus {
                 "cannot fetch from the partition; retrying"
             );
         }
-        state.unread.insert(partition, (reason, Instant::now()));
+        state
+            .fetch_errors
+            .insert(partition, (reason, Instant::now()));
     }
 
     /// Records a recent successful fetch. Clears the partition's fetch error unless that is recent too.
     pub(crate) fn reads(&self, partition: i32) {
         let mut state = self.state();
-        let unread = state.unread.get(&partition);
-        if unread.is_some_and(|(_, since)| since.elapsed() > REPEATED_WITHIN) {
-            state.unread.remove(&partition);
+        let fetch_error = state.fetch_errors.get(&partition);
+        if fetch_error.is_some_and(|(_, since)| since.elapsed() > REPEATED_WITHIN) {
+            state.fetch_errors.remove(&partition);
         }
     }
 
     /// Records arrived, so an earlier fetch error is over.
     pub(crate) fn fetched(&self, partition: i32) {
-        self.state().unread.remove(&partition);
+        self.state().fetch_errors.remove(&partition);
     }
 
     fn resume(&self, partition: i32) {
@@ -362,14 +364,14 @@ impl Observer for ConsumerStatus {
                 self.fetched(partition);
                 self.resume(partition);
             }
-            Observation::Retried(partition, trouble) if self.state().by_key => {
-                report!(self, warn, "DELIVERY_RETRIED", partition, reason = %trouble, "delivery failed and will be retried");
+            Observation::Retried(partition, failure) if self.state().by_key => {
+                report!(self, warn, "DELIVERY_RETRIED", partition, reason = %failure, "delivery failed and will be retried");
             }
-            Observation::Retried(partition, trouble) => {
-                self.stall(partition, &trouble.to_string());
+            Observation::Retried(partition, failure) => {
+                self.stall(partition, &failure.to_string());
             }
             Observation::Waits(partition, reason) => self.stall(partition, reason),
-            Observation::DeadLettered(record, trouble) => {
+            Observation::DeadLettered(record, failure) => {
                 self.resume(record.partition);
                 self.state().progress.dead_letters += 1;
                 let (partition, offset) = (record.partition, record.offset);
@@ -381,11 +383,11 @@ impl Observer for ConsumerStatus {
                     topic,
                     partition,
                     offset,
-                    reason = %trouble,
+                    reason = %failure,
                     "record could not be applied and was sent to the dead-letter topic"
                 );
             }
-            Observation::Held(record, trouble) => {
+            Observation::Held(record, failure) => {
                 self.resume(record.partition);
                 self.state().progress.stored += 1;
                 let (partition, offset) = (record.partition, record.offset);
@@ -396,7 +398,7 @@ impl Observer for ConsumerStatus {
                     topic = &*record.topic,
                     partition,
                     offset,
-                    reason = %trouble,
+                    reason = %failure,
                     "record held; later records of its key are blocked until it is retried or skipped (`countersign inbox list`)"
                 );
             }
@@ -423,7 +425,6 @@ mod tests {
         }
     }
 
-    /// A fetch failed and went on, and nothing came since that the consumer subscribes to.
     #[test]
     fn filtered_records_clear_a_fetch_error() {
         let status = ConsumerStatus::default();

@@ -66,12 +66,12 @@ impl Client for Caller {
                 body.to_vec(),
             ),
         };
-        let answer = match self {
+        let response = match self {
             Self::Here(router) => {
                 let request = request.uri(path).body(Body::from(body));
                 let request = request.map_err(|_| CallError::Address(path.to_owned()))?;
-                let answer = router.clone().oneshot(request).await;
-                let (head, body) = answer.unwrap_or_else(|never| match never {}).into_parts();
+                let response = router.clone().oneshot(request).await;
+                let (head, body) = response.unwrap_or_else(|never| match never {}).into_parts();
                 let body = to_bytes(body, MAX_RESPONSE_BYTES).await.unwrap_or_default();
                 Response::from_parts(head, body)
             }
@@ -83,19 +83,19 @@ impl Client for Caller {
                 if !is_private(request.uri()) {
                     return Err(CallError::Open(server.clone()));
                 }
-                let answer = remote::send(request, MAX_RESPONSE_BYTES).await;
-                answer.map_err(|source| CallError::Away {
+                let response = remote::send(request, MAX_RESPONSE_BYTES).await;
+                response.map_err(|source| CallError::Away {
                     server: server.clone(),
                     source,
                 })?
             }
         };
-        let status = answer.status();
+        let status = response.status();
         let not_understood = |_| CallError::NotUnderstood(status.as_u16());
         if status.is_success() {
-            return serde_json::from_slice(answer.body()).map_err(not_understood);
+            return serde_json::from_slice(response.body()).map_err(not_understood);
         }
-        let problem = serde_json::from_slice(answer.body()).map_err(not_understood)?;
+        let problem = serde_json::from_slice(response.body()).map_err(not_understood)?;
         Err(CallError::Refused(Box::new(problem)))
     }
 }
@@ -112,7 +112,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[test]
-    fn a_token_leaves_this_machine_by_https_alone() {
+    fn sends_a_token_only_over_https_or_loopback() {
         for (server, private) in [
             ("https://countersign.internal", true),
             ("http://127.0.0.1:8085", true),
@@ -126,53 +126,53 @@ mod tests {
         }
     }
 
-    /// What an act gets from a service that gives these answers, and how many of them it took.
-    async fn act(answers: &[&str]) -> (Result<Value, CallError>, usize) {
+    /// Posts an action to a server that sends these responses in turn. Returns the result and the number of attempts.
+    async fn act(responses: &[&str]) -> (Result<Value, CallError>, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let caller = Caller::There {
             server: format!("http://{}", listener.local_addr().unwrap()),
             token: "token".into(),
         };
-        let mut given = 0;
+        let mut attempts = 0;
         let serve = async {
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let (mut request, mut part) = (Vec::new(), [0; 1_024]);
                 while !request.ends_with(b"{}") {
                     let length = stream.read(&mut part).await.unwrap();
                     request.extend_from_slice(&part[..length]);
                 }
-                stream.write_all(answer.as_bytes()).await.unwrap();
-                given += 1;
+                stream.write_all(response.as_bytes()).await.unwrap();
+                attempts += 1;
             }
             std::future::pending().await
         };
-        let order = Value::Object(serde_json::Map::new());
-        let answer = tokio::select! {
-            answer = caller.act("/acts", "k", &order) => answer,
-            () = serve => unreachable!("it goes on for ever"),
+        let body = Value::Object(serde_json::Map::new());
+        let response = tokio::select! {
+            response = caller.act("/acts", "k", &body) => response,
+            () = serve => unreachable!("the server never returns"),
         };
-        (answer, given)
+        (response, attempts)
     }
 
     #[tokio::test]
-    async fn what_a_proxy_answers_for_the_service_leaves_the_outcome_open() {
+    async fn retries_a_proxys_502_as_an_unknown_outcome() {
         let proxy =
             "HTTP/1.1 502 Bad Gateway\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
         let done = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\n{}";
         let other =
             "HTTP/1.1 404 Not Found\r\ncontent-length: 6\r\nconnection: close\r\n\r\n<html>";
-        let (answer, given) = act(&[proxy, done]).await;
-        assert!(answer.is_ok() && given == 2, "{answer:?}");
-        let (answer, given) = act(&[proxy; 3]).await;
+        let (response, attempts) = act(&[proxy, done]).await;
+        assert!(response.is_ok() && attempts == 2, "{response:?}");
+        let (response, attempts) = act(&[proxy; 3]).await;
         assert!(
-            answer.is_err_and(|error| error.is_unknown()) && given == 3,
-            "{given}"
+            response.is_err_and(|error| error.is_unknown()) && attempts == 3,
+            "{attempts}"
         );
-        let (answer, given) = act(&[other, done]).await;
+        let (response, attempts) = act(&[other, done]).await;
         assert!(
-            answer.is_err_and(|error| !error.is_unknown()) && given == 1,
-            "{given}"
+            response.is_err_and(|error| !error.is_unknown()) && attempts == 1,
+            "{attempts}"
         );
     }
 }

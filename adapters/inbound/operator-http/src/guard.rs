@@ -68,8 +68,8 @@ pub(crate) async fn admit(
 }
 
 /// Reads a whole body, within the size and time limits.
-pub(crate) async fn read_body(body: Body, most: usize) -> Result<Bytes, ApiError> {
-    match timeout(BODY_TIME, to_bytes(body, most)).await {
+pub(crate) async fn read_body(body: Body, max_bytes: usize) -> Result<Bytes, ApiError> {
+    match timeout(BODY_TIME, to_bytes(body, max_bytes)).await {
         Ok(Ok(body)) => Ok(body),
         Ok(Err(_)) => Err(Code::TOO_LARGE.into()),
         Err(_) => Err(Code::TOO_SLOW.into()),
@@ -128,11 +128,11 @@ impl Guard {
             return Err(Code::TOO_MANY.into());
         }
         let (mut head, body) = request.into_parts();
-        let most = match head.uri.path() {
+        let max_bytes = match head.uri.path() {
             SESSIONS => MESSAGE_BYTES,
             _ => BODY_BYTES,
         };
-        let body = read_body(body, most).await?;
+        let body = read_body(body, max_bytes).await?;
         head.extensions.insert(who);
         head.extensions.insert(VerifiedToken(self.clone(), token));
         let request = Request::from_parts(head, Body::from(body));
@@ -141,12 +141,12 @@ impl Guard {
     }
 
     fn spend(&self, who: &OperatorId) -> bool {
-        let (most, each_second) = RATE;
+        let (burst, each_second) = RATE;
         let now = Instant::now();
         let mut spent = self.spent.lock().unwrap_or_else(PoisonError::into_inner);
         // A full bucket needs no entry.
-        spent.retain(|_, (left, since)| *left + (now - *since).as_secs_f64() * each_second < most);
-        let (left, since) = spent.entry(who.clone()).or_insert((most, now));
+        spent.retain(|_, (left, since)| *left + (now - *since).as_secs_f64() * each_second < burst);
+        let (left, since) = spent.entry(who.clone()).or_insert((burst, now));
         *left += (now - *since).as_secs_f64() * each_second;
         *since = now;
         let enough = *left >= 1.0;

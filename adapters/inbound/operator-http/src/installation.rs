@@ -1,4 +1,4 @@
-//! What only the profile knows about a deployment, for the console and the status route.
+//! The deployment's name and broker from the profile, for the console and the status route.
 
 use axum::{Extension, Router};
 
@@ -26,7 +26,7 @@ impl Installation {
         Self { broker, ..self }
     }
 
-    /// Makes these routes show it.
+    /// Makes the installation available to these routes.
     pub fn describe(self, routes: Router) -> Router {
         routes.layer(Extension(self))
     }

@@ -33,13 +33,13 @@ const MAX_REQUESTS: usize = 256;
 /// The limit for connections that are still sending headers or waiting for a slot.
 const MAX_WAITING: usize = 256;
 /// The timeout for reading request headers.
-const HEAD_TIME: Duration = Duration::from_secs(15);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
 /// Allows one minute for the request and one for the client to read the response.
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(2 * 60);
 /// Extra lifetime for a Server-Sent Events stream, which only an authenticated client can open.
 const STREAM_EXTENSION: Duration = Duration::from_secs(13 * 60);
 /// The maximum size of the request headers.
-const HEAD_BYTES: usize = 64 * 1024;
+const MAX_HEADER_BYTES: usize = 64 * 1024;
 
 /// An HTTP server. Dropping it stops the listener and aborts the requests in flight.
 #[derive(Debug)]
@@ -93,14 +93,14 @@ async fn accept(mut listener: TcpListener, router: Router) {
         }
         let slot = Arc::new(Slot::new());
         let weak = Arc::downgrade(&slot);
-        let answer = answer(
+        let connection = serve(
             stream,
             router.clone(),
             CONNECTION_LIFETIME,
             slots.clone(),
             slot,
         );
-        waiting.push_back((weak, serving.spawn(request_scope::scope(answer))));
+        waiting.push_back((weak, serving.spawn(request_scope::scope(connection))));
     }
 }
 
@@ -108,42 +108,42 @@ async fn accept(mut listener: TcpListener, router: Router) {
 type Slot = OnceLock<OwnedSemaphorePermit>;
 
 /// Serves one request, after waiting for a slot.
-async fn answer(
+async fn serve(
     stream: TcpStream,
     router: Router,
-    longest: Duration,
+    lifetime: Duration,
     slots: Arc<Semaphore>,
     slot: Arc<Slot>,
 ) {
     let streaming = Arc::new(AtomicBool::new(false));
     let streaming_flag = Arc::clone(&streaming);
-    let close = move |mut answer: Response| {
-        let kind = answer.headers().get(CONTENT_TYPE);
+    let close = move |mut response: Response| {
+        let kind = response.headers().get(CONTENT_TYPE);
         let is_stream = kind.is_some_and(|kind| kind == "text/event-stream");
         streaming_flag.store(is_stream, Ordering::Relaxed);
         // A WebSocket upgrade has already set its own `Connection` header.
         let close = HeaderValue::from_static("close");
-        answer.headers_mut().entry(CONNECTION).or_insert(close);
-        answer
+        response.headers_mut().entry(CONNECTION).or_insert(close);
+        response
     };
     let service = service_fn(move |request: Request<Incoming>| {
         let (router, slots, slot) = (router.clone(), slots.clone(), slot.clone());
         let close = close.clone();
         async move {
-            let free = slots.acquire_owned().await;
+            let permit = slots.acquire_owned().await;
             // A connection has one request, so the slot is set only once.
-            let _ = slot.set(free.expect("the semaphore is never closed"));
+            let _ = slot.set(permit.expect("the semaphore is never closed"));
             router.oneshot(request).await.map(close)
         }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIME)
-        .max_buf_size(HEAD_BYTES)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(MAX_HEADER_BYTES)
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection.with_upgrades());
     // Connection errors are ignored: they concern only this client.
-    if timeout(longest, connection.as_mut()).await.is_err() && streaming.load(Ordering::Relaxed) {
+    if timeout(lifetime, connection.as_mut()).await.is_err() && streaming.load(Ordering::Relaxed) {
         let _ = timeout(STREAM_EXTENSION, connection).await;
     }
 }
@@ -155,19 +155,19 @@ mod tests {
     use tokio::io::AsyncWriteExt as _;
 
     #[tokio::test]
-    async fn whoever_does_not_read_is_left() {
+    async fn disconnects_a_client_that_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
         let (stream, _) = listener.accept().await.unwrap();
-        // More than the system keeps for a client.
+        // Larger than the socket buffers.
         let router = Router::new().route("/", get(async || vec![0_u8; 64 * 1024 * 1024]));
         let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
         client.write_all(request).await.unwrap();
         let slots = Arc::new(Semaphore::new(1));
-        let longest = Duration::from_millis(200);
-        let answered = answer(stream, router, longest, slots, Arc::default());
-        timeout(Duration::from_secs(10), answered).await.unwrap();
+        let lifetime = Duration::from_millis(200);
+        let served = serve(stream, router, lifetime, slots, Arc::default());
+        timeout(Duration::from_secs(10), served).await.unwrap();
     }
 }

@@ -10,15 +10,18 @@ use library_http::Client;
 use std::time::Duration;
 
 /// The timeout of a whole request, from the DNS lookup to the last byte.
-const TIME: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Sends a request and returns the response, whatever its status.
 ///
 /// # Errors
 /// A transport error or timeout. The server may have processed the request.
-pub(crate) async fn send(request: Request<Vec<u8>>, most: usize) -> Result<Response<Bytes>, Cause> {
+pub(crate) async fn send(
+    request: Request<Vec<u8>>,
+    max_bytes: usize,
+) -> Result<Response<Bytes>, Cause> {
     Ok(Client::from_environment()?
-        .fetch(request, most, TIME)
+        .fetch(request, max_bytes, TIMEOUT)
         .await?)
 }
 
@@ -26,8 +29,8 @@ pub(crate) async fn send(request: Request<Vec<u8>>, most: usize) -> Result<Respo
 ///
 /// # Errors
 /// The request failed or the response is unusable.
-pub(crate) async fn get(url: &str, most: usize) -> Result<String, Cause> {
-    let answer = send(Request::get(url).body(Vec::new())?, most).await?;
+pub(crate) async fn get(url: &str, max_bytes: usize) -> Result<String, Cause> {
+    let answer = send(Request::get(url).body(Vec::new())?, max_bytes).await?;
     match answer.status().as_u16() {
         200 => Ok(String::from_utf8_lossy(answer.body()).into_owned()),
         other => Err(format!("the server responded with HTTP status {other}").into()),

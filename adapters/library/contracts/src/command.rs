@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 #[doc(hidden)]
 pub use crate::{compatibility::Direction, versions::EncodingRules};
 
-/// What a contract's schema is generated from. With `open`, objects accept undeclared fields.
+/// The source of a contract's schema. With `open`, objects accept undeclared fields.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub enum Origin<'a> {
@@ -45,7 +45,7 @@ pub fn add_type_to(
 ) -> Result<String, Findings> {
     let text = library_input::RUST_SOURCE
         .read_to_string(source)
-        .map_err(|error| about(source, error))?;
+        .map_err(|error| file_error(source, error))?;
     let mut draft = from_source(&text, type_name)?;
     for (name, declared, given) in [
         ("to", &mut draft.destination, to),
@@ -116,7 +116,7 @@ pub fn add(
         Origin::Schema { file, open } => {
             let bytes = library_input::SCHEMA
                 .read(file)
-                .map_err(|error| about(file, error))?;
+                .map_err(|error| file_error(file, error))?;
             from_schema(stem, file, &bytes, open).map_err(|Findings(found)| {
                 let located = found.iter().map(|one| format!("{}: {one}", file.display()));
                 Findings(located.collect())
@@ -254,17 +254,14 @@ pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String,
     let verdicts = versions::compare(folder, &contracts, rules)?;
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
-        let standing = if lock.has(&stem) {
+        let status = if lock.has(&stem) {
             "locked"
         } else {
             "not locked yet"
         };
         let verdicts = verdicts.get(&stem).into_iter().flatten();
         let compatibility: String = verdicts.map(|verdict| format!("\n  {verdict}")).collect();
-        format!(
-            "{stem} → {}: {standing}{compatibility}",
-            contract.destination
-        )
+        format!("{stem} → {}: {status}{compatibility}", contract.destination)
     });
     let report: Vec<String> = report.collect();
     Findings(changed).or(if report.is_empty() {
@@ -392,9 +389,9 @@ fn write(
         current.as_deref().or(earlier_terms.as_deref()),
         &lock,
     )?;
-    fs::create_dir_all(folder).map_err(|error| about(folder, error))?;
+    fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
     if current.as_ref() != Some(&text) {
-        fs::write(&terms, &text).map_err(|error| about(&terms, error))?;
+        fs::write(&terms, &text).map_err(|error| file_error(&terms, error))?;
         output.push(match current {
             Some(before) => format!(
                 "Updated {}: {}",
@@ -425,8 +422,8 @@ fn write(
     Ok(output.join("\n"))
 }
 
-/// Writes a file, or removes it if there is no `text`, and returns what to tell the user. Other contents may be manual
-/// edits, so they are kept in a copy that no later call replaces.
+/// Writes a file, or removes it if there is no `text`, and returns a line of output. Differing contents may be manual
+/// edits, so they are kept in a numbered backup.
 fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> {
     let name = file.display();
     let write = || match text {
@@ -443,14 +440,14 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
     } else {
         let mut copies = (1_u64..).map(|number| file.with_added_extension(format!("{number}.bak")));
         let copy = copies.find(|copy| !copy.exists()).unwrap_or_default();
-        fs::copy(file, &copy).map_err(|error| about(&copy, error))?;
+        fs::copy(file, &copy).map_err(|error| file_error(&copy, error))?;
         let verb = text.map_or("Removed", |_| "Overwrote");
         format!(
             "{verb} {name}; its previous contents are in {}",
             copy.display()
         )
     };
-    write().map_err(|error| about(file, error))?;
+    write().map_err(|error| file_error(file, error))?;
     Ok(Some(report))
 }
 
@@ -476,6 +473,6 @@ fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String
     }
 }
 
-fn about(path: &Path, error: std::io::Error) -> Findings {
+fn file_error(path: &Path, error: std::io::Error) -> Findings {
     format!("{}: {error}", path.display()).into()
 }

@@ -22,7 +22,7 @@ const ANNOTATIONS: [&str; 11] = [
 const TYPES: [&str; 6] = ["array", "boolean", "null", "number", "object", "string"];
 
 /// The limit on comparisons for one pair of schemas. Unions multiply them.
-const MOST_STEPS: usize = 100_000;
+const MAX_STEPS: usize = 100_000;
 
 /// Which of two versions must accept the other's payloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Comparison<'_> {
             return Vec::new();
         } else if *new == false {
             return problem(self.wording.field);
-        } else if self.steps > MOST_STEPS || self.assumed.len() > 64 {
+        } else if self.steps > MAX_STEPS || self.assumed.len() > 64 {
             return problem("is too complex to compare");
         }
         if old.get("$ref").is_some() || new.get("$ref").is_some() {
@@ -133,7 +133,7 @@ impl Comparison<'_> {
                 .iter()
                 .filter_map(|kind| merged(&json!({"type": kind}), &without(old, "type")));
             let found: Vec<_> = each.flat_map(|one| self.compare(&one, new, at)).collect();
-            // One reason says more than one for each type.
+            // Report one reason instead of one for each type.
             return match *old == true && !found.is_empty() {
                 true => problem(self.wording.any_value),
                 false => found,

@@ -18,7 +18,7 @@ pub struct Contract {
     pub id: ContractId,
     /// The version of its payload.
     pub version: PayloadVersion,
-    /// Where its events go.
+    /// The destination of its events.
     pub destination: LogicalDestinationId,
     /// The aggregate type of its events.
     pub aggregate: AggregateType,
@@ -56,8 +56,8 @@ impl Contract {
     pub fn read(stem: &str, terms: &str, schema: String) -> Result<Self, Findings> {
         let mut found = Vec::new();
         let name = parse_stem(stem).map_err(|finding| found.push(format!("{stem}: {finding}")));
-        let judged = Schema::compile(&schema).and_then(|_| review(&schema));
-        if let Err(Findings(findings)) = judged {
+        let reviewed = Schema::compile(&schema).and_then(|_| review(&schema));
+        if let Err(Findings(findings)) = reviewed {
             found.extend(
                 findings
                     .iter()
@@ -357,8 +357,9 @@ mod tests {
             ("shop.v01.toml", "`sensitivity`: must be"),
             ("shop.v01.toml", "unknown key `horizon`"),
         ] {
-            let told = |one: &String| one.starts_with(&format!("{file}: ")) && one.contains(words);
-            assert!(found.iter().any(told), "{file} {words}: {found:#?}");
+            let is_reported =
+                |one: &String| one.starts_with(&format!("{file}: ")) && one.contains(words);
+            assert!(found.iter().any(is_reported), "{file} {words}: {found:#?}");
         }
         assert_eq!(found.len(), 8, "{found:#?}");
     }

@@ -147,7 +147,7 @@ impl Members {
         Self(members, at, Vec::new())
     }
 
-    fn wrong(&mut self, name: &str, rule: impl Display) {
+    fn reject(&mut self, name: &str, rule: impl Display) {
         self.2.push(format!("{}/{name}: {rule}", self.1));
     }
 
@@ -157,9 +157,11 @@ impl Members {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         match self.0.remove(name) {
-            Some(Value::String(text)) => parse(&text).map_err(|error| self.wrong(name, error)).ok(),
+            Some(Value::String(text)) => {
+                parse(&text).map_err(|error| self.reject(name, error)).ok()
+            }
             _ => {
-                self.wrong(name, "is required and must be a string");
+                self.reject(name, "is required and must be a string");
                 None
             }
         }
@@ -183,9 +185,9 @@ impl Members {
         parse: impl FnOnce(i64) -> Result<T, E>,
     ) -> Option<T> {
         match self.0.remove(name).as_ref().and_then(Value::as_i64) {
-            Some(number) => parse(number).map_err(|error| self.wrong(name, error)).ok(),
+            Some(number) => parse(number).map_err(|error| self.reject(name, error)).ok(),
             None => {
-                self.wrong(
+                self.reject(
                     name,
                     "is required and must be an integer without a fraction or exponent",
                 );
@@ -198,7 +200,7 @@ impl Members {
         match self.0.remove(name) {
             Some(Value::Object(members)) => Self::new("/aggregate", members),
             _ => {
-                self.wrong(name, "is required and must be an object");
+                self.reject(name, "is required and must be an object");
                 Self::new("/aggregate", Map::new())
             }
         }

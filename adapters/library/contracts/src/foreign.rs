@@ -27,7 +27,7 @@ const LATEST_TIMESTAMP: i64 = 253_402_300_799_999;
 
 type Target = (ContractId, PayloadVersion);
 
-/// Says which contract a record without one has. A contract is written `NAME.vN`, or `NAME` for version 1.
+/// Assigns contracts to records that name none. A contract is written `NAME.vN`, or `NAME` for version 1.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mapping {
     type_header: Option<String>,

@@ -206,10 +206,10 @@ impl Subscription {
         let bytes = record.captured().map_or(record.value.len(), |captured| {
             captured.value.map_or(0, <[u8]>::len)
         });
-        match bytes > self.most_bytes {
+        match bytes > self.max_bytes {
             true => Err(DecodeError::Unreadable(format!(
                 "the record has {bytes} bytes, which exceeds the consumer's limit of {}",
-                self.most_bytes
+                self.max_bytes
             ))),
             false => Ok(()),
         }

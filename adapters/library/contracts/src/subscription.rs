@@ -16,7 +16,7 @@ pub type Check = Arc<dyn Fn(&Value) -> Result<(), Findings> + Send + Sync>;
 
 /// The contracts that a consumer accepts.
 pub struct Subscription {
-    pub(crate) most_bytes: usize,
+    pub(crate) max_bytes: usize,
     contracts: BTreeMap<String, BTreeMap<u32, Check>>,
     pub(crate) mapping: Mapping,
     pub(crate) decoder: Option<Arc<dyn Decoder>>,
@@ -26,10 +26,10 @@ impl Subscription {
     /// The contract id that stands for all contracts, including `external.record` for the records that name none.
     pub const ANY: &str = "*";
 
-    /// A subscription without contracts, for records of at most `most_bytes` bytes.
-    pub fn new(most_bytes: usize) -> Self {
+    /// A subscription without contracts, for records of at most `max_bytes` bytes.
+    pub fn new(max_bytes: usize) -> Self {
         Self {
-            most_bytes,
+            max_bytes,
             contracts: BTreeMap::new(),
             mapping: Mapping::default(),
             decoder: None,

@@ -17,8 +17,8 @@ pub enum Phase {
     Delivery(MessageStatus),
 }
 
-/// The failure of one record. `said` is the client's explanation, if it gave one.
-pub fn failure(code: Code, phase: Phase, said: Option<&str>) -> Failure {
+/// The failure of one record. `detail` is the client's explanation, if it gave one.
+pub fn failure(code: Code, phase: Phase, detail: Option<&str>) -> Failure {
     let certainty = if proves_absence(code, phase) {
         Certainty::NotAccepted
     } else {
@@ -27,8 +27,8 @@ pub fn failure(code: Code, phase: Phase, said: Option<&str>) -> Failure {
     if code == Code::PolicyViolation {
         return Failure::policy_violation(certainty);
     }
-    let reason = match said.or_else(|| explanation(code)) {
-        Some(said) => format!("{code}: {said}"),
+    let reason = match detail.or_else(|| explanation(code)) {
+        Some(detail) => format!("{code}: {detail}"),
         None => code.to_string(),
     };
     Failure::new(certainty, class(code), reason)
@@ -66,17 +66,17 @@ pub fn names_record(code: Code) -> bool {
 
 /// Returns the authentication, TLS or authorization failure that a client-level error indicates, if any.
 ///
-/// librdkafka uses the same code for a rejected handshake and an interrupted one, so the message (`words`) decides. An
+/// librdkafka uses the same code for a rejected handshake and an interrupted one, so `message` decides. An
 /// unrecognized message counts as a rejection.
-pub fn provider_refusal(code: Code, words: &str) -> Option<Failure> {
-    const CUT_OFF: [&str; 4] = [
+pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
+    const INTERRUPTED: [&str; 4] = [
         "unexpected eof",
         "Disconnected",
         "Local: Broker transport failure",
         "Local: Timed out",
     ];
     // In TLS 1.3 a broker rejects a client certificate after the client's handshake, so the alert fails a read.
-    let rejected_certificate = words
+    let rejected_certificate = message
         .split_once(" alert ")
         .is_some_and(|(_, alert)| alert.contains("certificate") || alert.starts_with("unknown ca"));
     let class = match code {
@@ -87,8 +87,8 @@ pub fn provider_refusal(code: Code, words: &str) -> Option<Failure> {
         class,
         FailureClass::AuthenticationFailed | FailureClass::TlsFailed | FailureClass::Unauthorized
     );
-    let cut_off = CUT_OFF.iter().any(|text| words.contains(text));
-    (refusal && !cut_off).then(|| Failure::new(Certainty::NotAccepted, class, words))
+    let is_interrupted = INTERRUPTED.iter().any(|text| message.contains(text));
+    (refusal && !is_interrupted).then(|| Failure::new(Certainty::NotAccepted, class, message))
 }
 
 /// Whether an error proves that the broker did not store the record.
@@ -186,7 +186,7 @@ mod tests {
     use crate::ffi::every_error_code;
 
     #[test]
-    fn every_code_that_is_not_listed_leaves_acceptance_open() {
+    fn unlisted_codes_are_indeterminate() {
         let certain = |phase| {
             let mut codes: Vec<String> = every_error_code()
                 .into_iter()
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handshake_that_was_cut_off_is_no_refusal() {
+    fn an_interrupted_handshake_is_not_a_rejection() {
         let refused = provider_refusal(Code::SSL, "certificate verify failed").expect("refused");
         assert_eq!(refused.class, FailureClass::TlsFailed);
         assert_eq!(

@@ -11,7 +11,7 @@
 //! | State | Entered when | Left when | Replaced |
 //! |---|---|---|---|
 //! | healthy | it is created, or a check succeeds | another state is entered | never |
-//! | failing | a check finds no broker | a check succeeds, or only times out | after failing for `PATIENCE` while the cluster is reachable |
+//! | failing | a check finds no broker | a check succeeds, or only times out | after failing for `RECONNECT_GRACE` while the cluster is reachable |
 //! | moved | a broker has another address than at first | never | once the cluster is reachable |
 //! | foreign | it has, or may have, reached another cluster | never | once the cluster is reachable |
 //!
@@ -44,7 +44,7 @@ use std::time::{Duration, Instant};
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may fail while the cluster is reachable. After a plain outage, it reconnects in less.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// The limits for hearing from a leader. librdkafka sends each Metadata request to a random recently used broker.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const LEADER_REQUESTS: usize = 20;
@@ -244,7 +244,7 @@ impl ClientWatch {
             .reachable()
             .filter(|series| series.asked_at >= since);
         let is_outdated = reachable.is_some_and(|series| match failed_at {
-            Some((_, latest)) => latest >= since.max(series.since) + PATIENCE + self.jitter,
+            Some((_, latest)) => latest >= since.max(series.since) + RECONNECT_GRACE + self.jitter,
             None => since.elapsed() >= self.jitter,
         });
         if is_outdated {

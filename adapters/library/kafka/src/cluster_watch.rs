@@ -20,7 +20,7 @@ const HEALTHY_INTERVAL: Duration = Duration::from_mins(1);
 const FAILING_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while a connected client waits for the first answer.
 const AWAITED_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a client counts as failing after it has said so. It may be blocked in a request meanwhile.
+/// How long a client counts as failing after it has reported a failure. It may be blocked in a request meanwhile.
 const ALERT: Duration = Duration::from_secs(15);
 /// How long another cluster is assumed to be at a broker's address after a client has found it.
 const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
@@ -208,13 +208,13 @@ impl ClusterWatch {
     }
 
     fn find(&self, login: &Connection) -> Option<Answer> {
-        let listed = ask(login, &self.listed);
+        let listed = probe_addresses(login, &self.listed);
         let (known, advertised) = {
             let state = lock(&self.state);
             (state.id.clone(), state.advertised.clone())
         };
-        let is_ours = |answer: &Answer| known.as_ref() == Some(&answer.id);
-        if known.is_none() || listed.as_ref().is_some_and(is_ours) {
+        let is_same_cluster = |answer: &Answer| known.as_ref() == Some(&answer.id);
+        if known.is_none() || listed.as_ref().is_some_and(is_same_cluster) {
             return listed;
         }
         // One address a round limits the connections during an outage. Leaving the cluster takes all of them.
@@ -225,7 +225,7 @@ impl ClusterWatch {
         };
         let mut addresses = advertised.into_iter().take(tries);
         addresses
-            .find_map(|address| ask(login, &[address]).filter(is_ours))
+            .find_map(|address| probe_addresses(login, &[address]).filter(is_same_cluster))
             .or(listed)
     }
 
@@ -263,16 +263,16 @@ impl ClusterWatch {
 
 /// The cluster that a fresh client finds at an address; `None` if none is named in time.
 pub(crate) fn id_at(login: &Connection, address: &str, within: Duration) -> Option<String> {
-    ask_within(login, &[address.to_owned()], within)?.id
+    probe_within(login, &[address.to_owned()], within)?.id
 }
 
-fn ask(login: &Connection, addresses: &[String]) -> Option<Answer> {
-    ask_within(login, addresses, login.timeout)
+fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
+    probe_within(login, addresses, login.timeout)
 }
 
 /// Connects to each address about once, and returns the first answer. A new client asks for the brokers by itself. A
 /// request of ours could go to an advertised address instead.
-fn ask_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
+fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = login.client_config();
     config.set("reconnect.backoff.ms", "500");
     let client = login

@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_findings_come_at_once() {
+    fn reports_all_problems_at_once() {
         let brokers = ["kafka-1:9093", "kafka-2", "[::1]:9092", "a b:1", "h:0"];
         let connection = Connection {
             brokers: brokers.map(str::to_owned).to_vec(),

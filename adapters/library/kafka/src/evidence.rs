@@ -133,10 +133,10 @@ impl Evidence {
         if now > self.expires_at {
             findings.push(format!("it expired at {}", self.document.expires_at));
         }
-        let mut compare = |what: String, stated: &str, found: &str| {
+        let mut compare = |field: String, stated: &str, found: &str| {
             if stated != found {
                 findings.push(format!(
-                    "{what} is {stated} in the evidence, but {found} in the cluster"
+                    "{field} is {stated} in the evidence, but {found} in the cluster"
                 ));
             }
         };
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_signed_bytes_count_and_only_where_they_are_meant() {
+    fn requires_a_trusted_signature_and_the_right_environment() {
         let evidence = Evidence::verify(DOCUMENT, SIGNATURE, &trusted(), "production");
         assert_eq!(
             evidence.expect("signed by openssl").provenance().0,
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_brokers_say_otherwise_is_named_at_once() {
+    fn reports_every_mismatch_with_the_cluster() {
         let evidence =
             Evidence::verify(DOCUMENT, SIGNATURE, &trusted(), "production").expect("signed");
         let topic = |partitions, replicas, cleanup: &str| {
@@ -270,7 +270,7 @@ mod tests {
         };
         let at = |text| OffsetDateTime::parse(text, &Rfc3339).expect("an instant");
         let (before, after) = (at("2099-12-31T00:00:00Z"), at("2100-01-02T00:00:00Z"));
-        // A partition that is moved has more replicas for a while.
+        // A partition has extra replicas during a reassignment.
         for replicas in [3, 5] {
             let checked = evidence.check(
                 "MkU3OEVBNTcwNTJENDM2Qg",
@@ -282,14 +282,14 @@ mod tests {
         let failure = evidence.check("another", &topic(11, 2, "compact"), after);
         let failure = failure.expect_err("everything differs");
         assert_eq!(failure.class, FailureClass::EvidenceRefused);
-        for what in [
+        for field in [
             "expired",
             "clusterId",
             "partitions",
             "replicationFactor",
             "cleanup.policy",
         ] {
-            assert!(failure.reason.contains(what), "{what}: {failure}");
+            assert!(failure.reason.contains(field), "{field}: {failure}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! The calls into the C client that its Rust wrapper does not offer, or not safely.
+//! librdkafka calls for which the `rdkafka` crate has no safe wrapper.
 //!
-//! Invariant: this is the only unsafe code of the workspace. Every pointer comes from a value that the
-//! caller still borrows and is never kept; a slice that is returned borrows it too.
+//! Invariant: this is the only unsafe code in the workspace. Every pointer comes from a value that the caller still
+//! borrows, and is never kept. A returned slice borrows from that value.
 //!
 //! librdkafka parses a message's headers at the first access, without a lock, so only one thread may read them.
 
@@ -26,18 +26,18 @@ use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::time::{Duration, Instant};
 
-/// What the client knows about the broker having stored a message.
+/// Whether the broker has stored a message, as far as the client knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageStatus {
-    /// It never left, or the broker refused it.
+    /// The message was never sent, or the broker rejected it.
     NotPersisted,
-    /// It was on its way to the broker and no answer came.
+    /// The message was sent, but no response arrived.
     PossiblyPersisted,
-    /// The broker answered that it has it.
+    /// The broker acknowledged the message.
     Persisted,
 }
 
-/// The status of a reported message.
+/// The persistence status in a delivery report.
 pub fn message_status(message: &BorrowedMessage<'_>) -> MessageStatus {
     // SAFETY: the pointer is that of a live message, borrowed for this call, which only reads it.
     match unsafe { rd_kafka_message_status(message.ptr()) } {
@@ -58,13 +58,13 @@ pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
 }
 
 /// The value of the message's last header of this name; `None` when there is none or its value is null.
-/// Names of other headers are not looked at, whatever bytes they have.
+/// Other headers may have names that are not UTF-8.
 pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;
     let mut headers: *mut rd_kafka_headers_t = std::ptr::null_mut();
     let (mut value, mut size): (*const c_void, _) = (std::ptr::null(), 0_usize);
-    // SAFETY: the message is borrowed for longer than the calls, the name ends with a zero, all
-    // out-pointers are valid, and the list stays the message's.
+    // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is NUL-terminated, and
+    // all out-pointers are valid.
     let found = unsafe {
         rd_kafka_message_headers(message.ptr(), &raw mut headers) == OK
             && !headers.is_null()
@@ -75,12 +75,12 @@ pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&
     (found && !value.is_null()).then(|| unsafe { std::slice::from_raw_parts(value.cast(), size) })
 }
 
-/// The brokers' own name for their cluster, as they said it last.
-pub fn cluster_id<C: ClientContext>(client: &Client<C>, within: Duration) -> Option<String> {
-    let within = c_int::try_from(within.as_millis()).unwrap_or(c_int::MAX);
-    // SAFETY: the client outlives the calls; the text is ours, is copied, and is freed once.
+/// The cluster id from the client's latest metadata.
+pub fn cluster_id<C: ClientContext>(client: &Client<C>, timeout: Duration) -> Option<String> {
+    let timeout = c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX);
+    // SAFETY: the client outlives the calls. We own the returned string, copy it and free it once.
     unsafe {
-        let id = rd_kafka_clusterid(client.native_ptr(), within);
+        let id = rd_kafka_clusterid(client.native_ptr(), timeout);
         let copy = text(id);
         if !id.is_null() {
             rd_kafka_mem_free(client.native_ptr(), id.cast());
@@ -96,12 +96,12 @@ fn checked(code: rd_kafka_resp_err_t) -> Result<(), Code> {
     if code == OK { Ok(()) } else { Err(code.into()) }
 }
 
-/// A copy of a text of the client's.
+/// Copies a C string.
 ///
 /// # Safety
-/// It is null, or ends with a zero and is alive.
+/// `pointer` is null, or points to a live NUL-terminated string.
 unsafe fn text(pointer: *const c_char) -> Option<String> {
-    // SAFETY: the caller's.
+    // SAFETY: guaranteed by the caller.
     (!pointer.is_null()).then(|| {
         unsafe { CStr::from_ptr(pointer) }
             .to_string_lossy()
@@ -109,15 +109,15 @@ unsafe fn text(pointer: *const c_char) -> Option<String> {
     })
 }
 
-/// A list of the client's, which has no address when it is empty.
+/// Borrows a C array. librdkafka returns null for an empty one.
 ///
 /// # Safety
-/// It is null, or has so many elements and outlives the answer.
+/// `pointer` is null, or points to `count` elements that outlive the slice.
 unsafe fn list<'l, T>(pointer: *const T, count: usize) -> &'l [T] {
     if pointer.is_null() {
         return &[];
     }
-    // SAFETY: the caller's.
+    // SAFETY: guaranteed by the caller.
     unsafe { std::slice::from_raw_parts(pointer, count) }
 }
 
@@ -126,14 +126,14 @@ fn results<T>(entries: &[*const T]) -> impl Iterator<Item = *const T> {
     entries.iter().copied().filter(|entry| !entry.is_null())
 }
 
-/// Something of the C client's that this value alone owns.
+/// A librdkafka object that is destroyed on drop.
 struct Owned<T> {
     pointer: *mut T,
     destroy: unsafe extern "C" fn(*mut T),
 }
 
 impl<T> Owned<T> {
-    /// Takes what a constructor returned, unless it returned nothing.
+    /// Takes ownership of a constructor's result. Fails if it is null.
     fn take(pointer: *mut T, destroy: unsafe extern "C" fn(*mut T)) -> Result<Self, Code> {
         if pointer.is_null() {
             return Err(Code::Fail);
@@ -144,32 +144,32 @@ impl<T> Owned<T> {
 
 impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
-        // SAFETY: the pointer is the constructor's, nobody else has it, and this happens once.
+        // SAFETY: this value is the pointer's only owner, and is dropped once.
         unsafe { (self.destroy)(self.pointer) }
     }
 }
 
-/// A question of an administrator's, over the connections that the client has.
-struct Question {
+/// The options and result queue of one admin request, which uses the client's existing connections.
+struct AdminRequest {
     options: Owned<rd_kafka_AdminOptions_t>,
     queue: Owned<rd_kafka_queue_t>,
-    within: c_int,
+    timeout: c_int,
 }
 
-impl Question {
+impl AdminRequest {
     fn new<C: ClientContext>(
         client: &Client<C>,
         kind: rd_kafka_admin_op_t,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Self, Code> {
-        let within = c_int::try_from(within.as_millis().max(1)).unwrap_or(c_int::MAX);
+        let timeout = c_int::try_from(timeout.as_millis().max(1)).unwrap_or(c_int::MAX);
         // SAFETY: the client outlives options and queue; without a buffer no text is written.
         unsafe {
             let options = rd_kafka_AdminOptions_new(client.native_ptr(), kind);
             let options = Owned::take(options, rd_kafka_AdminOptions_destroy)?;
             checked(rd_kafka_AdminOptions_set_request_timeout(
                 options.pointer,
-                within,
+                timeout,
                 std::ptr::null_mut(),
                 0,
             ))?;
@@ -177,7 +177,7 @@ impl Question {
             Ok(Self {
                 options,
                 queue: Owned::take(queue, rd_kafka_queue_destroy)?,
-                within,
+                timeout,
             })
         }
     }
@@ -191,37 +191,37 @@ impl Question {
         client: &Client<C>,
         kind: rd_kafka_admin_op_t,
         topic: Option<&str>,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Self, Code> {
         let start = Instant::now();
         // The first answers can come from bootstrap addresses, which have no broker id.
         for _ in 0..5 {
-            let metadata = client.fetch_metadata(topic, within.saturating_sub(start.elapsed()));
+            let metadata = client.fetch_metadata(topic, timeout.saturating_sub(start.elapsed()));
             let metadata =
                 metadata.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
             let id = metadata.orig_broker_id();
             if metadata.brokers().iter().any(|broker| broker.id() == id) {
-                let question = Self::new(client, kind, within)?;
+                let request = Self::new(client, kind, timeout)?;
                 // SAFETY: the options are alive; without a buffer no text is written.
                 checked(unsafe {
                     rd_kafka_AdminOptions_set_broker(
-                        question.options.pointer,
+                        request.options.pointer,
                         id,
                         std::ptr::null_mut(),
                         0,
                     )
                 })?;
-                return Ok(question);
+                return Ok(request);
             }
         }
         Err(Code::BrokerTransportFailure)
     }
 
-    /// Waits for the answer. One that comes after the question is gone is dropped by the client.
-    fn answer(&self) -> Result<Owned<rd_kafka_event_t>, Code> {
-        // SAFETY: the queue is alive; the event is the caller's.
+    /// Waits for the result event. librdkafka discards one that arrives after the request is dropped.
+    fn wait(&self) -> Result<Owned<rd_kafka_event_t>, Code> {
+        // SAFETY: the queue is alive, and polling transfers ownership of the event.
         unsafe {
-            let event = rd_kafka_queue_poll(self.queue.pointer, self.within);
+            let event = rd_kafka_queue_poll(self.queue.pointer, self.timeout);
             let event = Owned::take(event, rd_kafka_event_destroy);
             let event = event.map_err(|_| Code::OperationTimedOut)?;
             code::of_event(event.pointer).check()?;
@@ -230,46 +230,46 @@ impl Question {
     }
 }
 
-/// What the brokers say of topics: partitions and, with `operations`, what the client's own principal may do.
+/// Each topic's partitions and, with `operations`, whether the client's principal may read and write it.
 ///
 /// # Errors
-/// The client's code; inside, the topic's own.
+/// The outer error is the request's, and an inner one is that topic's.
 pub(crate) fn describe_topics<C: ClientContext>(
     client: &Client<C>,
     names: &[&str],
-    within: Duration,
+    timeout: Duration,
     operations: bool,
 ) -> Result<BTreeMap<String, Result<Described, Code>>, Code> {
-    describe_with(client, names, within, operations, topic_of)
+    describe_with(client, names, timeout, operations, topic_of)
 }
 
 /// Describes topics, optionally with the principal's permitted operations, and passes each live description to `read`.
 fn describe_with<C: ClientContext, T>(
     client: &Client<C>,
     names: &[&str],
-    within: Duration,
+    timeout: Duration,
     operations: bool,
     read: unsafe fn(*const rd_kafka_TopicDescription_t) -> T,
 ) -> Result<BTreeMap<String, T>, Code> {
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBETOPICS;
-    let question = Question::for_live_broker(client, kind, names.first().copied(), within)?;
+    let request = AdminRequest::for_live_broker(client, kind, names.first().copied(), timeout)?;
     let names: Result<Vec<_>, _> = names.iter().map(|name| CString::new(*name)).collect();
     let names = names.map_err(|_| Code::InvalidTopic)?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
-    // SAFETY: every name ends with a zero and lives for the calls, which copy what they need; client,
-    // options and queue are alive; an error is the caller's. What the event holds lives as long as it.
+    // SAFETY: the names are NUL-terminated and outlive the calls, which copy them. The client, options and queue are
+    // alive. We own a returned error, and the descriptions live as long as the event.
     unsafe {
         let topics = rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
         let topics = Owned::take(topics, rd_kafka_TopicCollection_destroy)?;
-        let options = question.options.pointer;
+        let options = request.options.pointer;
         let error =
             rd_kafka_AdminOptions_set_include_authorized_operations(options, operations.into());
         if let Ok(error) = Owned::take(error, rd_kafka_error_destroy) {
             return Err(rd_kafka_error_code(error.pointer).into());
         }
-        let queue = question.queue.pointer;
+        let queue = request.queue.pointer;
         rd_kafka_DescribeTopics(client.native_ptr(), topics.pointer, options, queue);
-        let event = question.answer()?;
+        let event = request.wait()?;
         let result = rd_kafka_event_DescribeTopics_result(event.pointer);
         if result.is_null() {
             return Err(Code::Fail);
@@ -286,8 +286,8 @@ fn describe_with<C: ClientContext, T>(
 /// The description is alive.
 unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Described, Code> {
     let mut count = 0;
-    // SAFETY: the caller's, and out-pointers are valid. Operations are read as the numbers that they are,
-    // so that one without a name is no trouble.
+    // SAFETY: the caller keeps the description alive, and the out-pointers are valid. Operations are read as integers,
+    // because the enum may have no variant for one.
     unsafe {
         code::of_error(rd_kafka_TopicDescription_error(topic)).check()?;
         let partitions = rd_kafka_TopicDescription_partitions(topic, &raw mut count);
@@ -331,9 +331,9 @@ pub(crate) fn is_authorized<C: ClientContext>(
     client: &Client<C>,
     name: &str,
     access: Access,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<bool, Code> {
-    let described = describe_topics(client, &[name], within, true)?.remove(name);
+    let described = describe_topics(client, &[name], timeout, true)?.remove(name);
     let (topic, may_read) = described.ok_or(Code::UnknownTopicOrPartition)??;
     Ok(match access {
         Access::Read => may_read,
@@ -344,37 +344,37 @@ pub(crate) fn is_authorized<C: ClientContext>(
 /// A topic's settings, by their names.
 type Settings = BTreeMap<String, String>;
 
-/// Topics' settings as the brokers say them, those of the brokers' own that they inherit included.
+/// Each topic's configuration, including the defaults that it inherits from the broker.
 ///
 /// # Errors
-/// The client's code; inside, the topic's own.
+/// The outer error is the request's, and an inner one is that topic's.
 pub(crate) fn describe_settings<C: ClientContext>(
     client: &Client<C>,
     names: &[&str],
-    within: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<String, Result<Settings, Code>>, Code> {
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS;
-    let question = Question::for_live_broker(client, kind, names.first().copied(), within)?;
-    let mut asked = Vec::new();
+    let request = AdminRequest::for_live_broker(client, kind, names.first().copied(), timeout)?;
+    let mut owned = Vec::new();
     for name in names {
         let name = CString::new(*name).map_err(|_| Code::InvalidTopic)?;
         let topic = rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
-        // SAFETY: the name ends with a zero and lives for the call, which copies it.
+        // SAFETY: the name is NUL-terminated and lives for the call, which copies it.
         let resource = unsafe { rd_kafka_ConfigResource_new(topic, name.as_ptr()) };
-        asked.push(Owned::take(resource, rd_kafka_ConfigResource_destroy)?);
+        owned.push(Owned::take(resource, rd_kafka_ConfigResource_destroy)?);
     }
-    let mut resources: Vec<_> = asked.iter().map(|resource| resource.pointer).collect();
-    // SAFETY: all of them are alive and copied; what the event holds lives as long as it, and the
-    // out-pointers are valid.
+    let mut resources: Vec<_> = owned.iter().map(|resource| resource.pointer).collect();
+    // SAFETY: the arguments are alive, and the call copies the resources. The results live as long as the event, and
+    // the out-pointers are valid.
     unsafe {
         rd_kafka_DescribeConfigs(
             client.native_ptr(),
             resources.as_mut_ptr(),
             resources.len(),
-            question.options.pointer,
-            question.queue.pointer,
+            request.options.pointer,
+            request.queue.pointer,
         );
-        let event = question.answer()?;
+        let event = request.wait()?;
         let result = rd_kafka_event_DescribeConfigs_result(event.pointer);
         if result.is_null() {
             return Err(Code::Fail);
@@ -395,7 +395,7 @@ pub(crate) fn describe_settings<C: ClientContext>(
 /// The resource is alive.
 unsafe fn settings_of(resource: *const rd_kafka_ConfigResource_t) -> Settings {
     let mut count = 0;
-    // SAFETY: the caller's; the out-pointer is valid, and a value may be absent.
+    // SAFETY: guaranteed by the caller; the out-pointer is valid, and a value may be absent.
     unsafe {
         let entries = rd_kafka_ConfigResource_configs(resource, &raw mut count);
         let entries = list(entries, count).iter();
@@ -435,8 +435,8 @@ pub(crate) fn send_with_header<C: ClientContext>(
 ) {
     let topic = CString::new(topic).expect("a topic's name");
     let length = |bytes: &[u8]| isize::try_from(bytes.len()).expect("a length");
-    // SAFETY: all texts live for the calls, which copy them; each tag is followed by an argument of its
-    // kind, and the list is the client's once it took the record.
+    // SAFETY: the strings outlive the calls, which copy them. Each tag is followed by an argument of its type, and the
+    // client takes ownership of the headers when it accepts the record.
     unsafe {
         let headers = rd_kafka_headers_new(1);
         let (key, text) = (name.as_ptr().cast(), value.as_ptr().cast());

@@ -123,7 +123,7 @@ mod tests {
 
     /// The wrapper's own header iteration would panic here.
     #[test]
-    fn a_header_whose_name_is_no_text_is_passed_over() {
+    fn ignores_a_header_name_that_is_not_utf8() {
         const LIMIT: Duration = Duration::from_mins(1);
         let cluster = MockCluster::new(1).expect("mock cluster");
         cluster.create_topic("t", 1, 1).expect("topic");

@@ -189,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn one_valid_authority_is_enough_and_text_around_it_is_left_out() {
-        let (over, valid) = (certificate(-9 * DAY, -DAY), certificate(-DAY, 2 * DAY));
+    fn accepts_a_bundle_with_one_valid_ca_and_drops_other_text() {
+        let (expired, valid) = (certificate(-9 * DAY, -DAY), certificate(-DAY, 2 * DAY));
         let body: String = valid
             .lines()
             .filter(|line| !line.starts_with('-'))
@@ -198,7 +198,7 @@ mod tests {
         let odd = format!(
             "subject=/CN=somebody\r\n-----BEGIN CERTIFICATE-----\r\n{body}\r\n-----END CERTIFICATE-----\r\nend"
         );
-        for pem in [format!("{over}{valid}"), odd] {
+        for pem in [format!("{expired}{valid}"), odd] {
             let parsed = parse(&pem).expect("valid");
             assert_eq!(parsed.expire_at.epoch_micros(), (NOW + 2 * DAY) * 1_000_000);
             let kept = parsed.pem.expose_secret().replace('\r', "");
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn each_unusable_authority_is_told_from_the_others() {
+    fn reports_why_a_ca_bundle_is_unusable() {
         let valid = certificate(-DAY, DAY);
         let key = KeyPair::generate().expect("a key").serialize_pem();
         let broken = "-----BEGIN CERTIFICATE-----\nMIIB*\n-----END CERTIFICATE-----\n";
@@ -240,14 +240,17 @@ mod tests {
                 parse(&certificate(-DAY, DAY)).expect("valid"),
             )
         };
-        let wrong = |name, password| build(name, password).map(|_| ()).expect_err("refused");
-        assert_eq!(wrong("", "hunter2"), MaterialError::Credential("username"));
+        let rejection = |name, password| build(name, password).map(|_| ()).expect_err("refused");
         assert_eq!(
-            wrong("user", "hunter2\n"),
+            rejection("", "hunter2"),
+            MaterialError::Credential("username")
+        );
+        assert_eq!(
+            rejection("user", "hunter2\n"),
             MaterialError::Credential("password")
         );
         assert_eq!(
-            wrong("user", &"p".repeat(1_025)),
+            rejection("user", &"p".repeat(1_025)),
             MaterialError::Credential("password")
         );
         let shown = format!(

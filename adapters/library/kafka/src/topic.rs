@@ -32,16 +32,16 @@ pub struct TopicBinding {
     pub in_sync_replicas: u32,
 }
 
-/// Fetches the topics' metadata and settings. Blocks for up to four times `within`.
+/// Fetches the topics' metadata and settings. Blocks for up to four times `timeout`.
 ///
 /// # Errors
 /// The outer error means that a request failed; an inner error, that one topic is unusable.
 pub fn inspect<C: ClientContext>(
     client: &Client<C>,
     topics: &[&str],
-    within: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
-    describe(client, topics, within, true)
+    describe(client, topics, timeout, true)
 }
 
 impl Options {
@@ -55,9 +55,9 @@ impl Options {
         &self,
         client: &Client<C>,
         name: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Topic, Failure> {
-        let found = describe(client, &[name], within, false)?.remove(name);
+        let found = describe(client, &[name], timeout, false)?.remove(name);
         let mut topic = found.expect("each topic has an entry")?;
         self.fill_unreported(name, &mut topic);
         Ok(topic)
@@ -67,25 +67,26 @@ impl Options {
 fn describe<C: ClientContext>(
     client: &Client<C>,
     topics: &[&str],
-    within: Duration,
+    timeout: Duration,
     with_permissions: bool,
 ) -> Result<BTreeMap<String, Result<Topic, Failure>>, Failure> {
-    let asked = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
-    let mut found = describe_topics(client, topics, within, with_permissions).map_err(asked)?;
-    let there: Vec<_> = topics
+    let request_failed = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
+    let mut found =
+        describe_topics(client, topics, timeout, with_permissions).map_err(request_failed)?;
+    let existing: Vec<_> = topics
         .iter()
         .copied()
         .filter(|name| matches!(found.get(*name), Some(Ok(_))))
         .collect();
-    let mut settings = match there.as_slice() {
+    let mut settings = match existing.as_slice() {
         [] => BTreeMap::new(),
-        there => match describe_settings(client, there, within) {
+        existing => match describe_settings(client, existing, timeout) {
             // A service without DescribeConfigs reports no setting.
-            Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => there
+            Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => existing
                 .iter()
                 .map(|name| ((*name).to_owned(), Ok(BTreeMap::new())))
                 .collect(),
-            described => described.map_err(asked)?,
+            described => described.map_err(request_failed)?,
         },
     };
     let facts = topics.iter().map(|name| {
@@ -207,7 +208,7 @@ impl TopicBinding {
     pub fn check_partition(&self, topic: &Topic, partition: i32) -> Result<(), Failure> {
         let needed = topic.settings.get("min.insync.replicas");
         let needed = needed.and_then(|needed| needed.parse().ok()).unwrap_or(1);
-        let (class, what) = match topic.partitions.get(&partition) {
+        let (class, problem) = match topic.partitions.get(&partition) {
             None => (
                 FailureClass::DestinationChanged,
                 "no longer exists".to_owned(),
@@ -218,13 +219,13 @@ impl TopicBinding {
             // A service that replicates below the Kafka protocol may list no replicas.
             Some(found) if found.replicas > 0 && found.in_sync < needed => {
                 let in_sync = found.in_sync;
-                let what =
+                let problem =
                     format!("has {in_sync} in-sync replicas, but min.insync.replicas is {needed}");
-                (FailureClass::BrokerUnavailable, what)
+                (FailureClass::BrokerUnavailable, problem)
             }
             Some(_) => return Ok(()),
         };
-        let reason = format!("topic {}: partition {partition} {what}", self.topic);
+        let reason = format!("topic {}: partition {partition} {problem}", self.topic);
         Err(Failure::new(Certainty::NotAccepted, class, reason))
     }
 }
@@ -325,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_that_takes_nothing_now_is_no_changed_topic() {
+    fn distinguishes_an_unavailable_partition_from_a_missing_one() {
         let classes = [0, 1, 2, 3].map(|partition| {
             let checked = BINDING().check_partition(&topic(&[]), partition);
             checked.err().map(|failure| failure.class)

@@ -145,24 +145,24 @@ pub struct RefusedEvent {
 }
 
 impl From<BulkStatus> for BulkProgress {
-    fn from(standing: BulkStatus) -> Self {
+    fn from(status: BulkStatus) -> Self {
         let refused = |(event_id, why): (domain_core::identity::EventId, String)| RefusedEvent {
             event_id: event_id.to_string(),
             why,
         };
         Self {
-            bulk_id: standing.id.to_string(),
-            state: standing.state.to_string(),
-            disposition: standing.disposition.to_string(),
-            events: standing.filter.into(),
-            approver: standing.approver,
-            matched: standing.matched,
-            scopes: standing.scopes,
-            waiting: standing.waiting,
-            applied: standing.applied,
-            conflicted: standing.conflicted,
-            failed: standing.failed,
-            refusals: standing.refusals.into_iter().map(refused).collect(),
+            bulk_id: status.id.to_string(),
+            state: status.state.to_string(),
+            disposition: status.disposition.to_string(),
+            events: status.filter.into(),
+            approver: status.approver,
+            matched: status.matched,
+            scopes: status.scopes,
+            waiting: status.waiting,
+            applied: status.applied,
+            conflicted: status.conflicted,
+            failed: status.failed,
+            refusals: status.refusals.into_iter().map(refused).collect(),
         }
     }
 }

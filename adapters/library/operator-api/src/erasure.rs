@@ -92,9 +92,9 @@ pub struct Erasure {
     pub waiting_for: Option<String>,
     /// The events that matched at preview time, by tenant and aggregate type.
     pub matches: Vec<ErasureMatch>,
-    /// What the preview found. Events appended before the erasure is applied are erased too.
+    /// The counts at preview time. Events appended before the erasure is applied are erased too.
     pub preview: ErasureCounts,
-    /// What has been erased so far.
+    /// The counts of the data erased so far.
     pub erased: ErasureCounts,
     /// The number of topic records that remain in Kafka.
     pub offsets: u64,

@@ -162,7 +162,7 @@ pub struct HistoryLine {
     pub aggregate_id: String,
     /// The aggregate's version.
     pub sequence: u64,
-    /// What each subscription did with the event. Empty if the caller may not see subscriptions.
+    /// The event's state at each subscription. Empty if the caller may not see subscriptions.
     #[serde(default)]
     pub subscriptions: Vec<SubscriptionDelivery>,
 }
@@ -217,7 +217,7 @@ extended! {
     EventTimeline = EventDetails + Timeline
 }
 
-/// What happened to an event, from its append to each subscription.
+/// An event's history, from its append to each subscription.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
@@ -230,7 +230,7 @@ pub struct Timeline {
     /// Whether the event has a legal hold. Absent if the store cannot tell.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legal_hold: Option<bool>,
-    /// What each subscription did with the event. Empty if the caller may not see subscriptions.
+    /// The event's state at each subscription. Empty if the caller may not see subscriptions.
     pub subscriptions: Vec<SubscriptionDelivery>,
     /// The append, delivery attempts, failures, operator actions and subscription outcomes, oldest first. A subscription's
     /// failed attempts are included while it stores the record.

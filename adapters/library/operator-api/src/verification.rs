@@ -146,8 +146,8 @@ impl Verification {
             return 0;
         }
         let explained = self.expired + self.compacted + self.other_topic;
-        let judged = self.found + self.missing + self.different + explained;
-        self.events.saturating_sub(judged)
+        let classified = self.found + self.missing + self.different + explained;
+        self.events.saturating_sub(classified)
     }
 }
 

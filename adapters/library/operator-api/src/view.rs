@@ -244,14 +244,14 @@ impl From<Attempt> for HistoryEntry {
         let what = match attempt.end {
             AttemptEnd::Unknown => "sent; no result recorded yet".to_owned(),
             AttemptEnd::Acknowledged { offset, late } => {
-                let place =
+                let at_offset =
                     offset.map_or_else(String::new, |offset| format!(" at offset {offset}"));
                 let late = if late {
                     ", but too late to be recorded, so it was sent again"
                 } else {
                     ""
                 };
-                format!("sent; acknowledged by the broker{place}{late}")
+                format!("sent; acknowledged by the broker{at_offset}{late}")
             }
             AttemptEnd::NotAcknowledged {
                 failure: Some(failure),
@@ -372,18 +372,18 @@ impl OutboxStatus {
 }
 
 impl From<ports::OutboxStatus> for OutboxStatus {
-    fn from(standing: ports::OutboxStatus) -> Self {
+    fn from(status: ports::OutboxStatus) -> Self {
         Self {
-            at: timestamp::format(standing.backlog.at),
-            epoch: standing.epoch.number,
-            authority: standing.epoch.authority.to_string(),
-            frozen: standing.epoch.frozen,
-            fences: standing.fences.iter().map(PauseLine::from).collect(),
-            unresolved: standing.backlog.unresolved,
-            oldest: standing.backlog.oldest.map(timestamp::format),
-            exhausted: standing.exhausted,
-            held: standing.held,
-            aggregates: standing.scopes,
+            at: timestamp::format(status.backlog.at),
+            epoch: status.epoch.number,
+            authority: status.epoch.authority.to_string(),
+            frozen: status.epoch.frozen,
+            fences: status.fences.iter().map(PauseLine::from).collect(),
+            unresolved: status.backlog.unresolved,
+            oldest: status.backlog.oldest.map(timestamp::format),
+            exhausted: status.exhausted,
+            held: status.held,
+            aggregates: status.scopes,
             records_held: None,
             findings: Vec::new(),
         }
@@ -392,42 +392,42 @@ impl From<ports::OutboxStatus> for OutboxStatus {
 
 impl EventDetails {
     /// Merges delivery attempts and operator actions into one history.
-    pub fn new(event_id: &EventId, story: ports::EventDetails, history: EventHistory) -> Self {
+    pub fn new(event_id: &EventId, details: ports::EventDetails, history: EventHistory) -> Self {
         let compensating = history.compensating().map(|event| event.to_string());
         let attempts = history.attempts.into_iter();
         let attempts = attempts.map(|one| (one.sent_at, HistoryEntry::from(one)));
         let decisions = history.decisions.into_iter();
         let decisions = decisions.map(|one| (one.acted_at, HistoryEntry::from(one)));
-        let mut happened: Vec<_> = attempts.chain(decisions).collect();
-        happened.sort_by_key(|(at, _)| *at);
-        let (contract, payload_version) = story.contract;
-        let waits = story.standing.state == State::Ready;
-        let kept_back = history.kept_back.filter(|_| waits);
-        let failure = story.failure.as_ref();
-        let failure = failure.filter(|_| story.standing.state.is_trouble());
+        let mut entries: Vec<_> = attempts.chain(decisions).collect();
+        entries.sort_by_key(|(at, _)| *at);
+        let (contract, payload_version) = details.contract;
+        let is_pending = details.standing.state == State::Ready;
+        let kept_back = history.kept_back.filter(|_| is_pending);
+        let failure = details.failure.as_ref();
+        let failure = failure.filter(|_| details.standing.state.is_trouble());
         Self {
             event_id: event_id.to_string(),
-            state: story.standing.state.to_string(),
+            state: details.standing.state.to_string(),
             advice: failure.map(|failure| advice(failure.class).to_owned()),
-            failure: story.failure.map(|failure| failure.to_string()),
-            blocks: story.blocks,
-            appended_at: timestamp::format(story.created_at),
-            appended_by: story.created_by,
+            failure: details.failure.map(|failure| failure.to_string()),
+            blocks: details.blocks,
+            appended_at: timestamp::format(details.created_at),
+            appended_by: details.created_by,
             contract,
             payload_version,
-            sensitivity: story.sensitivity,
-            destination: story.destination.to_string(),
-            tenant: story.tenant.as_str().to_owned(),
-            aggregate: story.aggregate,
-            record_key: story.key,
-            partition: story.partition,
-            offset: story.offset,
-            delivery_generation: story.standing.generation,
-            row_version: story.standing.row_version,
+            sensitivity: details.sensitivity,
+            destination: details.destination.to_string(),
+            tenant: details.tenant.as_str().to_owned(),
+            aggregate: details.aggregate,
+            record_key: details.key,
+            partition: details.partition,
+            offset: details.offset,
+            delivery_generation: details.standing.generation,
+            row_version: details.standing.row_version,
             waits_for: history.waits_for.map(|event| event.to_string()),
             kept_back: kept_back.as_ref().map(PauseLine::from),
             compensating_event_id: compensating,
-            history: happened.into_iter().map(|(_, one)| one).collect(),
+            history: entries.into_iter().map(|(_, one)| one).collect(),
         }
     }
 }
@@ -450,10 +450,10 @@ mod tests {
     use domain_core::failure::{Certainty, Failure};
     use domain_core::instant::DatabaseInstant;
 
-    /// The broker refuses a batch for one of its records, and does not say which.
+    /// Kafka rejects a whole batch because of one record, without identifying it.
     #[test]
-    fn a_neighbour_is_not_blamed() {
-        let told = |class, others| {
+    fn a_rejected_batch_is_not_blamed_on_each_of_its_events() {
+        let describe = |class, others| {
             let failure = Some(Failure::new(Certainty::NotAccepted, class, "no"));
             let end = AttemptEnd::NotAcknowledged { failure, others };
             let sent_at = DatabaseInstant::from_epoch_micros(0);
@@ -461,8 +461,8 @@ mod tests {
         };
         let too_large = FailureClass::RecordTooLarge;
         let alone = "sent; not acknowledged: RECORD_TOO_LARGE: no";
-        assert_eq!(told(too_large, 0), alone);
-        assert!(told(too_large, 2).contains("one of 3 events"));
-        assert!(!told(FailureClass::BrokerUnavailable, 2).contains("one of"));
+        assert_eq!(describe(too_large, 0), alone);
+        assert!(describe(too_large, 2).contains("one of 3 events"));
+        assert!(!describe(FailureClass::BrokerUnavailable, 2).contains("one of"));
     }
 }

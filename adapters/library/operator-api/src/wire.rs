@@ -91,7 +91,7 @@ requests! {
     /// An action on one held record. It is rejected if the record has changed since you read it.
     RecordActionRequest as HeldOrder {
         /// The action.
-        #[schema(schema_with = resumes)]
+        #[schema(schema_with = record_dispositions)]
         disposition: String,
         /// The record's `rowVersion`, as you last read it.
         #[schema(minimum = 1)]
@@ -160,7 +160,7 @@ requests! {
     /// Previews a bulk action on all held records that match a filter.
     RecordSelectionRequest {
         /// The action to apply to each record.
-        #[schema(schema_with = resumes)]
+        #[schema(schema_with = record_dispositions)]
         disposition: String,
         /// The records.
         #[serde(default)]
@@ -206,7 +206,7 @@ requests! {
     /// Pauses or unpauses delivery. Appends continue.
     PauseRequest as FenceOrder {
         /// The target: `EVERYTHING`, a `DESTINATION`, or one aggregate (`SCOPE`).
-        #[schema(schema_with = fences)]
+        #[schema(schema_with = pause_kinds)]
         kind: String,
         /// The destination, or the aggregate's ordering key. Omit it for `EVERYTHING`.
         #[serde(default)]
@@ -249,7 +249,7 @@ fn dispositions() -> Schema {
     one_of(Disposition::ALL.iter().map(|one| one.as_str()))
 }
 
-fn resumes() -> Schema {
+fn record_dispositions() -> Schema {
     one_of(Resume::ALL.iter().map(|one| one.as_str()))
 }
 
@@ -266,7 +266,7 @@ fn steps() -> Schema {
     one_of(BulkStep::ALL.iter().map(|one| one.as_str()))
 }
 
-fn fences() -> Schema {
+fn pause_kinds() -> Schema {
     one_of(["EVERYTHING", "DESTINATION", "SCOPE"])
 }
 
@@ -349,11 +349,11 @@ impl Current {
 }
 
 impl From<DeliveryStatus> for Current {
-    fn from(standing: DeliveryStatus) -> Self {
+    fn from(status: DeliveryStatus) -> Self {
         Self {
-            state: Some(standing.state.to_string()),
-            delivery_generation: Some(standing.generation),
-            row_version: Some(standing.row_version),
+            state: Some(status.state.to_string()),
+            delivery_generation: Some(status.generation),
+            row_version: Some(status.row_version),
             ..Self::default()
         }
     }

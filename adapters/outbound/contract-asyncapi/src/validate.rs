@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_schema_compiles_and_asyncapi_s_is_the_pinned_one() {
+    fn schemas_compile_and_the_asyncapi_schema_is_pinned() {
         for validator in [&ASYNCAPI, &CONTRACT, &STREAM, &CONSUMER, &WORKFLOW] {
             assert!(!validator.is_valid(&json!(1)));
         }

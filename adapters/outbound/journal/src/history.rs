@@ -173,7 +173,7 @@ mod tests {
                 .expect("opened");
         opened_file.file.sync_all().expect("synced");
         let direct = opened_file.location.reopen_direct().expect("opened");
-        // The folder for temporary files may lie on a file system without direct reads.
+        // The temporary directory may be on a file system without direct reads.
         let direct = direct.unwrap_or(opened_file.file);
         for (block, wanted) in [(0, 1), (0, 200_000), (1, 5_000), (48, 9_000)] {
             let offset = block * BLOCK;

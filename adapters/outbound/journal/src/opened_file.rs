@@ -63,14 +63,14 @@ impl OpenedFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound && access == Access::Write => {
                 create(path)?
             }
-            Err(source) => return Err(unopened(path, source)),
+            Err(source) => return Err(open_error(path, source)),
         };
-        let metadata = file.metadata().map_err(|source| unopened(path, source))?;
+        let metadata = file.metadata().map_err(|source| open_error(path, source))?;
         require_regular(path, metadata.file_type())?;
         require_local(path, &file)?;
         let path = path
             .canonicalize()
-            .map_err(|source| unopened(path, source))?;
+            .map_err(|source| open_error(path, source))?;
         let identity = FileIdentity::of(&metadata);
         Ok(OpenedFile {
             file,
@@ -118,7 +118,7 @@ impl Location {
         let file = OpenedFile::open(&self.path, Access::Read)?.file;
         let metadata = file
             .metadata()
-            .map_err(|source| unopened(&self.path, source))?;
+            .map_err(|source| open_error(&self.path, source))?;
         self.require_same(&metadata)?;
         Ok(file)
     }
@@ -134,11 +134,11 @@ impl Location {
         let file = match opened {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
-            Err(source) => return Err(unopened(&self.path, source)),
+            Err(source) => return Err(open_error(&self.path, source)),
         };
         let metadata = file
             .metadata()
-            .map_err(|source| unopened(&self.path, source))?;
+            .map_err(|source| open_error(&self.path, source))?;
         self.require_same(&metadata)?;
         Ok(Some(file))
     }
@@ -157,13 +157,13 @@ impl Location {
             io::ErrorKind::NotFound,
             "the file was replaced after the journal was opened",
         );
-        Err(unopened(&self.path, source))
+        Err(open_error(&self.path, source))
     }
 
     /// Opens the directory that holds the file.
     pub(crate) fn directory(&self) -> Result<File, OpenError> {
         let directory = self.path.parent().unwrap_or(Path::new("/"));
-        File::open(directory).map_err(|source| unopened(directory, source))
+        File::open(directory).map_err(|source| open_error(directory, source))
     }
 }
 
@@ -186,12 +186,14 @@ fn open_with(path: &Path, access: Access, create_new: bool) -> Result<File, Open
         .mode(0o600)
         // Do not block if the file was replaced by a FIFO after the check.
         .custom_flags(NON_BLOCKING);
-    options.open(path).map_err(|source| unopened(path, source))
+    options
+        .open(path)
+        .map_err(|source| open_error(path, source))
 }
 
 const NON_BLOCKING: i32 = rustix::fs::OFlags::NONBLOCK.bits() as i32;
 
-fn unopened(path: &Path, source: io::Error) -> OpenError {
+fn open_error(path: &Path, source: io::Error) -> OpenError {
     OpenError::Open {
         path: path.to_owned(),
         source,
@@ -222,7 +224,7 @@ fn require_regular(path: &Path, file_type: FileType) -> Result<(), OpenError> {
 #[cfg(target_os = "linux")]
 fn require_local(path: &Path, file: &File) -> Result<(), OpenError> {
     let statistics =
-        rustix::fs::fstatfs(file).map_err(|errno| unopened(path, io::Error::from(errno)))?;
+        rustix::fs::fstatfs(file).map_err(|errno| open_error(path, io::Error::from(errno)))?;
     // The type is a signed or unsigned word, by architecture; the magic numbers are 32 bits.
     match remote_file_system(statistics.f_type as u32) {
         None => Ok(()),

@@ -367,9 +367,9 @@ fn changed(reason: String) -> Failure {
 mod tests {
     use super::*;
 
-    /// A right that is missing before and after is no reason to go on with a password that is about to be revoked.
+    /// An ACL that both lack must not block a rotation, because the old password may be about to be revoked.
     #[test]
-    fn new_secrets_have_to_do_what_the_old_ones_do() {
+    fn new_credentials_need_only_the_access_that_the_old_ones_have() {
         let refused = |reason: &str| {
             let class = FailureClass::Unauthorized;
             Failure::new(Certainty::NotAccepted, class, reason)
@@ -391,12 +391,12 @@ mod tests {
         assert_eq!(cluster.would_lose(&same), None);
         let less = view(Err(refused("a")), Ok(()));
         assert_eq!(cluster.would_lose(&less), Some(refused("a")));
-        let nobody = View::of(refused("nobody"));
-        assert_eq!(cluster.would_lose(&nobody), Some(refused("nobody")));
+        let denied = View::of(refused("nobody"));
+        assert_eq!(cluster.would_lose(&denied), Some(refused("nobody")));
     }
 
     #[test]
-    fn slow_brokers_get_more_time_after_a_look_in_vain() {
+    fn extends_the_timeout_after_a_failed_probe() {
         const REQUEST: Duration = Duration::from_secs(10);
         let cluster = ClusterStatus::new();
         assert_eq!(cluster.probe_timeout(REQUEST), PROBE_TIMEOUT);

@@ -101,11 +101,11 @@ impl Configuration {
             .destinations
             .values()
             .map(|binding| binding.message_bytes);
-        let (least, most) = (limits.clone().min(), limits.max());
-        let most = most.unwrap_or(TopicBinding::MESSAGE_BYTES);
+        let (smallest, largest) = (limits.clone().min(), limits.max());
+        let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
         // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for framing.
-        let batch = least.map_or(Self::BATCH_BYTES, |least| {
-            Self::BATCH_BYTES.min(least - 1_024)
+        let batch = smallest.map_or(Self::BATCH_BYTES, |smallest| {
+            Self::BATCH_BYTES.min(smallest - 1_024)
         });
         let (gapless, records, linger) = match role {
             Role::Shared(_) => ("true", "10000", "1"),
@@ -137,7 +137,7 @@ impl Configuration {
             .set("linger.ms", linger)
             .set("batch.num.messages", records)
             .set("batch.size", batch.to_string())
-            .set("message.max.bytes", most.to_string())
+            .set("message.max.bytes", largest.to_string())
             .set("queue.buffering.max.messages", "1000000")
             .set(
                 "queue.buffering.max.kbytes",
@@ -161,7 +161,7 @@ mod tests {
     use library_kafka::Security;
 
     #[test]
-    fn every_finding_comes_at_once() {
+    fn reports_all_problems_at_once() {
         let binding = |topic: &str, message_bytes| TopicBinding {
             topic: topic.to_owned(),
             message_bytes,

@@ -81,8 +81,8 @@ impl Kafka {
             cluster: Arc::new(ClusterStatus::new()),
         });
         parts.cluster.set_destinations(&parts.setup().configuration);
-        let made = parts.producer(Role::MAIN);
-        made.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
+        let started = parts.producer(Role::MAIN);
+        started.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
         let watch = tokio::spawn(watch(Arc::clone(&parts)));
         Ok(Self {
             parts,
@@ -108,7 +108,7 @@ impl Kafka {
     /// # Errors
     /// The first failed check.
     pub async fn partitions(&self) -> Result<BTreeMap<LogicalDestinationId, i32>, Failure> {
-        let mut again = tokio::time::interval(Duration::from_millis(300));
+        let mut retry_interval = tokio::time::interval(Duration::from_millis(300));
         let mut attempts = 10;
         while let Err(failure) = self.look().await {
             attempts -= match failure.class {
@@ -119,7 +119,7 @@ impl Kafka {
             if attempts == 0 {
                 return Err(failure);
             }
-            again.tick().await;
+            retry_interval.tick().await;
         }
         Ok(self.topics())
     }
@@ -162,11 +162,11 @@ impl Kafka {
             generation: producers.get(Role::MAIN).map_or(0, |main| main.number),
             in_flight: each().map(|producer| producer.in_flight()).sum(),
             told: each()
-                .filter_map(|producer| producer.reports().told())
+                .filter_map(|producer| producer.reports().statistics())
                 .reduce(Told::and)
-                .map(|told| Told {
+                .map(|combined| Told {
                     throttled: self.throttling().unwrap_or_default(),
-                    room: told.room.min(self.parts.buffer.free_bytes(limit)),
+                    room: combined.room.min(self.parts.buffer.free_bytes(limit)),
                 }),
         }
     }
@@ -285,7 +285,7 @@ impl Broker for Kafka {
         let (ended, end) = oneshot::channel::<()>();
         let before = lock(&self.last_batches).insert(batch.lane.number, end);
         // A separate task enforces the deadline even while the caller is too busy to poll the future.
-        let ending = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             // Wait for the lane's previous batch here. librdkafka would also hold this batch back until that one is
             // acknowledged, but it busy-waits while doing so.
             if let Some(before) = before {
@@ -296,9 +296,8 @@ impl Broker for Kafka {
             published
         });
         async move {
-            ending
-                .await
-                .unwrap_or_else(|_| PublishResult::nothing(fault(closed())))
+            task.await
+                .unwrap_or_else(|_| PublishResult::nothing(cluster_failure(closed())))
         }
         .boxed()
     }
@@ -360,10 +359,10 @@ impl Parts {
         let ready = self.topic(&batch.lane.destination);
         let (topic, producer) = match ready.and_then(|topic| Ok((topic, self.producer(role)?))) {
             Ok(ready) => ready,
-            Err(failure) => return PublishResult::nothing(fault(failure)),
+            Err(failure) => return PublishResult::nothing(cluster_failure(failure)),
         };
         if let Err(failure) = self.check_cluster(&producer, routes, Certainty::NotAccepted) {
-            return PublishResult::nothing(fault(failure));
+            return PublishResult::nothing(cluster_failure(failure));
         }
         let since = Instant::now();
         let (send, outcome) = if batch.alone {
@@ -379,7 +378,7 @@ impl Parts {
             producer.confirm_leader(&topic, batch.lane.partition).await;
         }
         if let Err(failure) = self.check_cluster(&producer, routes, Certainty::Indeterminate) {
-            return PublishResult::nothing(fault(failure));
+            return PublishResult::nothing(cluster_failure(failure));
         }
         let end = match outcome.record_error {
             None if outcome.offsets.len() == batch.events.len() => BatchOutcome::Complete,
@@ -553,7 +552,7 @@ fn closed() -> Failure {
 }
 
 /// A failure that is not limited to one lane.
-fn fault(failure: Failure) -> BatchOutcome {
+fn cluster_failure(failure: Failure) -> BatchOutcome {
     BatchOutcome::Failed(SendFailure {
         failure,
         lane_only: false,

@@ -156,19 +156,19 @@ impl Producer {
         self.client().fatal_error().map(|(code, _)| code)
     }
 
-    /// Enqueues as many of a batch's events as [`Reports::send_limit`] allows, up to `most`.
+    /// Enqueues as many of a batch's events as [`Reports::send_limit`] allows, up to `max_records`.
     pub(crate) fn send_batch(
         self: &Arc<Self>,
         topic: &str,
         batch: &Batch,
         formatted: &WireRecords,
-        most: usize,
+        max_records: usize,
     ) -> PendingSend {
         let lane = &batch.lane;
         let allowed = self
             .reports()
             .send_limit(lane.number, batch.follows)
-            .min(most);
+            .min(max_records);
         let lane_batch = Some((lane.number, batch.window));
         self.enqueue(
             lane_batch,

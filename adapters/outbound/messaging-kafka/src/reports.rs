@@ -92,7 +92,7 @@ struct Tracker {
     lanes: HashMap<i32, LaneState>,
     /// The latest authentication, TLS or authorization failure.
     refusal: Option<(Instant, Failure)>,
-    told: Option<Told>,
+    statistics: Option<Told>,
 }
 
 /// A producer's client context, which receives librdkafka's callbacks.
@@ -176,7 +176,7 @@ impl Reports {
         refused: Option<RecordError>,
     ) {
         let mut tracker = self.tracker();
-        let (number, _) = place(tag);
+        let (number, _) = split_tag(tag);
         let mut lane = None;
         if let Some(pending) = tracker.sends.get_mut(&number) {
             pending.enqueued = Some(records);
@@ -209,7 +209,7 @@ impl Reports {
         let failure = self.cluster.explain(failure);
         let record_error = RecordError { code, failure };
         let mut tracker = self.tracker();
-        match tracker.sends.remove(&place(tag).0) {
+        match tracker.sends.remove(&split_tag(tag).0) {
             Some(mut pending) => {
                 let first = pending.offsets.iter().take_while(|offset| offset.is_some());
                 pending.keep_first_error(first.count(), record_error);
@@ -238,26 +238,26 @@ impl Reports {
     }
 
     /// The client's latest statistics.
-    pub(crate) fn told(&self) -> Option<Told> {
-        self.tracker().told
+    pub(crate) fn statistics(&self) -> Option<Told> {
+        self.tracker().statistics
     }
 
     fn report(&self, tag: Tag, result: Result<i64, RecordError>) {
         let mut tracker = self.tracker();
-        let (number, place) = place(tag);
+        let (number, index) = split_tag(tag);
         let Some(pending) = tracker.sends.get_mut(&number) else {
             return;
         };
         pending.reported += 1;
         match result {
             Ok(offset) => {
-                if let Some(slot) = pending.offsets.get_mut(place) {
+                if let Some(slot) = pending.offsets.get_mut(index) {
                     *slot = Some(offset);
                 }
             }
             Err(record_error) => {
                 let lane = pending.lane;
-                pending.keep_first_error(place, record_error);
+                pending.keep_first_error(index, record_error);
                 tracker.fail(lane);
             }
         }
@@ -265,20 +265,20 @@ impl Reports {
     }
 }
 
-fn place(tag: Tag) -> (u32, usize) {
+fn split_tag(tag: Tag) -> (u32, usize) {
     let number = u32::try_from(tag >> INDEX_BITS).unwrap_or(0);
     (number, tag & ((1 << INDEX_BITS) - 1))
 }
 
 impl SendState {
     /// Keeps the error with the lowest record index, since later records fail as a consequence of it.
-    fn keep_first_error(&mut self, place: usize, record_error: RecordError) {
+    fn keep_first_error(&mut self, index: usize, record_error: RecordError) {
         if self
             .record_error
             .as_ref()
-            .is_none_or(|(first, _)| place < *first)
+            .is_none_or(|(first, _)| index < *first)
         {
-            self.record_error = Some((place, record_error));
+            self.record_error = Some((index, record_error));
         }
     }
 
@@ -323,9 +323,11 @@ impl ClientContext for Reports {
     }
 
     fn stats(&self, statistics: Statistics) {
-        let told = Told::of(&statistics);
-        self.cluster.throttle.record(told.throttled, Instant::now());
-        self.tracker().told = Some(told);
+        let statistics = Told::of(&statistics);
+        self.cluster
+            .throttle
+            .record(statistics.throttled, Instant::now());
+        self.tracker().statistics = Some(statistics);
     }
 
     fn error(&self, error: KafkaError, message: &str) {
@@ -379,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_is_the_beginning_in_whatever_order_reports_arrive() {
+    fn returns_the_acknowledged_prefix_when_reports_arrive_out_of_order() {
         let reports = reports();
         let (tag, mut receiver) = reports.begin(Some((LANE, [1; 16])), 5);
         reports.report(tag + 4, Err(record_error(Code::PurgeQueue)));
@@ -395,12 +397,12 @@ mod tests {
             outcome.record_error,
             Some(record_error(Code::InvalidRecord))
         );
-        // Nobody may follow it.
+        // No batch may follow a failed one.
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0);
     }
 
     #[test]
-    fn a_window_follows_only_a_whole_one_of_a_lane_that_the_broker_knows() {
+    fn pipelines_only_behind_a_complete_batch_on_an_acknowledged_lane() {
         let reports = reports();
         assert_eq!(reports.send_limit(LANE, None), 1);
         let (tag, _receiver) = reports.begin(Some((LANE, [1; 16])), 1);
@@ -419,12 +421,12 @@ mod tests {
         assert_eq!(
             reports.send_limit(LANE, Some([2; 16])),
             0,
-            "it did not go whole"
+            "the batch was enqueued only in part"
         );
     }
 
     #[test]
-    fn what_ran_out_of_time_tells_what_was_acknowledged_and_ignores_the_rest() {
+    fn a_timeout_returns_the_acknowledged_prefix_and_ignores_late_reports() {
         let reports = reports();
         let (tag, _receiver) = reports.begin(Some((LANE, [1; 16])), 3);
         reports.enqueued(tag, 3, true, None);

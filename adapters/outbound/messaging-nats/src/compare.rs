@@ -1,18 +1,18 @@
-//! Field by field, what was wanted and what the server has.
+//! Compares the expected configuration of a stream or consumer with the server's, field by field.
 
 use serde_json::Value;
 
-/// Fields that tell people something and change nothing, or that repeat the name.
-const LABELS: [&str; 4] = ["description", "metadata", "name", "placement"];
+/// Fields that are ignored unless the contract sets them.
+const IGNORED: [&str; 4] = ["description", "metadata", "name", "placement"];
 
-/// One field that is not as wanted.
+/// A field whose value on the server is not the expected one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
-    /// The native field.
+    /// The field's name in JetStream's configuration.
     pub field: String,
     /// `None` if the contract leaves it out, which means the server's default.
     pub wanted: Option<Value>,
-    /// What the server has.
+    /// The server's value.
     pub found: Option<Value>,
 }
 
@@ -41,21 +41,22 @@ pub(crate) fn differences(wanted: &Value, found: &Value) -> Vec<Difference> {
         wanted: wanted.get(field).cloned(),
         found: found.get(field).cloned(),
     };
-    let said = wanted
+    let mismatched = wanted
         .iter()
         .filter(|(field, value)| found.get(*field) != Some(*value));
-    // Somebody may have set what the contract cannot say.
-    let unsaid = found.iter().filter(|(field, value)| {
+    // The server may also have settings that a contract cannot express.
+    let unexpected = found.iter().filter(|(field, value)| {
         !wanted.contains_key(*field)
-            && !LABELS.contains(&field.as_str())
+            && !IGNORED.contains(&field.as_str())
             && !is_default(field, value)
     });
-    said.chain(unsaid)
+    mismatched
+        .chain(unexpected)
         .map(|(field, _)| difference(field))
         .collect()
 }
 
-/// What servers report for fields that nobody set.
+/// Whether servers report this value for an unset field.
 fn is_default(field: &str, value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -75,18 +76,18 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_what_changes_something_is_a_difference() {
+    fn ignores_server_defaults_and_metadata() {
         let wanted = json!({"name": "A", "max_msgs": 10, "subjects": ["a.>"]});
         let found = json!({"name": "A", "max_msgs": 10, "subjects": ["a.>"], "max_consumers": -1,
             "metadata": {"_nats.ver": "2.15.1"}, "compression": "none", "consumer_limits": {}});
         assert_eq!(differences(&wanted, &found), []);
         let found = json!({"name": "A", "max_msgs": 11, "max_msgs_per_subject": 1});
-        let said: Vec<_> = differences(&wanted, &found)
+        let messages: Vec<_> = differences(&wanted, &found)
             .iter()
             .map(ToString::to_string)
             .collect();
         assert_eq!(
-            said,
+            messages,
             [
                 "max_msgs is 11, expected 10",
                 "subjects is the default, expected [\"a.>\"]",

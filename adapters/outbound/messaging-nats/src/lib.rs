@@ -27,7 +27,7 @@ use compare::differences;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
-/// Where JetStream is.
+/// The address and credentials of a JetStream server.
 #[derive(Clone)]
 pub struct Server {
     /// `nats://` or `tls://`, with host and port.
@@ -38,33 +38,33 @@ pub struct Server {
     pub domain: Option<String>,
 }
 
-/// A stream, or a consumer of it.
+/// The expected configuration of a stream or consumer.
 #[derive(Clone, Debug)]
 pub struct Wanted {
     /// The stream's name.
     pub stream: String,
-    /// The consumer's name, if it is one.
+    /// The consumer's name, or `None` for the stream itself.
     pub consumer: Option<String>,
-    /// Whether it may be created.
+    /// Whether the contract owns the resource, so that it may be created.
     pub owned: bool,
     /// The native configuration.
     pub config: Value,
 }
 
-/// How the server has it.
+/// A resource's state on the server.
 #[derive(Clone, Debug, PartialEq)]
 pub enum State {
-    /// As it is wanted.
+    /// It exists with the expected configuration.
     Equal,
-    /// It was missing and is there now, as it is wanted.
+    /// It was missing, and has been created with the expected configuration.
     Created,
-    /// It is not there.
+    /// It does not exist.
     Missing,
-    /// It is there and not as it is wanted.
+    /// It exists with a different configuration.
     Different(Vec<Difference>),
 }
 
-/// Why the state is not known.
+/// Why a resource could not be inspected or created.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The URL, credentials or TLS files cannot be used.
@@ -73,39 +73,39 @@ pub enum Error {
     /// No connection. The client's error is not a source, because its text already includes its own causes.
     #[error("cannot connect to the NATS server: {}", connection::with_remedy(&.0.to_string()))]
     Connect(async_nats::ConnectError),
-    /// The server answers with an error.
+    /// The server rejected the request.
     #[error("the NATS server rejected the request for {what}: {reason}")]
     Refused {
-        /// Which stream or consumer.
+        /// The stream or consumer.
         what: String,
-        /// In the server's words, with its code.
+        /// The server's message and error code.
         reason: String,
     },
-    /// Whether something was created is not known; another run tells.
+    /// No response arrived, so the resource may or may not have been created. Repeating the request is safe.
     #[error(
         "no JetStream response for {what}; check that JetStream is enabled and reachable in this domain, then run \
          the command again"
     )]
     Unknown {
-        /// Which stream or consumer.
+        /// The stream or consumer.
         what: String,
-        /// What was seen.
+        /// The client's error.
         #[source]
         source: async_nats::RequestError,
     },
-    /// The answer is not what JetStream says.
+    /// The response is not a valid JetStream response.
     #[error("cannot parse the JetStream response for {0}")]
     Answer(String),
 }
 
-/// A connection that looks at streams and consumers, and creates them.
+/// Inspects and creates streams and consumers.
 #[derive(Clone, Debug)]
 pub struct Provisioner {
     connection: Connection,
 }
 
 impl Provisioner {
-    /// Connects once, without trying again.
+    /// Connects without retrying.
     pub async fn connect(server: &Server) -> Result<Self, Error> {
         let settings = Settings {
             servers: vec![server.url.clone()],
@@ -127,11 +127,11 @@ impl Provisioner {
             None => format!("STREAM.INFO.{}", wanted.stream),
             Some(consumer) => format!("CONSUMER.INFO.{}.{consumer}", wanted.stream),
         };
-        let answer = self.ask(wanted, &subject, &json!({})).await?;
-        judged(wanted, &answer, State::Equal)
+        let response = self.request(wanted, &subject, &json!({})).await?;
+        state_from(wanted, &response, State::Equal)
     }
 
-    /// Compares, and creates what is missing if the contract owns it.
+    /// Compares, and creates a missing resource if the contract owns it.
     pub async fn apply(&self, wanted: &Wanted) -> Result<State, Error> {
         let state = self.compare(wanted).await?;
         if state != State::Missing || !wanted.owned {
@@ -142,34 +142,34 @@ impl Provisioner {
                 format!("STREAM.CREATE.{}", wanted.stream),
                 wanted.config.clone(),
             ),
-            // Without the action, a consumer that somebody made meanwhile would be changed.
+            // Without `action`, the request would update a consumer that was created concurrently.
             Some(consumer) => (
                 format!("CONSUMER.DURABLE.CREATE.{}.{consumer}", wanted.stream),
                 json!({"stream_name": wanted.stream, "config": wanted.config, "action": "create"}),
             ),
         };
-        let answer = self.ask(wanted, &subject, &body).await?;
-        judged(wanted, &answer, State::Created)
+        let response = self.request(wanted, &subject, &body).await?;
+        state_from(wanted, &response, State::Created)
     }
 
-    async fn ask(&self, wanted: &Wanted, subject: &str, body: &Value) -> Result<Value, Error> {
+    async fn request(&self, wanted: &Wanted, subject: &str, body: &Value) -> Result<Value, Error> {
         let subject = format!("{}.{subject}", self.connection.api);
-        let answer = self
+        let response = self
             .connection
             .client
             .request(subject, body.to_string().into())
             .await;
-        let answer = answer.map_err(|source| Error::Unknown {
+        let response = response.map_err(|source| Error::Unknown {
             what: name(wanted),
             source,
         })?;
-        serde_json::from_slice(&answer.payload).map_err(|_| Error::Answer(name(wanted)))
+        serde_json::from_slice(&response.payload).map_err(|_| Error::Answer(name(wanted)))
     }
 }
 
-fn judged(wanted: &Wanted, answer: &Value, equal: State) -> Result<State, Error> {
-    if let Some(error) = answer.get("error") {
-        // HTTP's word for it; a missing stream takes no consumers either.
+fn state_from(wanted: &Wanted, response: &Value, equal: State) -> Result<State, Error> {
+    if let Some(error) = response.get("error") {
+        // JetStream also returns 404 for a consumer whose stream is missing.
         if error.get("code") == Some(&json!(404)) {
             return Ok(State::Missing);
         }
@@ -185,7 +185,7 @@ fn judged(wanted: &Wanted, answer: &Value, equal: State) -> Result<State, Error>
             ),
         });
     }
-    let found = answer
+    let found = response
         .get("config")
         .ok_or_else(|| Error::Answer(name(wanted)))?;
     let differences = differences(&wanted.config, found);

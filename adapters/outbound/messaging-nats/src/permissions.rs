@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// An error that stays away for this long is logged again.
+/// An error that recurs after a gap of this length is logged again.
 const QUIET: Duration = Duration::from_secs(60);
 /// The server rejects a publish with this reserved reply subject, but only after it has checked the permission.
 const RESERVED_REPLY: &str = "_R_.countersign-preflight";

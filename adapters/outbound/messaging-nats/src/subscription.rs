@@ -93,12 +93,12 @@ impl Subscription for PullSubscription {
         timeout(TIMEOUT, sent).await??;
         let mut batch = Vec::new();
         while batch.len() < limit {
-            let patience = if batch.is_empty() {
+            let max_wait = if batch.is_empty() {
                 PULL_TIMEOUT
             } else {
                 LINGER
             };
-            let message = match timeout(patience, self.messages.next()).await {
+            let message = match timeout(max_wait, self.messages.next()).await {
                 Ok(message) => message.ok_or(CLOSED)?,
                 Err(_) if batch.is_empty() => {
                     return Err(format!("{}: no response in time", self.next).into());

@@ -21,31 +21,30 @@ use std::time::Duration;
 
 type Tx = Transaction<'static, Sqlite>;
 
-const THIS_SCOPE: &str =
-    "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND scope = $4";
+const THIS_KEY: &str = "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND scope = $4";
 const THIS_RECORD: &str = "consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 AND record_offset = $5";
 
-const ENDED: &str = "the handler rolled its transaction back. Its later writes may have committed, and a retry would repeat them";
+const ROLLED_BACK: &str = "the handler rolled its transaction back. Its later writes may have committed, and a retry would repeat them";
 
 /// One consumer's inbox in a SQLite file.
 pub struct SqliteInbox {
     store: SqliteStore,
     consumer: Consumer,
     handler: Handler<Tx>,
-    most_stored: i64,
+    max_stored: i64,
     handler_timeout: Duration,
     pending_holds: PendingHolds,
     commit_warning: Once,
 }
 
 impl SqliteStore {
-    /// Creates a consumer's inbox, which stores at most `most_stored` held or blocked records per partition.
-    pub fn inbox(&self, consumer: Consumer, handler: Handler<Tx>, most_stored: u32) -> SqliteInbox {
+    /// Creates a consumer's inbox, which stores at most `max_stored` held or blocked records per partition.
+    pub fn inbox(&self, consumer: Consumer, handler: Handler<Tx>, max_stored: u32) -> SqliteInbox {
         SqliteInbox {
             store: self.clone(),
             consumer,
             handler,
-            most_stored: i64::from(most_stored),
+            max_stored: i64::from(max_stored),
             handler_timeout: HANDLER_TIMEOUT,
             pending_holds: PendingHolds::default(),
             commit_warning: Once::new(),
@@ -72,7 +71,7 @@ impl SqliteInbox {
         let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
         tx.execute("SAVEPOINT countersign_guard")
             .await
-            .map_err(fault)?;
+            .map_err(store_error)?;
         let limit = self.handler_timeout;
         let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event)).await;
         let handled =
@@ -100,10 +99,10 @@ impl SqliteInbox {
         tracing::error!(
             subscription = %self.consumer,
             event_id = event.event_id.as_str(),
-            reason = ENDED,
+            reason = ROLLED_BACK,
             "{HOLDING}"
         );
-        self.pending_holds.add(event, ENDED);
+        self.pending_holds.add(event, ROLLED_BACK);
         Ok(None)
     }
 
@@ -122,7 +121,7 @@ impl SqliteInbox {
             .bind(event.event_id.as_str())
             .fetch_optional(&mut **tx)
             .await
-            .map_err(fault)
+            .map_err(store_error)
     }
 
     /// Returns `None` as [`Self::handle`] does.
@@ -132,9 +131,11 @@ impl SqliteInbox {
         event: &Arc<Received>,
     ) -> Result<Option<(Tx, Answer)>, ApplyError> {
         let record = &event.record;
-        self.vacate_offset(&mut tx, record).await.map_err(fault)?;
+        self.vacate_offset(&mut tx, record)
+            .await
+            .map_err(store_error)?;
         let first = format!(
-            "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_SCOPE} \
+            "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_KEY} \
              ORDER BY rowid LIMIT 1"
         );
         let first: Option<(i32, i64, bool)> = sqlx::query_as(sql(first))
@@ -144,18 +145,18 @@ impl SqliteInbox {
             .bind(record.scope())
             .fetch_optional(&mut *tx)
             .await
-            .map_err(fault)?;
+            .map_err(store_error)?;
         let released = first == Some((record.partition, record.offset, false));
         if first.is_some() && !released {
             let stored = self.store_record(record, None).execute(&mut *tx).await;
-            return match stored.map_err(fault)?.rows_affected() {
+            return match stored.map_err(store_error)?.rows_affected() {
                 0 => Err(ApplyError::Full),
                 _ => Ok(Some((tx, Answer::Stored))),
             };
         }
-        let take = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
+        let insert = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
                     VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
-        let taken = sqlx::query(take)
+        let inserted = sqlx::query(insert)
             .bind(self.consumer.id.as_str())
             .bind(self.consumer.effect_generation)
             .bind(event.tenant_scope())
@@ -163,8 +164,8 @@ impl SqliteInbox {
             .bind(&event.envelope_sha256[..])
             .execute(&mut *tx)
             .await
-            .map_err(fault)?;
-        let answer = if taken.rows_affected() == 1 {
+            .map_err(store_error)?;
+        let answer = if inserted.rows_affected() == 1 {
             if let Some(at) = record.timestamp {
                 self.check_purge_horizon(&mut tx, at).await?;
             }
@@ -177,8 +178,8 @@ impl SqliteInbox {
             let applied = self.applied_hash(&mut tx, event).await?;
             if applied.as_deref() != Some(&event.envelope_sha256) {
                 let reason = "an event with the same id but different content was already applied";
-                let trouble = Trouble::new(TroubleClass::IdentityCollision, reason);
-                return Err(ApplyError::Failed(trouble));
+                let failure = Trouble::new(TroubleClass::IdentityCollision, reason);
+                return Err(ApplyError::Failed(failure));
             }
             Answer::Duplicate
         };
@@ -190,7 +191,7 @@ impl SqliteInbox {
                 .bind(&*record.topic)
                 .bind(record.partition)
                 .bind(record.offset);
-            done.execute(&mut *tx).await.map_err(fault)?;
+            done.execute(&mut *tx).await.map_err(store_error)?;
         }
         Ok(Some((tx, answer)))
     }
@@ -212,15 +213,15 @@ impl SqliteInbox {
     }
 
     /// Fails if the record predates the purge horizon, because its inbox row may have been deleted.
-    async fn check_purge_horizon(&self, tx: &mut Tx, written: i64) -> Result<(), ApplyError> {
-        let forgotten = "SELECT before / 1000 FROM inbox_forgotten WHERE consumer_id = $1 AND effect_generation = $2";
-        let forgotten: Option<i64> = sqlx::query_scalar(forgotten)
+    async fn check_purge_horizon(&self, tx: &mut Tx, timestamp: i64) -> Result<(), ApplyError> {
+        let horizon = "SELECT before / 1000 FROM inbox_forgotten WHERE consumer_id = $1 AND effect_generation = $2";
+        let horizon: Option<i64> = sqlx::query_scalar(horizon)
             .bind(self.consumer.id.as_str())
             .bind(self.consumer.effect_generation)
             .fetch_optional(&mut **tx)
             .await
-            .map_err(fault)?;
-        if Some(written) > forgotten {
+            .map_err(store_error)?;
+        if Some(timestamp) > horizon {
             return Ok(());
         }
         let reason = "the record is older than the inbox's retention, so it may have been applied";
@@ -234,7 +235,7 @@ impl SqliteInbox {
     fn store_record<'q>(
         &'q self,
         record: &'q Record,
-        trouble: Option<&'q Trouble>,
+        failure: Option<&'q Trouble>,
     ) -> Query<'q, Sqlite, SqliteArguments> {
         let store = format!(
             "INSERT INTO inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_key, \
@@ -262,13 +263,13 @@ impl SqliteInbox {
             .bind(&headers.payload_version)
             .bind(&headers.traceparent)
             .bind(&headers.tracestate)
-            .bind(trouble.map(|trouble| trouble.class.as_str()))
-            .bind(trouble.map(|trouble| trouble.reason.as_str()))
-            .bind(self.most_stored)
+            .bind(failure.map(|failure| failure.class.as_str()))
+            .bind(failure.map(|failure| failure.reason.as_str()))
+            .bind(self.max_stored)
     }
 }
 
-fn fault(error: sqlx::Error) -> ApplyError {
+fn store_error(error: sqlx::Error) -> ApplyError {
     ApplyError::Store(Fault::from(error).into())
 }
 
@@ -298,12 +299,12 @@ impl Inbox for SqliteInbox {
         }
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
+    async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         let mut tx = self.store.begin().await?;
         self.vacate_offset(&mut tx, record)
             .await
             .map_err(Fault::from)?;
-        let stored = self.store_record(record, Some(trouble)).execute(&mut *tx);
+        let stored = self.store_record(record, Some(failure)).execute(&mut *tx);
         let stored = stored.await.map_err(Fault::from)?.rows_affected();
         commit(tx).await?;
         Ok(if stored == 0 {
@@ -350,26 +351,26 @@ impl Inbox for SqliteInbox {
         Ok(records.map_err(Fault::from)?)
     }
 
-    async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
+    async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError> {
         let forget = "DELETE FROM inbox_consumption WHERE rowid IN (SELECT rowid FROM inbox_consumption \
              WHERE consumer_id = $1 AND effect_generation = $2 AND applied_at < (SELECT now FROM outbox_clock) - $3 LIMIT $4)";
-        let note = "INSERT INTO inbox_forgotten SELECT $1, $2, now - $3 FROM outbox_clock WHERE $4 > 0 \
+        let save_horizon = "INSERT INTO inbox_forgotten SELECT $1, $2, now - $3 FROM outbox_clock WHERE $4 > 0 \
                     ON CONFLICT DO UPDATE SET before = max(before, excluded.before)";
         let mut tx = self.store.begin().await?;
-        let mut forgotten = u64::from(most);
-        for sql in [forget, note] {
+        let mut purged = u64::from(limit);
+        for sql in [forget, save_horizon] {
             let done = sqlx::query(sql)
                 .bind(self.consumer.id.as_str())
                 .bind(self.consumer.effect_generation)
                 .bind(i64::try_from(older_than.as_micros()).unwrap_or(i64::MAX))
-                .bind(i64::try_from(forgotten).unwrap_or(i64::MAX))
+                .bind(i64::try_from(purged).unwrap_or(i64::MAX))
                 .execute(&mut *tx);
             let done = done.await.map_err(Fault::from)?.rows_affected();
             if sql == forget {
-                forgotten = done;
+                purged = done;
             }
         }
         commit(tx).await?;
-        Ok(forgotten)
+        Ok(purged)
     }
 }

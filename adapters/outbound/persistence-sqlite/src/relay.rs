@@ -19,17 +19,17 @@ use sqlx::{Row as _, SqliteConnection};
 use std::time::Duration;
 
 /// The size limit of one fetch. A fetch always returns at least one event.
-const BYTES: i64 = 1 << 20;
+const MAX_FETCH_BYTES: i64 = 1 << 20;
 
 #[async_trait::async_trait]
 impl RelayStore for SqliteStore {
-    async fn lease(&self, asked: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
-        Ok(lease(self, asked).await?)
+    async fn lease(&self, request: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
+        Ok(lease(self, request).await?)
     }
 
-    async fn read(&self, asks: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
-        match asks.first() {
-            Some(ask) => Ok(read(self, ask).await?),
+    async fn read(&self, requests: &[FetchRequest]) -> Result<Vec<FetchedLane>, StoreError> {
+        match requests.first() {
+            Some(request) => Ok(read(self, request).await?),
             None => Ok(Vec::new()),
         }
     }
@@ -70,18 +70,18 @@ async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, F
 }
 
 /// Fetches in one statement, and so one snapshot, always from the first pending event (L3).
-async fn read(store: &SqliteStore, ask: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
+async fn read(store: &SqliteStore, request: &FetchRequest) -> Result<Vec<FetchedLane>, Fault> {
     let rows = sqlx::query(include_str!("sql/read.sql"))
-        .bind(list(&ask.under_way))
-        .bind(ask.records)
-        .bind(BYTES);
+        .bind(json_list(&request.under_way))
+        .bind(request.records)
+        .bind(MAX_FETCH_BYTES);
     let rows = rows.fetch_all(store.reads()).await?;
     let Some(first) = rows.first() else {
         return Ok(Vec::new());
     };
     Ok(vec![FetchedLane {
         rest: Vec::new(),
-        lane: ask.lane,
+        lane: request.lane,
         revision: Revision {
             acts: first.try_get("revision")?,
             // An open file cannot be replaced by a restored copy, so there is no rollback to detect.
@@ -127,17 +127,17 @@ async fn write(
     let (held, revision) = (lane.try_get("held")?, lane.try_get("revision")?);
     let mut written = Vec::new();
     for entry in entries {
-        written.push(put(&mut tx, entry, held, revision).await?);
+        written.push(write_entry(&mut tx, entry, held, revision).await?);
     }
     commit(tx).await?;
     Ok(written)
 }
 
-async fn put(
+async fn write_entry(
     tx: &mut SqliteConnection,
     entry: &LaneWrite,
     held: bool,
-    now: i64,
+    current_revision: i64,
 ) -> Result<WriteOutcome, Fault> {
     match entry {
         LaneWrite::Settle {
@@ -152,11 +152,14 @@ async fn put(
             // events.
             let settles = held && is_opened(tx, *window).await?;
             let phase = if settles { "SETTLED" } else { "LATE" };
-            let end = Some((offsets.as_slice(), &**producer, failure.as_ref()));
+            let result = Some((offsets.as_slice(), &**producer, failure.as_ref()));
             // Repeating a recorded settlement changes nothing.
-            if write_window(tx, *window, phase, positions, end).await? && settles {
-                let gone = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
-                sqlx::query(gone).bind(list(positions)).execute(tx).await?;
+            if record_batch(tx, *window, phase, positions, result).await? && settles {
+                let dequeue = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
+                sqlx::query(dequeue)
+                    .bind(json_list(positions))
+                    .execute(tx)
+                    .await?;
             }
             return Ok(if held {
                 WriteOutcome::Done
@@ -167,7 +170,7 @@ async fn put(
         _ if !held => return Ok(WriteOutcome::Fenced),
         LaneWrite::Open {
             window, revision, ..
-        } if revision.acts != now => {
+        } if revision.acts != current_revision => {
             return Ok(if is_opened(tx, *window).await? {
                 WriteOutcome::Done
             } else {
@@ -175,14 +178,14 @@ async fn put(
             });
         }
         LaneWrite::Park { revision, .. } | LaneWrite::Trouble { revision, .. }
-            if revision.acts != now =>
+            if revision.acts != current_revision =>
         {
             return Ok(WriteOutcome::Stale);
         }
         LaneWrite::Open {
             window, positions, ..
         } => {
-            write_window(tx, *window, "OPENED", positions, None).await?;
+            record_batch(tx, *window, "OPENED", positions, None).await?;
         }
         LaneWrite::Park { positions, .. } => park(tx, positions).await?,
         LaneWrite::Trouble {
@@ -191,42 +194,42 @@ async fn put(
             failure,
             ..
         } => {
-            let trouble = sqlx::query(include_str!("sql/trouble.sql"))
+            let mark_failed = sqlx::query(include_str!("sql/trouble.sql"))
                 .bind(position)
                 .bind(state.as_str())
                 .bind(failure.certainty.as_str())
                 .bind(failure.class.as_str())
                 .bind(&failure.reason);
-            trouble.execute(&mut *tx).await?;
+            mark_failed.execute(&mut *tx).await?;
             park(tx, &[*position]).await?;
         }
     }
     Ok(WriteOutcome::Done)
 }
 
-async fn is_opened(tx: &mut SqliteConnection, window: [u8; 16]) -> Result<bool, Fault> {
+async fn is_opened(tx: &mut SqliteConnection, batch_id: [u8; 16]) -> Result<bool, Fault> {
     let opened = "SELECT 1 FROM outbox_window WHERE window_id = $1 AND phase = 'OPENED'";
-    let opened = sqlx::query(opened).bind(window.to_vec());
+    let opened = sqlx::query(opened).bind(batch_id.to_vec());
     Ok(opened.fetch_optional(tx).await?.is_some())
 }
 
 /// Records a batch's phase, and returns whether the row is new.
-async fn write_window(
+async fn record_batch(
     tx: &mut SqliteConnection,
-    window: [u8; 16],
+    batch_id: [u8; 16],
     phase: &str,
     positions: &[i64],
-    end: Option<(&[i64], &str, Option<&Failure>)>,
+    result: Option<(&[i64], &str, Option<&Failure>)>,
 ) -> Result<bool, Fault> {
-    let failure = end.and_then(|(_, _, failure)| failure);
+    let failure = result.and_then(|(_, _, failure)| failure);
     let write = sqlx::query(include_str!("sql/write_window.sql"))
-        .bind(window.to_vec())
+        .bind(batch_id.to_vec())
         .bind(phase)
         .bind(positions.iter().min())
         .bind(positions.iter().max())
-        .bind(list(positions))
-        .bind(end.map(|(offsets, _, _)| list(offsets)))
-        .bind(end.map(|(_, producer, _)| producer))
+        .bind(json_list(positions))
+        .bind(result.map(|(offsets, _, _)| json_list(offsets)))
+        .bind(result.map(|(_, producer, _)| producer))
         .bind(failure.map(|failure| failure.certainty.as_str()))
         .bind(failure.map(|failure| failure.class.as_str()))
         .bind(failure.map(|failure| &failure.reason));
@@ -235,12 +238,12 @@ async fn write_window(
 
 /// Moves events out of the lane. Events that have already left it are unaffected.
 async fn park(tx: &mut SqliteConnection, positions: &[i64]) -> Result<(), Fault> {
-    let park = sqlx::query(include_str!("sql/park.sql")).bind(list(positions));
+    let park = sqlx::query(include_str!("sql/park.sql")).bind(json_list(positions));
     park.execute(tx).await?;
     Ok(())
 }
 
 /// Encodes numbers as one JSON parameter.
-fn list(numbers: &[i64]) -> String {
+fn json_list(numbers: &[i64]) -> String {
     serde_json::json!(numbers).to_string()
 }

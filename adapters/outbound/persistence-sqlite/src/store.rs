@@ -29,7 +29,7 @@ const MIGRATIONS: [(&str, &str); 4] = [
 ];
 
 /// How long a transaction waits for the write lock.
-pub(crate) const WAIT: Duration = Duration::from_secs(10);
+pub(crate) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The outbox in one file. Clones share its connections.
 #[derive(Debug, Clone)]
@@ -80,7 +80,7 @@ impl SqliteStore {
             .filename(path)
             .foreign_keys(true)
             .synchronous(SqliteSynchronous::Full)
-            .busy_timeout(WAIT)
+            .busy_timeout(LOCK_TIMEOUT)
             .disable_statement_logging();
         // WAL mode is persistent, and keeps readers and the writer from blocking each other.
         let first = options
@@ -91,7 +91,7 @@ impl SqliteStore {
         let started = Instant::now();
         let mut first = loop {
             match first.connect().await {
-                Err(error) if is_busy(&error) && started.elapsed() < WAIT => {}
+                Err(error) if is_busy(&error) && started.elapsed() < LOCK_TIMEOUT => {}
                 connected => break connected.map_err(Fault::from)?,
             }
         };

@@ -8,7 +8,7 @@ pub fn log_health(lines: Vec<Line>) {
     log_entries(lines.into_iter().map(LogEntry::from).collect());
 }
 
-/// The same with structured fields.
+/// Like [`log_health`], with the destination, subscription and event id as structured fields.
 #[doc(hidden)]
 pub fn log_entries(entries: Vec<LogEntry>) {
     for entry in entries {

@@ -1,4 +1,4 @@
-//! The consumers' spans: from giving an event to its handler until the effect is committed, or not.
+//! Consumer spans. Each lasts from passing an event to the inbox until its transaction commits or fails.
 
 use crate::spans::Spans;
 use application_core::inbox::ports::{
@@ -12,12 +12,12 @@ use opentelemetry::trace::{Span, SpanKind, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) struct Applying {
+pub(crate) struct TracedInbox {
     pub(crate) inbox: Arc<dyn Inbox>,
     pub(crate) spans: Spans,
 }
 
-impl Applying {
+impl TracedInbox {
     fn span(&self, event: &Received) -> Option<impl Span + use<>> {
         let record = &event.record;
         let parent = record.headers.traceparent.as_deref();
@@ -32,7 +32,7 @@ impl Applying {
 }
 
 #[async_trait::async_trait]
-impl Inbox for Applying {
+impl Inbox for TracedInbox {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         let span = self.span(event);
         let result = self.inbox.attempt(event).await;
@@ -44,14 +44,14 @@ impl Inbox for Applying {
 
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
         let mut spans = Vec::new();
-        for (place, event) in events.iter().enumerate() {
-            spans.extend(self.span(event).map(|span| (place, span)));
+        for (index, event) in events.iter().enumerate() {
+            spans.extend(self.span(event).map(|span| (index, span)));
         }
         let applied = self.inbox.apply(events).await;
-        for (place, mut span) in spans {
+        for (index, mut span) in spans {
             match &applied {
                 Err(error) => span.set_status(Status::error(error.to_string())),
-                Ok(answers) if place >= answers.len() => {
+                Ok(answers) if index >= answers.len() => {
                     span.set_status(Status::error("not applied yet; will be retried"))
                 }
                 Ok(_) => {}
@@ -60,20 +60,20 @@ impl Inbox for Applying {
         applied
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
-        self.inbox.hold(record, trouble).await
+    async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
+        self.inbox.hold(record, failure).await
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
         self.inbox.released(topic, partition).await
     }
 
-    async fn forget(&self, older_than: Duration, most: u32) -> Result<u64, StoreError> {
-        self.inbox.forget(older_than, most).await
+    async fn forget(&self, older_than: Duration, limit: u32) -> Result<u64, StoreError> {
+        self.inbox.forget(older_than, limit).await
     }
 
-    async fn dead_lettered(&self, record: &Record, trouble: &Trouble) -> Result<(), StoreError> {
-        self.inbox.dead_lettered(record, trouble).await
+    async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
+        self.inbox.dead_lettered(record, failure).await
     }
 
     async fn erased(&self, records: &[Record]) -> Result<Vec<bool>, StoreError> {

@@ -1,6 +1,6 @@
-//! The way to the collector.
+//! The HTTP client that exports spans to the OTLP collector.
 //!
-//! Invariant: a collector that is away costs spans and nothing else, and is complained of once.
+//! Invariant: a collector outage loses only spans, and is logged once.
 
 use application_core::Cause;
 use application_core::inbox::consume::chain;
@@ -10,17 +10,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// What the collector may take for one batch.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Size limit of the collector's response.
-const RESPONSE_BYTES: usize = 4 << 20;
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Collector {
     client: Client,
-    /// Batches are sent by a thread without a runtime of its own.
+    /// The SDK exports from a thread that has no Tokio runtime.
     runtime: Handle,
-    away: AtomicBool,
+    is_failing: AtomicBool,
 }
 
 impl Collector {
@@ -28,7 +26,7 @@ impl Collector {
         Ok(Self {
             client: Client::from_environment()?,
             runtime: Handle::current(),
-            away: AtomicBool::new(false),
+            is_failing: AtomicBool::new(false),
         })
     }
 }
@@ -38,20 +36,25 @@ impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         let route = client.route(request.uri());
-        let sending = self
-            .runtime
-            .spawn(async move { client.fetch(request, RESPONSE_BYTES, PATIENCE).await });
+        let sending = self.runtime.spawn(async move {
+            client
+                .fetch(request, MAX_RESPONSE_BYTES, EXPORT_TIMEOUT)
+                .await
+        });
         let sent = sending.await?;
-        let trouble = match &sent {
-            Ok(answer) if answer.status().is_success() => None,
-            Ok(answer) => Some(format!("the collector responded with {}", answer.status())),
+        let failure = match &sent {
+            Ok(response) if response.status().is_success() => None,
+            Ok(response) => Some(format!(
+                "the collector responded with {}",
+                response.status()
+            )),
             Err(error) => Some(chain(error)),
         };
-        let away = self.away.swap(trouble.is_some(), Ordering::Relaxed);
-        if let (false, Some(trouble)) = (away, trouble) {
+        let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
+        if let (false, Some(failure)) = (was_failing, failure) {
             tracing::warn!(
                 route,
-                error = trouble,
+                error = failure,
                 "cannot export traces; check the collector and OTEL_EXPORTER_OTLP_ENDPOINT"
             );
         }

@@ -1,8 +1,8 @@
-//! Spans of what becomes of events, for whoever collects traces.
+//! OpenTelemetry spans for sending and consuming events.
 //!
-//! Invariant: an event has spans only if its writer's trace is sampled; every other one costs a look at its context. That
-//! context stays in the record as it was, and each span is its child: sending and applying stand side by side below the
-//! append. Names and attributes are those of OpenTelemetry's conventions for messaging.
+//! Invariant: an event has spans only if the trace that appended it is sampled. The record's trace context is never
+//! changed, so the send and process spans are siblings under the application's span. Names and attributes follow
+//! OpenTelemetry's messaging conventions.
 #![forbid(unsafe_code)]
 
 mod applying;
@@ -13,40 +13,41 @@ mod spans;
 use application_core::Cause;
 use application_core::inbox::ports::Inbox;
 use application_core::relay::ports::Broker;
-use applying::Applying;
+use applying::TracedInbox;
 use collector::Collector;
 use domain_core::identity::LogicalDestinationId;
 use opentelemetry_otlp::{SpanExporter, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::resource::{EnvResourceDetector, ResourceDetector as _};
 use opentelemetry_sdk::trace::SdkTracerProvider;
-use sending::Sending;
+use sending::TracedBroker;
 use spans::Spans;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Where spans go, if anywhere.
+/// The span exporter. It does nothing unless a collector is configured.
 #[derive(Debug, Clone)]
 pub struct Traces(Option<Spans>);
 
 impl Traces {
-    /// To the collector that OpenTelemetry's own variables name; to nobody where they name none. Needs a runtime.
+    /// Configures the export from the standard `OTEL_*` variables. Without an endpoint, tracing is disabled. Call it
+    /// inside a Tokio runtime.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// The exporter or its HTTP client cannot be built from the environment.
     pub fn from_environment() -> Result<Self, Cause> {
-        let says = |name: &str| std::env::var(name).unwrap_or_default();
-        let named = [
+        let variable = |name: &str| std::env::var(name).unwrap_or_default();
+        let has_endpoint = [
             "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
             "OTEL_EXPORTER_OTLP_ENDPOINT",
         ]
         .iter()
-        .any(|name| !says(name).is_empty());
-        let disabled = says("OTEL_SDK_DISABLED").eq_ignore_ascii_case("true")
-            || says("OTEL_TRACES_EXPORTER")
+        .any(|name| !variable(name).is_empty());
+        let disabled = variable("OTEL_SDK_DISABLED").eq_ignore_ascii_case("true")
+            || variable("OTEL_TRACES_EXPORTER")
                 .trim()
                 .eq_ignore_ascii_case("none");
-        if !named || disabled {
+        if !has_endpoint || disabled {
             return Ok(Self(None));
         }
         let exporter = SpanExporter::builder()
@@ -58,7 +59,7 @@ impl Traces {
             .detect()
             .get(&"service.name".into());
         let service = [
-            Some(says("OTEL_SERVICE_NAME")),
+            Some(variable("OTEL_SERVICE_NAME")),
             attribute.map(|name| name.to_string()),
         ]
         .into_iter()
@@ -73,7 +74,7 @@ impl Traces {
         Ok(Self(Some(Spans::new(provider))))
     }
 
-    /// The same broker, with a span for each record. Destinations are shown by their topics.
+    /// Wraps a broker so that each sampled event gets a `send` span, named after its destination's topic.
     pub fn sending(
         &self,
         broker: Arc<dyn Broker>,
@@ -81,7 +82,7 @@ impl Traces {
     ) -> Arc<dyn Broker> {
         match self.0.clone() {
             None => broker,
-            Some(spans) => Arc::new(Sending {
+            Some(spans) => Arc::new(TracedBroker {
                 broker,
                 topics,
                 spans,
@@ -89,15 +90,15 @@ impl Traces {
         }
     }
 
-    /// The same inbox, with a span for each event that a handler is given.
+    /// Wraps an inbox so that each sampled event gets a `process` span.
     pub fn applying(&self, inbox: Arc<dyn Inbox>) -> Arc<dyn Inbox> {
         match self.0.clone() {
             None => inbox,
-            Some(spans) => Arc::new(Applying { inbox, spans }),
+            Some(spans) => Arc::new(TracedInbox { inbox, spans }),
         }
     }
 
-    /// Sends what was not sent yet. Blocks until it is, for some seconds at most.
+    /// Flushes pending spans and shuts the exporter down. Blocks for a few seconds at most.
     pub fn end(&self) {
         if let Some(spans) = &self.0 {
             spans.end();

@@ -1,4 +1,4 @@
-//! The relay's spans: from handing a record over until the broker's answer.
+//! Producer spans. Each lasts from passing an event to the broker client until its batch has a result.
 
 use crate::spans::Spans;
 use application_core::relay::ports::{
@@ -16,14 +16,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub(crate) struct Sending {
+pub(crate) struct TracedBroker {
     pub(crate) broker: Arc<dyn Broker>,
     pub(crate) topics: BTreeMap<LogicalDestinationId, String>,
     pub(crate) spans: Spans,
 }
 
 #[async_trait::async_trait]
-impl Broker for Sending {
+impl Broker for TracedBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         self.publish_formatted(batch, WireRecords::new())
     }
@@ -43,7 +43,7 @@ impl Broker for Sending {
             None => "messaging.kafka.offset",
         };
         let mut spans = Vec::new();
-        for (place, event) in batch.events.iter().enumerate() {
+        for (index, event) in batch.events.iter().enumerate() {
             let span = self.spans.begin(
                 "send",
                 SpanKind::Producer,
@@ -59,29 +59,28 @@ impl Broker for Sending {
                     ]
                 },
             );
-            spans.extend(span.map(|span| (place, span)));
+            spans.extend(span.map(|span| (index, span)));
         }
-        let since = now();
+        let started_at = now();
         let publishing = self.broker.publish_formatted(batch, records);
         if spans.is_empty() {
             return publishing;
         }
         Box::pin(async move {
             let published = publishing.await;
-            for (place, mut span) in spans {
-                match (published.offsets.get(place), &published.end) {
+            for (index, mut span) in spans {
+                match (published.offsets.get(index), &published.end) {
                     (Some(offset), _) => {
                         span.set_attribute(KeyValue::new(offset_attribute, *offset))
                     }
                     (None, BatchOutcome::Refused(failure)) => fail(&mut span, failure),
                     (None, BatchOutcome::Failed(fault)) => fail(&mut span, &fault.failure),
-                    // It was not handed over, and goes again.
                     (None, BatchOutcome::Complete | BatchOutcome::Short) => {
                         span.set_status(Status::error("not sent yet; will be retried"))
                     }
                 }
-                // The answer may have been there for a while.
-                span.end_with_timestamp(since + published.took);
+                // This future may be polled long after the broker has responded.
+                span.end_with_timestamp(started_at + published.took);
             }
             published
         })
@@ -109,10 +108,10 @@ fn fail(span: &mut impl opentelemetry::trace::Span, failure: &Failure) {
     span.set_status(Status::error(failure.reason.clone()));
 }
 
-/// Traces of several machines are put together by their clocks.
+/// Spans use the wall clock, because the collector combines those of several machines.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the time is told to another machine"
+    reason = "span timestamps are compared across machines"
 )]
 fn now() -> SystemTime {
     SystemTime::now()

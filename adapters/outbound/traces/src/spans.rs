@@ -1,4 +1,4 @@
-//! One span at a time, below the context that an event was appended in.
+//! Creates spans as children of the trace context in which an event was appended.
 
 use domain_core::topic::StreamSubject;
 use opentelemetry::trace::{
@@ -21,11 +21,11 @@ impl Spans {
     }
 
     pub(crate) fn end(&self) {
-        // Why it failed was said before.
+        // `Collector` has already logged any export failure.
         let _ = self.provider.shutdown();
     }
 
-    /// A span that ends when it is dropped; none, unless the context is sampled.
+    /// Starts a span that ends when it is dropped. Returns `None` unless `traceparent` is sampled.
     pub(crate) fn begin(
         &self,
         operation: &'static str,
@@ -52,7 +52,7 @@ impl Spans {
     }
 }
 
-/// The context that a `traceparent` says (W3C Trace Context), if it is sampled.
+/// Parses a W3C `traceparent` header. Returns `None` if it cannot be parsed or is not sampled.
 fn sampled(traceparent: &str) -> Option<SpanContext> {
     let mut parts = traceparent.split('-').skip(1);
     let (trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?);
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_sampled_trace_is_gone_on_with() {
+    fn continues_only_sampled_traces() {
         let parent =
             |flags: &str| format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{flags}");
         let context = sampled(&parent("01")).unwrap();

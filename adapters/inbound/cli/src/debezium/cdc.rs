@@ -85,7 +85,7 @@ struct Backfill {
     approval: Option<String>,
 }
 
-/// What the `cdc` command runs with.
+/// The dependencies of the `cdc` command.
 pub struct CdcSession {
     /// The use cases.
     pub cdc: Cdc,

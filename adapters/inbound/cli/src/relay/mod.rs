@@ -1,4 +1,4 @@
-//! Commands for what the relay publishes.
+//! The `contracts` and `config check` commands.
 
 pub(crate) mod compatibility;
 pub(crate) mod contract;

@@ -36,7 +36,7 @@ pub struct StatusCommand<S: SecretRef> {
 }
 
 impl<S: SecretRef> StatusCommand<S> {
-    /// Whether the profile alone says what to inspect.
+    /// Whether the command uses the profile's database, because no flag names a server or a database.
     pub fn uses_profile(&self) -> bool {
         self.endpoint.server.is_none() && self.endpoint.user.database.is_none()
     }

@@ -26,7 +26,7 @@ pub(crate) struct Buffer {
     pub(crate) out_of_range: Option<u64>,
     /// The offset after the last record that the worker has taken.
     pub(super) taken_to: Option<i64>,
-    /// The bytes that it has taken since the prefetcher was last told.
+    /// The bytes that it has taken since the prefetcher was last notified.
     freed: usize,
     /// When the worker last took a record, or could first have taken one.
     pub(super) used_at: Option<Instant>,

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 /// This many partitions can always hold a record, whatever its size.
 const MIN_HOLDERS: usize = 4;
 /// A waiting partition asks every second. One that has stopped asking loses its place.
-const PATIENCE: Duration = Duration::from_secs(3);
+const WAITER_TTL: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Pool {
@@ -85,7 +85,7 @@ impl Account {
         let room = self.room(limit);
         let mut pool = lock(&self.pool);
         pool.waiting
-            .retain(|(_, asked_at)| asked_at.elapsed() < PATIENCE);
+            .retain(|(_, asked_at)| asked_at.elapsed() < WAITER_TTL);
         let place = pool
             .waiting
             .iter()

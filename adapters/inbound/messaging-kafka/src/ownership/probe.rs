@@ -22,7 +22,7 @@ const CLIENT_ID_PREFIX: &str = "countersign.";
 /// A denied group shows as a timeout and a queued error, so the first request waits only this long.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a group may be unlistable, while the brokers answer, before it is used without the check.
-const PATIENCE: Duration = Duration::from_mins(1);
+const UNLISTABLE_GRACE: Duration = Duration::from_mins(1);
 
 /// A client for one group, on a thread of its own. The thread ends when this is dropped.
 pub(super) struct Probe(mpsc::Sender<Reply>);
@@ -37,7 +37,7 @@ pub(super) enum Members {
     Listed(Vec<RankedMember>),
     /// The listing failed for this reason, and should be retried.
     Failed(String),
-    /// It has failed for longer than [`PATIENCE`].
+    /// It has failed for longer than [`UNLISTABLE_GRACE`].
     Unlistable(String),
 }
 
@@ -161,7 +161,7 @@ impl Blocking {
             }
             Err(error) => {
                 let reason = format!("cannot list the members of consumer group {group}: {error}");
-                if self.failing_since.get_or_insert(start).elapsed() > PATIENCE {
+                if self.failing_since.get_or_insert(start).elapsed() > UNLISTABLE_GRACE {
                     Members::Unlistable(reason)
                 } else {
                     Members::Failed(reason)

@@ -165,7 +165,7 @@ impl From<Refusal> for ApiError {
         }
         let current = &mut error.problem.current;
         match refusal {
-            Refusal::Changed(standing) => *current = Some(Current::from(standing)),
+            Refusal::Changed(status) => *current = Some(Current::from(status)),
             Refusal::HeldAnew(version) => {
                 *current = Some(Current {
                     row_version: Some(version),

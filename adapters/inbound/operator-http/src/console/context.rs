@@ -1,4 +1,4 @@
-//! What a page handler receives: an in-process API client, and the request's parameters.
+//! The extractors of a page handler: an in-process API client, and the request's parameters.
 
 use super::page::ErrorPage;
 use crate::api::BASE;
@@ -118,9 +118,9 @@ impl Params {
     }
 
     /// The query's parameters, overridden by the submitted form's.
-    pub(crate) fn of_form(address: &Uri, typed: &[u8]) -> Self {
-        let filled = Self::read(address.query().unwrap_or_default().as_bytes());
-        parse(typed).fold(filled, |params, (name, text)| {
+    pub(crate) fn of_form(address: &Uri, body: &[u8]) -> Self {
+        let from_query = Self::read(address.query().unwrap_or_default().as_bytes());
+        parse(body).fold(from_query, |params, (name, text)| {
             params.with(&name, Some(text.trim()).filter(|text| !text.is_empty()))
         })
     }

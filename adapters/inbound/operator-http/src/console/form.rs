@@ -12,11 +12,11 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use maud::{Markup, html};
 
 /// Each action's button with its effect, or with the reason why it is unavailable. `query` prefills the forms.
-pub(crate) fn buttons(below: &str, query: &str, actions: &[Action]) -> Markup {
+pub(crate) fn buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
     let linked = actions
         .iter()
-        .map(|action| (format!("{below}/{}{mark}{query}", action.word), action));
+        .map(|action| (format!("{base_url}/{}{mark}{query}", action.word), action));
     linked_buttons(linked)
 }
 

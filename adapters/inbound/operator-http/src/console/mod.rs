@@ -74,7 +74,7 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/inbox/{id}/responses", any(responses::form))
         .route("/console/inbox/{id}/{act}", any(records::decide))
         .route("/console/replays", get(replays::list))
-        .route("/console/replays/count", any(replays::ask))
+        .route("/console/replays/count", any(replays::preview))
         .route("/console/replays/{id}", get(replays::progress))
         .route("/console/replays/{id}/{act}", any(replays::step))
         .route("/console/recovery", get(recovery::list))

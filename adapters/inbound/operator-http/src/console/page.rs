@@ -279,8 +279,8 @@ pub(crate) fn duration(seconds: u64) -> String {
 pub(crate) fn count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -288,9 +288,9 @@ pub(crate) fn count(number: u64) -> String {
     text
 }
 
-/// A count that stopped at `most`, marked with `+` if it got there.
-pub(crate) fn at_least(number: u64, most: u64) -> String {
-    let more = if number < most { "" } else { "+" };
+/// A count that stopped at `limit`, marked with `+` if it got there.
+pub(crate) fn at_least(number: u64, limit: u64) -> String {
+    let more = if number < limit { "" } else { "+" };
     format!("{}{more}", count(number))
 }
 
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_and_numbers_are_read_at_a_glance() {
+    fn formats_ages_and_numbers() {
         let from = "2026-12-18T00:00:00.5Z";
         let ages = [
             ("2026-12-18T00:00:09Z", "8 s"),

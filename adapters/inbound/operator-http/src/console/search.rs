@@ -18,7 +18,7 @@ const OBJECTS: &[(&str, &str, &str)] = &[
     ("Erasure", "/erasures", "/console/erasures"),
 ];
 
-/// What has the id, and the URL of its page.
+/// The kind of object that has the id, and the URL of its page.
 type Match = (&'static str, String);
 
 /// Redirects to the only match, or lists several.

@@ -12,7 +12,7 @@ use maud::{Markup, html};
 /// A selected row is the parameter with this prefix and its id. The value is the version that the operator saw.
 pub(crate) const PREFIX: &str = "row.";
 /// The largest selection. It keeps the URL within the 8 KB that proxies commonly allow.
-pub(crate) const MOST: usize = 100;
+pub(crate) const MAX_SELECTED: usize = 100;
 
 /// A table with one header row.
 pub(crate) fn table(label: &str, head: &Markup, rows: &Markup) -> Markup {
@@ -55,7 +55,7 @@ pub(crate) fn toolbar(
 ) -> Markup {
     html! {
         @for (name, value) in filter.with_prefix("") { input type="hidden" name=(name) value=(value); }
-        div.toolbar data-most=(MOST) {
+        div.toolbar data-most=(MAX_SELECTED) {
             div role="group" aria-label="Actions on selected rows" {
                 @for action in selected.1 {
                     button formaction={ (selected.0) "/" (action.word) } data-destructive[action.destructive]

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// How long keys from a URL are cached.
-const KEEP: Duration = Duration::from_secs(300);
+const CACHE_TTL: Duration = Duration::from_secs(300);
 /// How long keys from a file are cached, and the minimum interval between reloads for an unknown key id.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout for loading the keys.
-const READ_TIME: Duration = Duration::from_secs(5);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The location of the JWKS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,29 +35,29 @@ pub enum KeySource {
 #[derive(Debug)]
 pub(super) struct Keys {
     source: KeySource,
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
     /// Held during a reload. A request with a fresh cached key does not wait for it.
-    reading: tokio::sync::Mutex<()>,
+    reloading: tokio::sync::Mutex<()>,
     /// Receives the result of each reload.
     pub(super) health: Weak<HealthMonitor>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct Cache {
     set: JwkSet,
     /// The time of the last load, successful or not.
     read: Option<Instant>,
 }
 
-impl Known {
+impl Cache {
     /// The cached key with this id, and whether a reload is due.
     fn find(&self, id: &str, source: &KeySource) -> (Option<Jwk>, bool) {
         let key = self.set.find(id).cloned();
-        let keep = match (&key, source) {
-            (Some(_), KeySource::Url(_)) => KEEP,
+        let ttl = match (&key, source) {
+            (Some(_), KeySource::Url(_)) => CACHE_TTL,
             _ => RELOAD_INTERVAL,
         };
-        (key, self.read.is_none_or(|at| at.elapsed() > keep))
+        (key, self.read.is_none_or(|at| at.elapsed() > ttl))
     }
 }
 
@@ -66,20 +66,20 @@ impl Keys {
         let set = JwkSet { keys: Vec::new() };
         Self {
             source,
-            known: Mutex::new(Known { set, read: None }),
-            reading: tokio::sync::Mutex::default(),
+            cache: Mutex::new(Cache { set, read: None }),
+            reloading: tokio::sync::Mutex::default(),
             health: Weak::new(),
         }
     }
 
     /// Returns the key with this id, after reloading the keys if that is due.
     pub(super) async fn find(&self, id: &str) -> Option<Jwk> {
-        if let (Some(key), false) = self.known().find(id, &self.source) {
+        if let (Some(key), false) = self.cache().find(id, &self.source) {
             return Some(key);
         }
-        let _reading = self.reading.lock().await;
+        let _reloading = self.reloading.lock().await;
         // Another request may have reloaded the keys while this one waited for the lock.
-        let (key, due) = self.known().find(id, &self.source);
+        let (key, due) = self.cache().find(id, &self.source);
         if !due {
             return key;
         }
@@ -95,17 +95,17 @@ impl Keys {
             });
             health.set_findings("token keys", Vec::from_iter(finding));
         }
-        let mut known = self.known();
-        known.read = Some(Instant::now());
+        let mut cache = self.cache();
+        cache.read = Some(Instant::now());
         match set {
-            Ok(set) => known.set = set,
+            Ok(set) => cache.set = set,
             Err(error) => tracing::warn!(
                 code = "TOKEN_KEYS_AWAY",
                 error,
                 "cannot load the JWKS for operator tokens; only previously loaded keys are accepted until it is reachable"
             ),
         }
-        known.set.find(id).cloned()
+        cache.set.find(id).cloned()
     }
 
     /// Loads the keys, and requires one that can verify a token.
@@ -130,12 +130,12 @@ impl Keys {
     }
 
     async fn load(&self) -> Result<JwkSet, String> {
-        let set = timeout(READ_TIME, load(self.source.clone())).await;
-        set.unwrap_or_else(|_| Err(format!("no response within {READ_TIME:?}")))
+        let set = timeout(LOAD_TIMEOUT, load(self.source.clone())).await;
+        set.unwrap_or_else(|_| Err(format!("no response within {LOAD_TIMEOUT:?}")))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -169,31 +169,31 @@ mod tests {
     const SET: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"k1","x":"AA"}]}"#;
 
     impl Keys {
-        /// As if the source had been read so long ago.
+        /// Backdates the last load.
         fn age(&self, age: Duration) {
-            self.known().read = Instant::now().checked_sub(age);
+            self.cache().read = Instant::now().checked_sub(age);
         }
     }
 
     #[tokio::test]
-    async fn whose_key_is_known_does_not_wait_for_an_issuer_that_hangs() {
+    async fn a_cached_key_does_not_wait_for_a_hanging_issuer() {
         let issuer = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/keys", issuer.local_addr().unwrap());
         let keys = Keys::new(KeySource::Url(url));
-        keys.known().set = serde_json::from_str(SET).unwrap();
+        keys.cache().set = serde_json::from_str(SET).unwrap();
         keys.age(RELOAD_INTERVAL * 2);
         tokio::select! {
             biased;
             _ = keys.find("another") => panic!("the issuer answered"),
-            known = async {
-                let _asked = issuer.accept().await.unwrap();
+            found = async {
+                let _connection = issuer.accept().await.unwrap();
                 timeout(Duration::from_secs(1), keys.find("k1")).await
-            } => assert!(known.is_ok_and(|key| key.is_some())),
+            } => assert!(found.is_ok_and(|key| key.is_some())),
         }
     }
 
     #[tokio::test]
-    async fn keys_that_were_never_there_are_not_looked_for_at_each_request() {
+    async fn reloads_at_most_once_per_interval() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("keys.json");
         let keys = Keys::new(KeySource::File(path.clone()));
@@ -202,7 +202,7 @@ mod tests {
         assert!(keys.find("k1").await.is_none());
         keys.age(RELOAD_INTERVAL * 2);
         assert!(keys.find("k1").await.is_some());
-        // One that is taken out lets nobody in any more.
+        // A key that is removed from the file is no longer accepted.
         std::fs::write(&path, r#"{"keys":[]}"#).unwrap();
         keys.age(RELOAD_INTERVAL * 2);
         assert!(keys.find("k1").await.is_none());

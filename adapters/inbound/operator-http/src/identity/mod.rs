@@ -32,7 +32,7 @@ use std::sync::Arc;
 /// How far the issuer's clock may be ahead. There is no leeway for expiry.
 const CLOCK_SKEW_SECONDS: f64 = 60.0;
 /// Audit name prefixes reserved for local users and Countersign's processes. A token cannot claim them.
-const OWN: [&str; 2] = ["local:", "serve:"];
+const RESERVED_PREFIXES: [&str; 2] = ["local:", "serve:"];
 /// The size limit of a token. Lists of groups make tokens of 10 KB and more.
 pub(crate) const TOKEN_BYTES: usize = 32 * 1024;
 /// The size limit of an [`OperatorId`].
@@ -118,7 +118,7 @@ impl Authenticator {
         self
     }
 
-    /// Loads what authentication depends on. Returns each checked profile key with its result.
+    /// Loads the issuer's keys and any SSO metadata. Returns each checked profile key with its result.
     #[doc(hidden)]
     pub async fn preflight(&self) -> Vec<(&'static str, Result<(), String>)> {
         let Self::Tokens(tokens) = self else {
@@ -298,7 +298,7 @@ impl Tokens {
         let subject = claim(claims, &self.name_claim);
         let Some(name) = subject.and_then(operator_name) else {
             return Err(Reason::InvalidSubject.because(format!(
-                "`{}` is {}, but must be text without control characters that does not begin with {OWN:?}",
+                "`{}` is {}, but must be text without control characters that does not begin with {RESERVED_PREFIXES:?}",
                 self.name_claim,
                 excerpt(subject)
             )));
@@ -365,7 +365,9 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     let lowercase = subject.to_ascii_lowercase();
     if subject.trim().is_empty()
         || subject.contains(char::is_control)
-        || OWN.iter().any(|own| lowercase.starts_with(own))
+        || RESERVED_PREFIXES
+            .iter()
+            .any(|own| lowercase.starts_with(own))
     {
         return None;
     }

@@ -65,7 +65,7 @@ impl Reason {
         }
     }
 
-    /// What the console tells the operator.
+    /// The advice that the console shows.
     pub(crate) fn advice(self) -> &'static str {
         match self {
             Self::Expired => "Your session has expired. Sign in again.",

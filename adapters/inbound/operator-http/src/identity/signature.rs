@@ -12,7 +12,7 @@ use ring::signature as ring;
 
 /// The algorithms allowed for a key. A token's header cannot add to them.
 pub(super) fn algorithms(key: &Jwk) -> Vec<Algorithm> {
-    let mut fitting = match &key.algorithm {
+    let mut allowed = match &key.algorithm {
         AlgorithmParameters::RSA(_) => vec![Algorithm::RS256, Algorithm::PS256],
         AlgorithmParameters::EllipticCurve(curve) if curve.curve == EllipticCurve::P256 => {
             vec![Algorithm::ES256]
@@ -23,9 +23,9 @@ pub(super) fn algorithms(key: &Jwk) -> Vec<Algorithm> {
         _ => Vec::new(),
     };
     if let Some(named) = key.common.key_algorithm {
-        fitting.retain(|one| KeyAlgorithm::from(*one) == named);
+        allowed.retain(|one| KeyAlgorithm::from(*one) == named);
     }
-    fitting
+    allowed
 }
 
 /// Whether the header requires no extension (RFC 7515, section 4.1.11), apart from the default encoding of the payload.
@@ -85,20 +85,20 @@ mod tests {
     const SIGNATURE: &str = "cC4hiUPoj9Eetdgtv3hF80EGrhuB__dzERat0XF9g2VtQgr9PJbu3XOiZj5RZmh7AAuHIm4Bh-0Qc_lF5YKt_O8W2Fp5jujGbds9uJdbF9CUAr7t1dnZcAcQjbKBYNX4BAynRFdiuB--f_nZLgrnbyTyWzO75vRK5h6xBArLIARNPvkSjtQBMHlb1L07Qe7K0GarZRmB_eSN9383LcOLn6_dO--xi12jzDwusC-eOkHWEsqtFZESc6BfI7noOPqvhJ1phCnvWh6IeYI2w9QOYEUipUTI8np6LbgGY9Fs98rqVt5AXLIhWkWywlVmtVrBp0igcN_IoypGlUPQGe77Rw";
 
     #[test]
-    fn the_example_of_the_standard_holds_and_a_key_is_for_its_own_algorithms() {
+    fn verifies_the_rfc_example_only_with_its_algorithm() {
         let key: Jwk = serde_json::from_str(KEY).expect("a key");
         assert_eq!(algorithms(&key), [Algorithm::RS256, Algorithm::PS256]);
-        let holds =
+        let verifies =
             |message: &str, algorithm| verify(&format!("{message}.{SIGNATURE}"), algorithm, &key);
-        assert!(holds(MESSAGE, Algorithm::RS256));
-        assert!(!holds(&MESSAGE[1..], Algorithm::RS256));
+        assert!(verifies(MESSAGE, Algorithm::RS256));
+        assert!(!verifies(&MESSAGE[1..], Algorithm::RS256));
         for other in [Algorithm::PS256, Algorithm::HS256, Algorithm::ES256] {
-            assert!(!holds(MESSAGE, other), "{other:?}");
+            assert!(!verifies(MESSAGE, other), "{other:?}");
         }
     }
 
     #[test]
-    fn a_shared_secret_is_for_nothing() {
+    fn symmetric_and_unsupported_keys_allow_no_algorithm() {
         for key in [
             r#"{"kty":"oct","k":"c2VjcmV0","alg":"HS256"}"#,
             r#"{"kty":"EC","crv":"P-256","x":"AA","y":"AA","alg":"ES384"}"#,

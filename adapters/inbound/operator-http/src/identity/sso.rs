@@ -28,7 +28,7 @@ use url::Url;
 use url::form_urlencoded::byte_serialize;
 
 /// How long the provider's metadata is reused, and how long a failure to load it is.
-const KEEP: Duration = Duration::from_secs(300);
+const METADATA_TTL: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(10);
 const RESPONSE_TIME: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES: usize = 1024 * 1024;
@@ -265,7 +265,7 @@ impl Sso {
             Err(_) => Err(format!("no response within {RESPONSE_TIME:?}")),
         };
         let result = result.map_err(|error| format!("cannot use {url}: {error}"));
-        let keep = if result.is_ok() { KEEP } else { RETRY };
+        let keep = if result.is_ok() { METADATA_TTL } else { RETRY };
         *cached = Some((result.clone(), Instant::now() + keep));
         result
     }

@@ -40,7 +40,7 @@ impl TestIssuer {
         Self { pair, file }
     }
 
-    fn doorkeeper(&self) -> Authenticator {
+    fn authenticator(&self) -> Authenticator {
         self.with_roles_claim("roles")
     }
 
@@ -79,11 +79,11 @@ fn claims() -> Value {
 }
 
 #[tokio::test]
-async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something_here() {
+async fn a_valid_token_yields_its_subject_and_known_roles() {
     let test_issuer = TestIssuer::new();
-    let door = test_issuer.doorkeeper();
+    let auth = test_issuer.authenticator();
     let header = json!({ "alg": "ES256", "kid": "k1" });
-    let ada = door
+    let ada = auth
         .recognize(&test_issuer.token(&header, &claims()))
         .await
         .unwrap();
@@ -93,14 +93,14 @@ async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something
     others["aud"] = json!(["billing", "countersign"]);
     others["roles"] = json!("baker on-call");
     assert!(
-        door.recognize(&test_issuer.token(&header, &others))
+        auth.recognize(&test_issuer.token(&header, &others))
             .await
             .unwrap()
             .may(Permission::Read)
     );
     others["roles"] = json!({ "on-call": true });
     assert!(
-        !door
+        !auth
             .recognize(&test_issuer.token(&header, &others))
             .await
             .unwrap()
@@ -109,9 +109,9 @@ async fn a_valid_token_speaks_for_its_subject_with_the_roles_that_mean_something
 }
 
 #[tokio::test]
-async fn every_other_token_is_nobodys() {
+async fn rejects_invalid_tokens() {
     let test_issuer = TestIssuer::new();
-    let door = test_issuer.doorkeeper();
+    let auth = test_issuer.authenticator();
     let good = json!({ "alg": "ES256", "kid": "k1" });
     for (claim, value) in [
         ("exp", json!("1999999999")),
@@ -138,7 +138,7 @@ async fn every_other_token_is_nobodys() {
         let mut claims = claims();
         claims[claim] = value.clone();
         let token = test_issuer.token(&good, &claims);
-        assert!(door.recognize(&token).await.is_none(), "{claim} {value}");
+        assert!(auth.recognize(&token).await.is_none(), "{claim} {value}");
     }
     for header in [
         json!({ "alg": "none", "kid": "k1" }),
@@ -155,7 +155,7 @@ async fn every_other_token_is_nobodys() {
         json!({ "alg": "ES256", "kid": "k1", "b64": false }),
     ] {
         let token = test_issuer.token(&header, &claims());
-        assert!(door.recognize(&token).await.is_none(), "{header}");
+        assert!(auth.recognize(&token).await.is_none(), "{header}");
     }
     let token = test_issuer.token(&good, &claims());
     let (message, _) = token.rsplit_once('.').unwrap();
@@ -167,9 +167,9 @@ async fn every_other_token_is_nobodys() {
         String::new(),
         "x".repeat(9_000),
     ] {
-        assert!(door.recognize(&forged).await.is_none(), "{forged}");
+        assert!(auth.recognize(&forged).await.is_none(), "{forged}");
     }
-    // Signed with what everybody can read, as if it were a shared secret.
+    // Algorithm confusion: the public key is used as an HMAC secret.
     let header = encoded(
         json!({ "alg": "HS256", "kid": "k1" })
             .to_string()
@@ -182,19 +182,19 @@ async fn every_other_token_is_nobodys() {
     );
     let signature = encoded(ring::hmac::sign(&key, message.as_bytes()).as_ref());
     assert!(
-        door.recognize(&format!("{message}.{signature}"))
+        auth.recognize(&format!("{message}.{signature}"))
             .await
             .is_none()
     );
 }
 
 #[tokio::test]
-async fn the_one_time_token_is_its_owners() {
+async fn the_development_token_authenticates_its_owner() {
     let developer = Principal::owner(OperatorId::parse("developer").unwrap());
-    let door = Authenticator::for_one("drawn", developer.clone());
-    assert_eq!(door.recognize("drawn").await, Some(developer));
-    assert_eq!(door.recognize("Drawn").await, None);
-    assert_eq!(door.recognize("").await, None);
+    let auth = Authenticator::for_one("drawn", developer.clone());
+    assert_eq!(auth.recognize("drawn").await, Some(developer));
+    assert_eq!(auth.recognize("Drawn").await, None);
+    assert_eq!(auth.recognize("").await, None);
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn reads_roles_from_nested_claims_and_from_names_with_dots() {
 #[tokio::test]
 async fn tells_the_reasons_for_a_rejection_apart() {
     let test_issuer = TestIssuer::new();
-    let authenticator = test_issuer.doorkeeper();
+    let authenticator = test_issuer.authenticator();
     let header = json!({ "alg": "ES256", "kid": "k1" });
     let with = |header: &Value, name: &str, value: Value| {
         let mut claims = claims();
@@ -326,7 +326,7 @@ fn names_every_ordinary_subject_distinctly() {
 #[tokio::test]
 async fn names_the_operator_by_a_verified_email_address() {
     let test_issuer = TestIssuer::new();
-    let Authenticator::Tokens(mut tokens) = test_issuer.doorkeeper() else {
+    let Authenticator::Tokens(mut tokens) = test_issuer.authenticator() else {
         unreachable!()
     };
     tokens.name_claim = "email".to_owned();
@@ -350,7 +350,7 @@ async fn names_the_operator_by_a_verified_email_address() {
 #[tokio::test]
 async fn preflight_needs_a_key_that_can_verify_a_token() {
     let test_issuer = TestIssuer::new();
-    let authenticator = test_issuer.doorkeeper();
+    let authenticator = test_issuer.authenticator();
     assert_eq!(
         authenticator.preflight().await,
         [("operators.keys", Ok(()))]
@@ -378,6 +378,12 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
 async fn leaves_the_process_wide_jwt_provider_to_the_host() {
     let test_issuer = TestIssuer::new();
     let token = test_issuer.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims());
-    assert!(test_issuer.doorkeeper().recognize(&token).await.is_some());
+    assert!(
+        test_issuer
+            .authenticator()
+            .recognize(&token)
+            .await
+            .is_some()
+    );
     assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
 }

@@ -31,7 +31,7 @@ const FIRST_POLL: Duration = Duration::from_millis(25);
 /// Sessions that one WebSocket can follow. Each costs a poll.
 const SESSIONS: usize = 256;
 /// A connection's lifetime. The client must then reconnect with a valid token.
-const LONGEST: Duration = Duration::from_secs(10 * 60);
+const MAX_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// The timeout for sending one message.
 const SEND: Duration = Duration::from_secs(10);
 /// The number of updates per read.
@@ -70,7 +70,7 @@ pub(super) async fn follow(
         after,
         read: events.into(),
         timer: poll_timer(),
-        end: Instant::now() + LONGEST,
+        end: Instant::now() + MAX_LIFETIME,
         _place: place,
     };
     let events = stream::unfold(follower, async |mut follower| {
@@ -158,7 +158,7 @@ impl Attachment {
 
 impl Talk {
     async fn run(mut self, mut socket: WebSocket) {
-        let end = Instant::now() + LONGEST;
+        let end = Instant::now() + MAX_LIFETIME;
         let (mut second, mut taken) = (poll_timer(), 0);
         let why = loop {
             let due = self.followed.values().map(|one| one.due).min();

@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 /// Bytes of one message.
 pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
 /// Nesting levels of a command's input, and of the message and its data around it.
-const LEVELS: usize = payload::MAX_DEPTH + 2;
+const MAX_DEPTH: usize = payload::MAX_DEPTH + 2;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
     Schema::compile(include_str!("request.schema.json")).expect("the schema is ours")
@@ -74,16 +74,16 @@ pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>
                 .to_owned(),
         )
     })?;
-    Ok((id.to_owned(), ask(value)))
+    Ok((id.to_owned(), parse_operation(value)))
 }
 
-fn ask(message: Value) -> Result<Operation, Refusal> {
+fn parse_operation(message: Value) -> Result<Operation, Refusal> {
     let kind = message["type"].as_str();
     if kind.is_some_and(|kind| !kind.starts_with("dasp.v1.")) {
         return Err(Refusal::UnsupportedVersion);
     }
     let invalid = |findings: Findings| Refusal::InvalidMessage(findings.to_string());
-    let violations = Findings(payload::violations(&message, LEVELS));
+    let violations = Findings(payload::violations(&message, MAX_DEPTH));
     violations.or(()).map_err(invalid)?;
     SCHEMA.check(&message).map_err(invalid)?;
     check_attributes(&message).map_err(|rule| Refusal::InvalidMessage(rule.to_owned()))?;
@@ -126,24 +126,26 @@ mod tests {
     }
 
     fn refusal(message: &Value) -> Refusal {
-        let (id, ask) = read(message.to_string().as_bytes()).expect("it has an id");
+        let (id, operation) = read(message.to_string().as_bytes()).expect("it has an id");
         assert_eq!(id, "r1");
-        ask.expect_err("it is refused")
+        operation.expect_err("it is refused")
     }
 
     #[test]
-    fn a_command_is_taken_as_it_is() {
+    fn keeps_a_commands_input_unchanged() {
         let input = json!({ "b": [null, "", {}], "a": Session::LARGEST });
-        let mut said = command(&input);
-        said["traceparent"] = json!("00-1");
-        let (_, ask) = read(said.to_string().as_bytes()).expect("it has an id");
-        assert!(matches!(ask, Ok(Operation::Command { input: taken, .. }) if taken == input));
+        let mut request = command(&input);
+        request["traceparent"] = json!("00-1");
+        let (_, operation) = read(request.to_string().as_bytes()).expect("it has an id");
+        assert!(
+            matches!(operation, Ok(Operation::Command { input: parsed, .. }) if parsed == input)
+        );
     }
 
     #[test]
-    fn what_is_too_large_or_could_be_rounded_is_refused_with_its_place() {
+    fn rejects_oversized_values_and_unsafe_numbers() {
         let deep = (1..16).fold(json!({}), |inner, _| json!({ "a": inner }));
-        assert!(ask(command(&deep)).is_ok());
+        assert!(parse_operation(command(&deep)).is_ok());
         let members: Vec<_> = (0..1_025).collect();
         for (input, part) in [
             (
@@ -172,7 +174,9 @@ mod tests {
         let with = |name: &str, value: Value| {
             let mut message = command(&json!({}));
             message[name] = value;
-            ask(message).map(drop).map_err(|refusal| refusal.code())
+            parse_operation(message)
+                .map(drop)
+                .map_err(|refusal| refusal.code())
         };
         for (name, valid, invalid) in [
             ("subject", json!("s"), json!("another")),
@@ -200,16 +204,16 @@ mod tests {
     }
 
     #[test]
-    fn everything_that_is_wrong_is_told_at_once_and_nothing_that_was_sent() {
+    fn reports_all_errors_without_echoing_values() {
         let mut wrong = command(&json!({}));
         wrong["specversion"] = json!("0.3");
         wrong["data"]["session_id"] = json!("hunter 2");
         wrong["data"]["extra"] = json!(1);
-        let said = refusal(&wrong).to_string();
+        let error = refusal(&wrong).to_string();
         for part in ["/specversion", "/data/session_id", "/data"] {
-            assert!(said.contains(part), "{part}: {said}");
+            assert!(error.contains(part), "{part}: {error}");
         }
-        assert!(!said.contains("hunter"), "{said}");
+        assert!(!error.contains("hunter"), "{error}");
         wrong["type"] = json!("dasp.v2.command");
         assert_eq!(refusal(&wrong).code(), "unsupported_version");
         for text in [

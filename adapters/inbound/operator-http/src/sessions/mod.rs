@@ -234,8 +234,8 @@ impl Endpoint {
             } => {
                 let session = known(SessionId::parse(session_id))?;
                 let command = known(CommandId::parse(command_id))?;
-                let standing = self.host.standing(who, &session, &command).await?;
-                let ended = standing.outcome.as_ref();
+                let status = self.host.standing(who, &session, &command).await?;
+                let ended = status.outcome.as_ref();
                 let data = json!({
                     "session_id": session.as_str(),
                     "command_id": command.as_str(),

@@ -35,19 +35,19 @@ struct Inference {
 pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Result<Draft, Findings> {
     let mut total = 0;
     let read = |file: &PathBuf| {
-        let wrong = |problem: String| Findings::from(format!("{}: {problem}", file.display()));
+        let file_error = |problem: String| Findings::from(format!("{}: {problem}", file.display()));
         let sample = SAMPLES
             .read(file)
-            .map_err(|error| wrong(error.to_string()))?;
+            .map_err(|error| file_error(error.to_string()))?;
         total += sample.len();
         SAMPLES
             .admit(total)
-            .map_err(|error| wrong(format!("the total of all files {error}")))?;
+            .map_err(|error| file_error(format!("the total of all files {error}")))?;
         let sample = json::read(&to_utf8(&sample), MAXIMUM_DEPTH)
-            .map_err(|error| wrong(format!("the sample is not strict JSON: {error}")))?;
+            .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
         match sample.is_object() {
             true => Ok(sample),
-            false => Err(wrong(
+            false => Err(file_error(
                 "the sample must be a JSON object, like every payload".to_owned(),
             )),
         }
@@ -82,9 +82,9 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
             .add(at, format!("cannot infer {what}; specify it in the schema"));
         unknown()
     };
-    let told: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
-    let are = |kind: fn(&Value) -> bool| told.iter().all(|one| kind(one));
-    let schema = if told.is_empty() {
+    let non_null: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
+    let are = |kind: fn(&Value) -> bool| non_null.iter().all(|one| kind(one));
+    let schema = if non_null.is_empty() {
         cannot_infer("the type, because every sample value is null")
     } else if are(Value::is_boolean) {
         kind("boolean")
@@ -94,9 +94,9 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     } else if are(Value::is_number) {
         kind("number")
     } else if are(Value::is_string) {
-        text_schema(&told, at, &mut inference.notes)
+        text_schema(&non_null, at, &mut inference.notes)
     } else if are(Value::is_array) {
-        let items: Vec<&Value> = told
+        let items: Vec<&Value> = non_null
             .iter()
             .filter_map(|list| list.as_array())
             .flatten()
@@ -107,11 +107,11 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
         };
         object([("type", "array".into()), ("items", items)])
     } else if are(Value::is_object) {
-        fields_of(&told, at, inference).closed()
+        fields_of(&non_null, at, inference).closed()
     } else {
         cannot_infer("the type, because the sample values have different types")
     };
-    match told.len() == all.len() {
+    match non_null.len() == all.len() {
         true => schema,
         false => nullable(schema),
     }
@@ -136,13 +136,13 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
     for name in names {
         let values = &by_name[name];
         let schema = schema_of(values, &format!("{at}/{name}"), inference);
-        let always = values.len() == objects.len();
+        let is_required = values.len() == objects.len();
         // Most serializers write null for a missing value, so an optional field is also nullable.
-        let schema = match always || values.iter().any(|value| value.is_null()) {
+        let schema = match is_required || values.iter().any(|value| value.is_null()) {
             true => schema,
             false => nullable(schema),
         };
-        fields.add(name, schema, always);
+        fields.add(name, schema, is_required);
     }
     fields
 }
@@ -169,7 +169,7 @@ fn text_schema(texts: &[&Value], at: &str, notes: &mut Notes) -> Json {
     text_of(format)
 }
 
-/// Whether the pattern of decimals allows it.
+/// Whether the text matches the pattern of [`decimal`].
 fn is_decimal(text: &str) -> bool {
     let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());

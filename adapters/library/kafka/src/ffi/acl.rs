@@ -1,6 +1,6 @@
 //! The ACLs of a topic, which the Rust wrapper does not expose.
 
-use super::{Owned, Question, list, text};
+use super::{AdminRequest, Owned, list, text};
 use rdkafka::bindings::*;
 use rdkafka::client::{Client, ClientContext};
 use rdkafka::types::RDKafkaErrorCode as Code;
@@ -18,12 +18,12 @@ pub(crate) struct WriteAcl {
 pub(crate) fn describe_acls<C: ClientContext>(
     client: &Client<C>,
     topic: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Vec<Option<WriteAcl>>, Code> {
     let topic = CString::new(topic).map_err(|_| Code::InvalidTopic)?;
     let kind = rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBEACLS;
-    let question = Question::new(client, kind, within)?;
-    // SAFETY: the name ends with a zero and is copied; a null principal or host matches any; without a buffer no text is
+    let request = AdminRequest::new(client, kind, timeout)?;
+    // SAFETY: the name is NUL-terminated and is copied; a null principal or host matches any; without a buffer no text is
     // written. Client, options and queue are alive, and the bindings live as long as the event.
     unsafe {
         let filter = rd_kafka_AclBindingFilter_new(
@@ -38,9 +38,9 @@ pub(crate) fn describe_acls<C: ClientContext>(
             0,
         );
         let filter = Owned::take(filter, rd_kafka_AclBinding_destroy)?;
-        let (options, queue) = (question.options.pointer, question.queue.pointer);
+        let (options, queue) = (request.options.pointer, request.queue.pointer);
         rd_kafka_DescribeAcls(client.native_ptr(), filter.pointer, options, queue);
-        let event = question.answer()?;
+        let event = request.wait()?;
         let result = rd_kafka_event_DescribeAcls_result(event.pointer);
         if result.is_null() {
             return Err(Code::Fail);
@@ -55,7 +55,7 @@ pub(crate) fn describe_acls<C: ClientContext>(
 /// The binding is alive.
 unsafe fn read(acl: *const rd_kafka_AclBinding_t) -> Option<WriteAcl> {
     use rd_kafka_AclOperation_t::{RD_KAFKA_ACL_OPERATION_ALL, RD_KAFKA_ACL_OPERATION_WRITE};
-    // SAFETY: the caller's. The client replaces operations and permissions that it does not know with `UNKNOWN`.
+    // SAFETY: guaranteed by the caller. The client replaces operations and permissions that it does not know with `UNKNOWN`.
     unsafe {
         let operation = rd_kafka_AclBinding_operation(acl);
         if ![RD_KAFKA_ACL_OPERATION_WRITE, RD_KAFKA_ACL_OPERATION_ALL].contains(&operation) {

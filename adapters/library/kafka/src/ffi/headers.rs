@@ -14,7 +14,7 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
     }
     let header = |index| {
         let (mut name, mut value, mut size) = (null(), null(), 0);
-        // SAFETY: the list lives as long as the message. On success the name ends with a zero, and the value is null
+        // SAFETY: the list lives as long as the message. On success the name is NUL-terminated, and the value is null
         // or has `size` bytes. Both are copied.
         unsafe {
             let code = rd_kafka_header_get_all(

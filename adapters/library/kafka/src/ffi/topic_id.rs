@@ -13,9 +13,9 @@ const NO_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 pub(crate) fn describe_topic_id<C: ClientContext>(
     client: &Client<C>,
     name: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(Option<String>, i32), Code> {
-    let described = describe_with(client, &[name], within, false, read)?.remove(name);
+    let described = describe_with(client, &[name], timeout, false, read)?.remove(name);
     described.ok_or(Code::UnknownTopicOrPartition)?
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn describe_topic_id<C: ClientContext>(
 unsafe fn read(
     description: *const rd_kafka_TopicDescription_t,
 ) -> Result<(Option<String>, i32), Code> {
-    // SAFETY: the caller's. The id and its text are fields of the description, and the text is copied.
+    // SAFETY: guaranteed by the caller. The id and its text are fields of the description, and the text is copied.
     let ((topic, _), id) = unsafe {
         let id = rd_kafka_TopicDescription_topic_id(description);
         (topic_of(description)?, text(rd_kafka_Uuid_base64str(id)))

@@ -67,11 +67,10 @@ impl EventType {
         }
     }
 
-    /// An event type that is written in the source, checked while it is compiled when it
-    /// initializes a `const` or `static`.
+    /// An event type from a literal. In a `const` or `static`, it is validated at compile time.
     ///
     /// # Panics
-    /// Where [`EventType::new`] would refuse the name.
+    /// If [`EventType::new`] would reject the name.
     pub const fn literal(name: &'static str) -> EventType {
         assert!(
             name.is_ascii() && !name.is_empty() && name.len() <= EventType::MAX_LEN,
@@ -86,7 +85,7 @@ impl EventType {
     }
 }
 
-/// Control characters come out escaped: a damaged file must not write to an operator's terminal.
+/// Escapes control characters, so that a damaged file cannot control an operator's terminal.
 impl fmt::Display for EventType {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.as_bytes().escape_ascii().fmt(formatter)

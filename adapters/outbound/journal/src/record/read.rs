@@ -23,7 +23,7 @@ pub enum FramingError {
     TruncatedTail {
         /// The record's size, or the header's size if the header itself is incomplete.
         needed: usize,
-        /// Bytes there are from the record's start to the end.
+        /// The number of bytes available from the record's start.
         present: usize,
     },
     /// The first byte is not the code of an object with two length bytes.
@@ -32,7 +32,7 @@ pub enum FramingError {
     /// The header declares more than the bound.
     #[error("the record header declares {declared} bytes, which exceeds the limit of 1024")]
     TooLong {
-        /// Bytes the whole record would take.
+        /// The record's length according to its header.
         declared: usize,
     },
 }

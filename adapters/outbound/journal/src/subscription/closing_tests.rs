@@ -16,7 +16,7 @@ use crate::limits::Limits;
 use crate::schema::Event;
 use crate::subscription::BarrierError;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Collects the sequence numbers that it receives.
 #[derive(Default)]
@@ -80,7 +80,7 @@ fn closing_wakes_barrier_waiters() {
     });
     let begun = Instant::now();
     while !journal.published.is_awaited(seat) {
-        assert!(begun.elapsed() < PATIENCE, "no thread entered the barrier");
+        assert!(begun.elapsed() < TIMEOUT, "no thread entered the barrier");
         thread::yield_now();
     }
     journal.close();

@@ -42,7 +42,7 @@ pub enum BarrierError {
     /// A write or sync failed, and the journal ends before the record.
     #[error("the journal stopped after {head} records because a write or sync failed")]
     Latched {
-        /// How many records there are.
+        /// The number of records in the journal.
         head: u64,
     },
     /// The journal was closed before the subscription reached the record.

@@ -108,7 +108,7 @@ impl Worker {
         self.dispatcher.published.leave(self.dispatcher.seat);
     }
 
-    /// Replay, cut-over, and then whatever is committed.
+    /// Runs the replay and the cut-over, and then follows new commits.
     fn follow(&mut self) -> Result<Infallible, Halt> {
         let registration_head = self.file_through;
         self.process_through(&registration_head)?;

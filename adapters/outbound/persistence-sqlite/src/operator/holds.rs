@@ -47,7 +47,7 @@ impl InboxTransaction for Tx<'_> {
     async fn resume(&mut self, request: &ResumeRequest, approved: bool) -> Result<Applied> {
         let held = "SELECT * FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                        AND partition = $4 AND record_offset = $5 AND trouble IS NOT NULL AND (NOT released OR $6 OR row_version = $7)";
-        let held = named(held, &request.record)
+        let held = partition_query(held, &request.record)
             .bind(request.record.offset)
             .bind(request.how == Resume::Skip)
             .bind(request.row_version);
@@ -64,24 +64,26 @@ impl InboxTransaction for Tx<'_> {
                 let release = "UPDATE inbox_hold SET released = true, row_version = row_version + 1 \
                                 WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 AND partition = $4 \
                                   AND record_offset = $5";
-                named(release, &request.record).bind(request.record.offset)
+                partition_query(release, &request.record).bind(request.record.offset)
             }
             Resume::Skip => {
                 // Recording the event id keeps a replay from applying it.
-                let known = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
+                let mark_applied = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
                              SELECT $1, $2, $3, $4, $5 WHERE $4 IS NOT NULL ON CONFLICT DO NOTHING";
-                let known = sqlx::query(known)
+                let mark_applied = sqlx::query(mark_applied)
                     .bind(request.record.consumer.id.as_str())
                     .bind(request.record.consumer.effect_generation)
                     .bind(Record::tenant_of(value))
                     .bind(held.try_get::<Option<&str>, _>("event_id")?)
                     .bind(&sha256.as_bytes()[..]);
-                self.change(known).await?;
+                self.change(mark_applied).await?;
                 // Duplicates of the record are skipped too.
                 let skip = "DELETE FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                                AND partition = $4 AND scope = $5 AND record_value = $6";
                 let scope: &[u8] = held.try_get("scope")?;
-                named(skip, &request.record).bind(scope).bind(value)
+                partition_query(skip, &request.record)
+                    .bind(scope)
+                    .bind(value)
             }
         };
         self.change(change).await?;
@@ -95,7 +97,7 @@ impl InboxTransaction for Tx<'_> {
 }
 
 /// Binds a record's consumer, generation, topic and partition.
-fn named<'q>(sql: &'static str, record: &'q HeldRecord) -> Statement<'q> {
+fn partition_query<'q>(sql: &'static str, record: &'q HeldRecord) -> Statement<'q> {
     sqlx::query(sql)
         .bind(record.consumer.id.as_str())
         .bind(record.consumer.effect_generation)

@@ -14,7 +14,7 @@ use crate::SqliteStore;
 use crate::columns::Statement;
 use crate::commands;
 use crate::errors::{Fault, Result, is_busy};
-use crate::store::{WAIT, commit};
+use crate::store::{LOCK_TIMEOUT, commit};
 use application_core::operator::execute;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, CommandTransaction, OperatorAction, OperatorStore, Receipt,
@@ -80,7 +80,7 @@ async fn perform(
     // An open transaction that has appended holds the write lock, so BEGIN waits for it (A6).
     let wait = match action {
         OperatorAction::Admission { wait, .. } | OperatorAction::Epoch { wait, .. } => *wait,
-        _ => WAIT,
+        _ => LOCK_TIMEOUT,
     };
     let mut connection = store.connect(wait).await?;
     let mut tx = match connection.begin_with("BEGIN IMMEDIATE").await {

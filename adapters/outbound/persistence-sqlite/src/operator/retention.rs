@@ -12,7 +12,7 @@ pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Re
         .bind(older_than)
         .bind(retention.limit);
     let removed = remove.execute(&mut *tx).await?.rows_affected();
-    for forget in [
+    for cleanup in [
         "DELETE FROM outbox_window \
           WHERE written_at < (SELECT now - 2 * $1 FROM outbox_clock) \
             AND NOT EXISTS (SELECT 1 FROM outbox_window o \
@@ -24,7 +24,7 @@ pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Re
             SELECT bulk_id FROM outbox_bulk \
              WHERE state IN ('DONE', 'CANCELLED') AND selected_at < (SELECT now - $1 FROM outbox_clock))",
     ] {
-        sqlx::query(forget)
+        sqlx::query(cleanup)
             .bind(older_than)
             .execute(&mut *tx)
             .await?;

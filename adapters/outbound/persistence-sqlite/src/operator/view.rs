@@ -33,9 +33,9 @@ impl OperatorView for SqliteStore {
     }
 
     async fn history(&self, id: &EventId) -> Result<EventHistory, StoreError> {
-        let place = sqlx::query("SELECT position FROM outbox_event WHERE event_id = $1");
-        let place = fetch(self.reads(), place.bind(id.as_str())).await?;
-        let Some(position): Option<i64> = place.first(|row| row.get("position"))? else {
+        let found = sqlx::query("SELECT position FROM outbox_event WHERE event_id = $1");
+        let found = fetch(self.reads(), found.bind(id.as_str())).await?;
+        let Some(position): Option<i64> = found.first(|row| row.get("position"))? else {
             return Ok(EventHistory::default());
         };
         let attempts = sqlx::query(include_str!("../sql/attempts.sql")).bind(position);
@@ -68,19 +68,19 @@ impl OperatorView for SqliteStore {
         limit: u32,
     ) -> Result<Page, StoreError> {
         let find = sqlx::query(include_str!("../sql/scopes.sql"));
-        let find = find.bind(texts(destinations)).bind(texts(tenants));
+        let find = find.bind(json_list(destinations)).bind(json_list(tenants));
         let find = find.bind(after).bind(limit).bind(EventSummary::COUNTED);
         Ok(rows::page(fetch(self.reads(), find).await?.iter(), limit)?)
     }
 
-    async fn outbox(&self, enough: u64) -> Result<OutboxStatus, StoreError> {
+    async fn outbox(&self, count_limit: u64) -> Result<OutboxStatus, StoreError> {
         let mut tx = self.reads().begin().await.map_err(Fault::from)?;
         let epoch = Tx(&mut tx).epoch().await?;
         let fences = "SELECT kind, name FROM outbox_fence ORDER BY kind, name LIMIT 1000";
         let fences = fetch(&mut *tx, sqlx::query(fences)).await?;
         let fences = fences.each(rows::fence)?;
         let sample = sqlx::query(include_str!("../sql/backlog.sql"))
-            .bind(i64::try_from(enough).unwrap_or(i64::MAX));
+            .bind(i64::try_from(count_limit).unwrap_or(i64::MAX));
         let sample = sample.fetch_one(&mut *tx).await.map_err(Fault::from)?;
         Ok(rows::outbox(Columns(&sample), epoch, fences)?)
     }
@@ -96,7 +96,7 @@ impl OperatorView for SqliteStore {
         tenants: Option<&[TenantScope]>,
     ) -> Result<Groups, StoreError> {
         let find = sqlx::query(include_str!("../sql/groups.sql"));
-        let find = find.bind(texts(destinations)).bind(texts(tenants));
+        let find = find.bind(json_list(destinations)).bind(json_list(tenants));
         Ok(rows::groups(fetch(self.reads(), find).await?.iter())?)
     }
 
@@ -156,14 +156,14 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
         .bind(json!(filter.state_names()).to_string())
         .bind(filter.class.map(FailureClass::as_str))
         .bind(filter.contract.as_ref().map(ToString::to_string))
-        .bind(texts(filter.destinations.as_deref()))
-        .bind(texts(filter.tenants.as_deref()))
+        .bind(json_list(filter.destinations.as_deref()))
+        .bind(json_list(filter.tenants.as_deref()))
         .bind(filter.before.map(DatabaseInstant::epoch_micros))
         .bind(filter.aggregate.as_ref().map(ToString::to_string))
 }
 
 /// Encodes a list as one JSON parameter.
-fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<String> {
+fn json_list<T: AsRef<str>>(values: Option<&[T]>) -> Option<String> {
     let list = |values: &[T]| {
         let texts: Vec<_> = values.iter().map(AsRef::as_ref).collect();
         json!(texts).to_string()

@@ -3,7 +3,7 @@
 use super::names::{
     CDC_LAG, CDC_OFFSET_AGE, CDC_RETAINED, CDC_STREAMING, CDC_UNCONFIRMED, Metric, ROLE,
 };
-use super::{Metrics, lock, own};
+use super::{Metrics, lock, owned_labels};
 use application_core::debezium::cdc::CdcStatus;
 use domain_core::cdc::ConnectorRole;
 
@@ -40,7 +40,7 @@ impl Metrics {
         for (index, metric) in CDC_GAUGES.into_iter().enumerate() {
             match sample {
                 Some(sample) => _ = self.gauge(metric, labels).set(sample.0[index]),
-                None => _ = self.gauges[metric.0].remove(&own(labels)),
+                None => _ = self.gauges[metric.0].remove(&owned_labels(labels)),
             }
         }
     }

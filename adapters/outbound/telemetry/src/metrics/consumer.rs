@@ -1,7 +1,7 @@
 //! Metrics of the subscriptions in this process.
 
 use super::names::{CONSUMER, ERROR, HELD, LAG, OUTCOME};
-use super::{Metrics, lock, own};
+use super::{Metrics, lock, owned_labels};
 use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use std::sync::Arc;
@@ -21,13 +21,16 @@ impl ConsumerMetrics {
             (OUTCOME, outcome),
             (ERROR, class),
         ];
-        self.metrics.consumed.get_or_create(&own(labels)).inc();
+        self.metrics
+            .consumed
+            .get_or_create(&owned_labels(labels))
+            .inc();
     }
 }
 
 impl Observer for ConsumerMetrics {
     fn rebalanced(&self) {
-        let labels = own([(CONSUMER, &*self.consumer)]);
+        let labels = owned_labels([(CONSUMER, &*self.consumer)]);
         self.metrics.rebalances.get_or_create(&labels).inc();
     }
 
@@ -38,12 +41,12 @@ impl Observer for ConsumerMetrics {
                     .iter()
                     .for_each(|answer: &Answer| self.count(answer.as_str(), ""));
             }
-            Observation::Held(_, trouble) => self.count("HELD", trouble.class.as_str()),
-            Observation::DeadLettered(_, trouble) => {
-                self.count("DEAD_LETTER", trouble.class.as_str());
+            Observation::Held(_, failure) => self.count("HELD", failure.class.as_str()),
+            Observation::DeadLettered(_, failure) => {
+                self.count("DEAD_LETTER", failure.class.as_str());
             }
             Observation::Retried(..) => {
-                let labels = own([(CONSUMER, &*self.consumer)]);
+                let labels = owned_labels([(CONSUMER, &*self.consumer)]);
                 self.metrics.retries.get_or_create(&labels).inc();
             }
             // These reach the metrics through the health report.

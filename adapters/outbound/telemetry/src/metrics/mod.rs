@@ -89,9 +89,9 @@ impl Metrics {
             .chain(cdc::CDC_GAUGES)
             .chain(names::CERTIFICATE_GAUGES)
             .chain(names::RECONCILIATION_GAUGES);
-        let gauges = gauges.map(|(name, about)| {
+        let gauges = gauges.map(|(name, help)| {
             let gauge = Gauges::default();
-            registry.register(name, about, gauge.clone());
+            registry.register(name, help, gauge.clone());
             (name, gauge)
         });
         Self {
@@ -175,7 +175,7 @@ impl Metrics {
         metric: Metric,
         labels: [(&'static str, &str); N],
     ) -> Gauge<f64, AtomicU64> {
-        self.gauges[metric.0].get_or_create_owned(&own(labels))
+        self.gauges[metric.0].get_or_create_owned(&owned_labels(labels))
     }
 
     fn set<const N: usize>(&self, metric: Metric, labels: [(&'static str, &str); N], value: u64) {
@@ -197,7 +197,7 @@ impl Metrics {
             (ERROR, class),
         ];
         self.sent
-            .get_or_create(&own(labels))
+            .get_or_create(&owned_labels(labels))
             .inc_by(u64::try_from(events).unwrap_or(u64::MAX));
     }
 }
@@ -231,7 +231,7 @@ impl Observer for Metrics {
                     ("record", record),
                 ];
                 for (step, time) in steps {
-                    let labels = own([(DESTINATION, &*destination), (STEP, step)]);
+                    let labels = owned_labels([(DESTINATION, &*destination), (STEP, step)]);
                     self.durations
                         .get_or_create(&labels)
                         .observe(time.as_secs_f64());
@@ -255,7 +255,7 @@ impl Observer for Metrics {
                     (STATE, state.as_str()),
                     (ERROR, failure.class.as_str()),
                 ];
-                self.failures.get_or_create(&own(labels)).inc();
+                self.failures.get_or_create(&owned_labels(labels)).inc();
             }
             Observation::LeaseLapsed(_) => {
                 self.lease_expiries.inc();
@@ -288,7 +288,7 @@ fn histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.0001, 3.0, 17))
 }
 
-fn own<const N: usize>(labels: [(&'static str, &str); N]) -> Labels {
+fn owned_labels<const N: usize>(labels: [(&'static str, &str); N]) -> Labels {
     labels.map(|(name, value)| (name, value.to_owned())).into()
 }
 

@@ -3,7 +3,7 @@
 use super::names::{
     CODE, NAME, NATS_ERRORS, NATS_IGNORED, NATS_OPERATIONS, NATS_READY, OUTCOME, REASON_LABEL,
 };
-use super::{Counters, Metrics, lock, own};
+use super::{Counters, Metrics, lock, owned_labels};
 use application_core::nats::{Event, Observer};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::gauge::Gauge;
@@ -33,7 +33,7 @@ impl NatsMetrics {
     #[doc(hidden)]
     pub fn secrets_refused(&self) {
         self.errors
-            .get_or_create(&own([(CODE, "SECRETS_REFUSED")]))
+            .get_or_create(&owned_labels([(CODE, "SECRETS_REFUSED")]))
             .inc();
     }
 
@@ -47,12 +47,12 @@ impl NatsMetrics {
 
     fn register(&self, registry: &mut Registry) {
         registry.register(NATS_READY.0, NATS_READY.1, self.ready.clone());
-        for ((name, about), counters) in [
+        for ((name, help), counters) in [
             (NATS_OPERATIONS, &self.operations),
             (NATS_IGNORED, &self.ignored),
             (NATS_ERRORS, &self.errors),
         ] {
-            registry.register(name, about, counters.clone());
+            registry.register(name, help, counters.clone());
         }
     }
 }
@@ -62,10 +62,10 @@ impl Observer for NatsMetrics {
         let (counters, labels) = match event {
             Event::Decided { name, outcome, .. } => (
                 &self.operations,
-                own([(NAME, name), (OUTCOME, outcome.as_str())]),
+                owned_labels([(NAME, name), (OUTCOME, outcome.as_str())]),
             ),
-            Event::Ignored(reason) => (&self.ignored, own([(REASON_LABEL, reason)])),
-            Event::Failed(error) => (&self.errors, own([(CODE, error.code())])),
+            Event::Ignored(reason) => (&self.ignored, owned_labels([(REASON_LABEL, reason)])),
+            Event::Failed(error) => (&self.errors, owned_labels([(CODE, error.code())])),
             _ => return,
         };
         counters.get_or_create(&labels).inc();

@@ -1,4 +1,4 @@
-//! The accounts of reconciliation.
+//! Reconciliation results, by destination and subscription.
 
 use super::names::{
     CONSUMER, DESTINATION, MISSING, RECONCILIATION_GAUGES, RECONCILIATION_LAG, UNCHECKED,

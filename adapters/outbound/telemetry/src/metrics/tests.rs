@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-const REGISTRY: &str = include_str!("../../../../../docs/reference/metrics.md");
+const REFERENCE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 struct StoppedClock;
 
@@ -28,7 +28,7 @@ impl Clock for StoppedClock {
 }
 
 /// Metrics with a value for every name.
-fn everything() -> Arc<Metrics> {
+fn populated_metrics() -> Arc<Metrics> {
     let health = Arc::new(HealthMonitor::new(Arc::new(StoppedClock)));
     let metrics = Arc::new(Metrics::new(health.clone()));
     let lane = Lane {
@@ -139,14 +139,14 @@ fn everything() -> Arc<Metrics> {
     metrics
 }
 
-/// Each name that is shown, with its labels.
-fn shown(page: &str) -> BTreeMap<String, BTreeSet<String>> {
-    let mut shown = BTreeMap::new();
+/// The label names of each metric in a scrape.
+fn exported(page: &str) -> BTreeMap<String, BTreeSet<String>> {
+    let mut exported = BTreeMap::new();
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let (name, rest) = line.split_at(line.find(['{', ' ']).unwrap());
         let name = name.trim_end_matches("_bucket").trim_end_matches("_count");
         let name = name.trim_end_matches("_sum").to_owned();
-        let labels: &mut BTreeSet<String> = shown.entry(name).or_default();
+        let labels: &mut BTreeSet<String> = exported.entry(name).or_default();
         let inner = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
         for label in inner.map_or("", |(labels, _)| labels).split(',') {
             if let Some((label, _)) = label.split_once('=').filter(|(label, _)| *label != "le") {
@@ -154,12 +154,12 @@ fn shown(page: &str) -> BTreeMap<String, BTreeSet<String>> {
             }
         }
     }
-    shown
+    exported
 }
 
 #[test]
 fn the_registry_lists_exactly_what_is_shown() {
-    let listed = REGISTRY.lines().filter_map(|line| {
+    let listed = REFERENCE.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split(" | ");
         let quoted = |cell: &str| -> Vec<String> {
             cell.split('`')
@@ -172,12 +172,12 @@ fn the_registry_lists_exactly_what_is_shown() {
         Some((name, quoted(cells.next()?).into_iter().collect()))
     });
     let listed: BTreeMap<String, BTreeSet<String>> = listed.collect();
-    assert_eq!(listed, shown(&everything().encode()));
+    assert_eq!(listed, exported(&populated_metrics().encode()));
 }
 
 #[test]
-fn nothing_of_an_event_is_shown_and_values_are_what_was_observed() {
-    let page = everything().encode();
+fn exports_observed_values_and_no_event_data() {
+    let page = populated_metrics().encode();
     for secret in ["event-17", "Ada", "no answer"] {
         assert!(!page.contains(secret), "{page}");
     }
@@ -194,13 +194,16 @@ fn nothing_of_an_event_is_shown_and_values_are_what_was_observed() {
         "countersign_ready{role=\"relay\"} 0.0",
         "countersign_relay_standing_lanes{messaging_destination_name=\"shop-events\"} 1.0",
     ] {
-        assert!(page.lines().any(|shown| shown == line), "{line}\n{page}");
+        assert!(
+            page.lines().any(|exported| exported == line),
+            "{line}\n{page}"
+        );
     }
 }
 
 #[test]
-fn what_the_database_does_not_answer_is_left_out() {
-    let metrics = everything();
+fn omits_gauges_whose_values_are_unavailable() {
+    let metrics = populated_metrics();
     metrics.set_backlog(None, None);
     metrics.set_producer(ProducerUsage::default());
     let page = metrics.encode();

@@ -4,17 +4,19 @@
 
 pub(crate) mod steps;
 
-pub(crate) use crate::history::console::erasure_actions::{about_erasure, about_new_erasure};
-pub(crate) use crate::history::console::recovery_actions::{about_republish, about_verification};
-pub(crate) use crate::inbox::console::record_actions::about_record;
-pub(crate) use crate::inbox::console::replay_actions::{about_replay, about_topic};
-pub(crate) use crate::operator::console::bulk_actions::{
-    FILTER, about_all_records, about_bulk, about_selection, is_futile, options,
+pub(crate) use crate::history::console::erasure_actions::{erasure_preview, erasure_steps};
+pub(crate) use crate::history::console::recovery_actions::{
+    republish_preview, verification_action,
 };
-pub(crate) use crate::operator::console::event_actions::about_event;
-pub(crate) use crate::operator::console::outbox_actions::about_outbox;
+pub(crate) use crate::inbox::console::record_actions::actions_on_record;
+pub(crate) use crate::inbox::console::replay_actions::{replay_preview, replay_steps};
+pub(crate) use crate::operator::console::bulk_actions::{
+    FILTER, actions_on_matching_events, actions_on_matching_records, bulk_steps, is_futile, options,
+};
+pub(crate) use crate::operator::console::event_actions::actions_on_event;
+pub(crate) use crate::operator::console::outbox_actions::actions_on_outbox;
 pub(crate) use crate::operator::console::selected_actions::{
-    about_selected_events, about_selected_records,
+    actions_on_selected_events, actions_on_selected_records,
 };
 
 use super::context::Params;
@@ -86,8 +88,8 @@ pub(crate) const fn field(
     }
 }
 
-fn text(typed: &str) -> Value {
-    typed.into()
+fn text(input: &str) -> Value {
+    input.into()
 }
 
 /// An optional integer field.
@@ -100,10 +102,10 @@ pub(crate) fn number(
     Field {
         optional: true,
         // Other input is passed on for the API to reject.
-        read: |typed| {
-            typed
+        read: |input| {
+            input
                 .parse::<u64>()
-                .map_or_else(|_| typed.into(), Value::from)
+                .map_or_else(|_| input.into(), Value::from)
         },
         ..field(name, label, hint, option)
     }
@@ -145,12 +147,12 @@ impl Action {
         let mut request = self.body.clone();
         request["reasonCode"] = "OPERATOR".into();
         for field in self.all_fields() {
-            if let Some(typed) = params.get(field.name) {
+            if let Some(input) = params.get(field.name) {
                 let object = match field.parent {
                     Some(parent) => &mut request[parent],
                     None => &mut request,
                 };
-                object[field.name] = (field.read)(typed);
+                object[field.name] = (field.read)(input);
             }
         }
         request

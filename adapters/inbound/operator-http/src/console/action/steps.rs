@@ -61,7 +61,7 @@ impl Steps<'_> {
                 "Stops processing permanently. Changes already made are kept.",
             ),
         };
-        let early = match step {
+        let blocked = match step {
             BulkStep::Approve => self.uncounted.clone(),
             BulkStep::Apply => self.uncounted.clone().or_else(|| self.unapproved.clone()),
             BulkStep::Resume => self.unapproved.clone(),
@@ -80,13 +80,13 @@ impl Steps<'_> {
         };
         let same_person =
             self.needs_approver && earlier.is_some_and(|name| who.name.is_person(name));
-        let early = same_person.then(|| why.to_owned()).or(early);
+        let blocked = same_person.then(|| why.to_owned()).or(blocked);
         let (command, id) = self.command;
         Action {
             word,
             name,
             effect: effect.to_owned(),
-            unavailable: missing(who, self.needed).or(early),
+            unavailable: missing(who, self.needed).or(blocked),
             destructive: self.needs_approver && step == BulkStep::Apply,
             approval: false,
             seen: String::new(),

@@ -11,7 +11,7 @@ use serde_json::json;
 const NEEDED: &[Permission] = &[Permission::Dispose, Permission::Destroy];
 
 /// Previews a new erasure.
-pub(crate) fn about_new_erasure(who: &Principal) -> Action {
+pub(crate) fn erasure_preview(who: &Principal) -> Action {
     let optional = |name, label, hint, option| Field {
         optional: true,
         ..field(name, label, hint, option)
@@ -55,7 +55,7 @@ pub(crate) fn about_new_erasure(who: &Principal) -> Action {
 }
 
 /// The next steps of an erasure.
-pub(crate) fn about_erasure(who: &Principal, erasure: &Erasure) -> Vec<Action> {
+pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
     let id = &erasure.erasure_id;
     let step = |word: &'static str, name, effect: String, blocked: Option<&str>| Action {
         word,

@@ -1,6 +1,6 @@
 //! Erasures: their list, preview, approval and marker.
 
-use crate::console::action::{about_erasure, about_new_erasure};
+use crate::console::action::{erasure_preview, erasure_steps};
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
@@ -18,7 +18,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
         th { "Erasure" } th { "State" } th.number { "Events" } th { "Ticket" } th { "Operators" } th { "Requested (UTC)" }
     };
     let body = html! {
-        (buttons(LIST, "", &[about_new_erasure(&context.who)]))
+        (buttons(LIST, "", &[erasure_preview(&context.who)]))
         @if list.erasures.is_empty() { p.empty { "No erasures yet." } }
         @else { (table("Erasures", &head, &html! { @for one in &list.erasures { (row(one)) } })) }
         (command("countersign erasures list"))
@@ -48,7 +48,7 @@ fn has_started(erasure: &Erasure) -> bool {
     matches!(erasure.state.as_str(), "RUNNING" | "DONE")
 }
 
-/// What is erased. Once the erasure has ended, only the hash of the aggregate's id is known.
+/// The erasure's subject. Once the erasure has ended, only the hash of the aggregate's id is known.
 fn target(erasure: &Erasure) -> String {
     let kind = erasure.aggregate_type.as_deref().unwrap_or("aggregate");
     let aggregate = match (&erasure.aggregate, &erasure.aggregate_sha256) {
@@ -65,7 +65,7 @@ fn target(erasure: &Erasure) -> String {
 }
 
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
-    let actions = vec![about_new_erasure(&context.who)];
+    let actions = vec![erasure_preview(&context.who)];
     let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
     handle(&context, actions, "preview", form, LIST, &done, &html! {}).await
 }
@@ -79,7 +79,7 @@ pub(crate) async fn show(
     let erasure: Erasure = context.get(&path).await?;
     let cursor = params.only(&["cursor"]).query();
     let offsets: ErasureOffsets = context.get(&format!("{path}/offsets?{cursor}")).await?;
-    let actions = about_erasure(&context.who, &erasure);
+    let actions = erasure_steps(&context.who, &erasure);
     let body = html! {
         (summary(&erasure))
         (buttons(&format!("/console{path}"), &params.reasons(), &actions))
@@ -103,7 +103,7 @@ pub(crate) async fn step(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let erasure: Erasure = context.get(&format!("/erasures/{}", segment(&id))).await?;
-    let actions = about_erasure(&context.who, &erasure);
+    let actions = erasure_steps(&context.who, &erasure);
     let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
     let subject = summary(&erasure);
     handle(&context, actions, &word, form, &back, &back, &subject).await

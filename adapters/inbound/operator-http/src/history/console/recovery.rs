@@ -1,6 +1,6 @@
 //! Recovery after a topic has lost records: verify it, then republish.
 
-use crate::console::action::{about_republish, about_verification};
+use crate::console::action::{republish_preview, verification_action};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
@@ -14,8 +14,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let reconciliation = super::reconciliation::section(&context, &params).await?;
     let list: VerificationList = context.get("/verifications").await?;
     let actions = [
-        about_verification(&context.who),
-        about_republish(&context.who),
+        verification_action(&context.who),
+        republish_preview(&context.who),
     ];
     let head = html! {
         th { "Destination" } th { "State" } th.number { "Events" } th.number { "Missing" } th.number { "Different" }
@@ -54,8 +54,8 @@ pub(crate) async fn start(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let actions = vec![
-        about_verification(&context.who),
-        about_republish(&context.who),
+        verification_action(&context.who),
+        republish_preview(&context.who),
     ];
     let list = match word.as_str() {
         "verify" => "/console/verifications",
@@ -86,7 +86,7 @@ pub(crate) async fn report(
     let body = html! {
         (summary(&report))
         @if let Some(items) = &items {
-            (buttons("/console/recovery", &next.query(), &[about_republish(&context.who)]))
+            (buttons("/console/recovery", &next.query(), &[republish_preview(&context.who)]))
             h2 { (quantity(&count(damaged), "missing or different events")) }
             (events(items))
             (pagination(&params, items.events.len(), "events", items.next_cursor.as_deref()))

@@ -6,7 +6,7 @@ use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use serde_json::json;
 
-pub(crate) fn about_verification(who: &Principal) -> Action {
+pub(crate) fn verification_action(who: &Principal) -> Action {
     let since = field(
         "since",
         "Appended at or after",
@@ -41,7 +41,7 @@ pub(crate) fn about_verification(who: &Principal) -> Action {
     }
 }
 
-pub(crate) fn about_republish(who: &Principal) -> Action {
+pub(crate) fn republish_preview(who: &Principal) -> Action {
     let filter = |name, label, hint, option| Field {
         optional: true,
         parent: Some("events"),

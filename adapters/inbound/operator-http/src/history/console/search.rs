@@ -1,6 +1,6 @@
 //! Stored events in all states: an aggregate's history, a search, or the latest events.
 
-use crate::console::action::{about_new_erasure, about_republish, options};
+use crate::console::action::{erasure_preview, options, republish_preview};
 use crate::console::context::{Context, Params, segment};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
 use crate::console::table;
@@ -94,8 +94,8 @@ fn actions(context: &Context, params: &Params) -> Markup {
     };
     let republish = only(&["aggregate", "destination", "tenant", "since", "until"]);
     html! { div.toolbar { div {
-        @if let Some(query) = republish { (link_button("/console/recovery", &query, &about_republish(&context.who))) }
-        @if let Some(query) = only(&["aggregate", "tenant"]) { (link_button("/console/erasures", &query, &about_new_erasure(&context.who))) }
+        @if let Some(query) = republish { (link_button("/console/recovery", &query, &republish_preview(&context.who))) }
+        @if let Some(query) = only(&["aggregate", "tenant"]) { (link_button("/console/erasures", &query, &erasure_preview(&context.who))) }
     } } }
 }
 

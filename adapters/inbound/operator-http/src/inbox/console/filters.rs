@@ -22,7 +22,7 @@ pub(crate) const HELD: List = List {
     api: "/inbox",
     anchor: "held",
     cursor: "cursor",
-    rows: crate::console::table::MOST,
+    rows: crate::console::table::MAX_SELECTED,
 };
 pub(crate) const RETRYING: List = List {
     api: "/inbox/retries",

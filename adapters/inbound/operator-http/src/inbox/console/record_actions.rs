@@ -62,7 +62,7 @@ pub(crate) fn remedies(
         }
     }
     // A button needs no row version, because its form reads the current one.
-    let decisions = about_record(who, record, state, 0, &Params::default()).into_iter();
+    let decisions = actions_on_record(who, record, state, 0, &Params::default()).into_iter();
     let decisions = decisions.filter(|action| action.destructive || state == RecordState::Held);
     all.extend(decisions.map(|action| {
         (
@@ -73,7 +73,7 @@ pub(crate) fn remedies(
     all
 }
 
-pub(crate) fn about_record(
+pub(crate) fn actions_on_record(
     who: &Principal,
     record: &str,
     state: RecordState,

@@ -3,7 +3,9 @@
 use super::filters::{HELD, RECORD_FILTER, RETRYING, chosen};
 use super::record_actions::{RecordState, remedies};
 use super::{retries, subscriptions};
-use crate::console::action::{about_all_records, about_record, about_selected_records, options};
+use crate::console::action::{
+    actions_on_matching_records, actions_on_record, actions_on_selected_records, options,
+};
 use crate::console::context::{Context, Form, Params, segment, url};
 use crate::console::form::{handle, linked_buttons};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity, timestamp};
@@ -39,8 +41,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
 }
 
 fn held_records(context: &Context, params: &Params, list: &HeldList) -> Markup {
-    let selected = about_selected_records(&context.who);
-    let every = about_all_records(&context.who, params);
+    let selected = actions_on_selected_records(&context.who);
+    let every = actions_on_matching_records(&context.who, params);
     let head = html! {
         (select_header()) th { "Aggregate" } th { "Subscription" } th { "Event" } th { "Contract" } th { "Latest error" }
         th.number { "Waiting" } th { "Since (UTC)" }
@@ -160,7 +162,7 @@ pub(crate) async fn decide(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let failed = find(&context, &id).await?;
-    let actions = about_record(
+    let actions = actions_on_record(
         &context.who,
         &id,
         failed.state,

@@ -19,7 +19,7 @@ fn needed(reprocess: bool) -> &'static [Permission] {
 }
 
 /// Previews a new replay.
-pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
+pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     let reprocess = params.get("anew").is_some();
     let events = params.get("events").unwrap_or_default();
     let consumer = params.get("consumer");
@@ -121,7 +121,7 @@ pub(crate) fn about_topic(who: &Principal, params: &Params) -> Action {
 }
 
 /// The next steps of a replay.
-pub(crate) fn about_replay(who: &Principal, replay: &ReplayDetails) -> Vec<Action> {
+pub(crate) fn replay_steps(who: &Principal, replay: &ReplayDetails) -> Vec<Action> {
     let reprocess = replay.reprocesses();
     let unapproved = reprocess && replay.approver.is_none();
     let waits = |what: Option<&String>| what.map(|what| format!("waiting for {what}"));

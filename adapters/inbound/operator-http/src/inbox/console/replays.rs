@@ -1,6 +1,6 @@
 //! Replays: their list, preview and progress.
 
-use crate::console::action::{about_replay, about_topic};
+use crate::console::action::{replay_preview, replay_steps};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, quantity};
@@ -12,7 +12,7 @@ use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let Replays { replays } = context.get("/replays").await?;
-    let new = about_topic(&context.who, &Params::default());
+    let new = replay_preview(&context.who, &Params::default());
     let body = html! {
         (buttons("/console/replays", "", &[new]))
         @if replays.is_empty() { p.empty { "No replays yet. A replay makes a consumer read part of its topic again." } }
@@ -44,8 +44,8 @@ fn line(replay: &ReplayLine) -> Markup {
 }
 
 /// The form that previews a new replay.
-pub(crate) async fn ask(context: Context, form: Form) -> Result<Response, ErrorPage> {
-    let actions = vec![about_topic(&context.who, &form.params)];
+pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
+    let actions = vec![replay_preview(&context.who, &form.params)];
     let done = format!(
         "/console/replays/{}?{}",
         segment(&form.key),
@@ -69,7 +69,7 @@ pub(crate) async fn progress(
     params: Params,
 ) -> Result<Response, ErrorPage> {
     let replay: ReplayDetails = context.get(&format!("/replays/{}", segment(&id))).await?;
-    let actions = about_replay(&context.who, &replay);
+    let actions = replay_steps(&context.who, &replay);
     let body = html! {
         (summary(&replay))
         (buttons(&format!("/console/replays/{}", segment(&id)), &params.reasons(), &actions))
@@ -84,7 +84,7 @@ pub(crate) async fn step(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let replay: ReplayDetails = context.get(&format!("/replays/{}", segment(&id))).await?;
-    let actions = about_replay(&context.who, &replay);
+    let actions = replay_steps(&context.who, &replay);
     let back = format!(
         "/console/replays/{}?{}",
         segment(&id),

@@ -1,7 +1,9 @@
 //! Bulk actions: their list, preview and progress.
 
 use crate::api::view::OutboxStatus;
-use crate::console::action::{FILTER, about_all_records, about_bulk, about_selection};
+use crate::console::action::{
+    FILTER, actions_on_matching_events, actions_on_matching_records, bulk_steps,
+};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{ErrorPage, badge, command, count, page, prose, quantity, timestamp};
@@ -21,7 +23,7 @@ pub(crate) async fn select(
     Path(word): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let actions = about_selection(&context.who, &form.params, |_| true);
+    let actions = actions_on_matching_events(&context.who, &form.params, |_| true);
     let chosen = FILTER
         .iter()
         .filter_map(|name| Some((name, form.params.get(name)?)));
@@ -57,7 +59,7 @@ pub(crate) async fn select_records(
         }
         (HELD.counts(&filter, &counts))
     };
-    let actions = about_all_records(&context.who, &form.params);
+    let actions = actions_on_matching_records(&context.who, &form.params);
     let (id, params) = (form.key.clone(), form.params.clone());
     let (list, done) = (
         format!("/console/inbox?{}", filter.query()),
@@ -123,7 +125,7 @@ pub(crate) async fn progress(
     params: Params,
 ) -> Result<Response, ErrorPage> {
     let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
-    let actions = about_bulk(&context.who, &id, &progress);
+    let actions = bulk_steps(&context.who, &id, &progress);
     let body = html! {
         (summary(&progress))
         (buttons(&format!("/console/bulk/{id}"), &params.reasons(), &actions))
@@ -144,7 +146,7 @@ pub(crate) async fn step(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
-    let actions = about_bulk(&context.who, &id, &progress);
+    let actions = bulk_steps(&context.who, &id, &progress);
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     handle(
         &context,

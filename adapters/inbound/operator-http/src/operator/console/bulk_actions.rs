@@ -58,7 +58,7 @@ pub(crate) fn pacing() -> Vec<Field> {
 }
 
 /// The bulk actions for all events that match the filter, as far as `offered` holds.
-pub(crate) fn about_selection(
+pub(crate) fn actions_on_matching_events(
     who: &Principal,
     params: &Params,
     offered: impl Fn(Disposition) -> bool,
@@ -118,7 +118,7 @@ pub(crate) fn about_selection(
 }
 
 /// The bulk actions for the held records that match the filter, and that were held before the time in `seen`.
-pub(crate) fn about_all_records(who: &Principal, params: &Params) -> Vec<Action> {
+pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> Vec<Action> {
     let filter = params
         .only(&RECORD_FILTER)
         .with("before", params.get("seen"));
@@ -161,7 +161,7 @@ pub(crate) fn about_all_records(who: &Principal, params: &Params) -> Vec<Action>
 }
 
 /// The next steps of a bulk action.
-pub(crate) fn about_bulk(who: &Principal, id: &str, progress: &BulkDetails) -> Vec<Action> {
+pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> Vec<Action> {
     let disposition = Disposition::from_name(&progress.disposition);
     let unapproved = progress.needs_approval() && progress.approver.is_none();
     let items = quantity(&count(progress.matched), progress.noun());

@@ -21,12 +21,12 @@ const LEAST_FAILED: f64 = 0.04;
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let sent = minutes.iter().map(|minute| minute.sent);
     let took = minutes.iter().map(|minute| minute.took_milliseconds);
-    let (most, longest) = (
+    let (peak, longest) = (
         sent.clone().max().unwrap_or(0),
         took.clone().flatten().max(),
     );
     let sent = sent.map(|sent| Bar {
-        height: sent as f64 / most.max(1) as f64,
+        height: sent as f64 / peak.max(1) as f64,
         failed: 0.0,
         value: count(sent),
     });
@@ -39,7 +39,7 @@ pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let marks = [("1 s", 1_000), ("1 min", 60_000), ("1 h", 3_600_000)];
     html! {
         section.charts aria-label="The last hour" {
-            (chart("Events delivered per minute", &count(most), &[], &sent.collect::<Vec<_>>()))
+            (chart("Events delivered per minute", &count(peak), &[], &sent.collect::<Vec<_>>()))
             (chart("Latency from append to acknowledgement", &longest, &marks, &took.collect::<Vec<_>>()))
         }
     }
@@ -64,8 +64,8 @@ fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Mar
     let Some(minutes) = minutes else {
         return html! { figure { figcaption { span.name { (name) } " " strong { "no data" } " in the last hour" } } };
     };
-    let most = minutes.iter().map(|one| one.applied + one.failed).max();
-    let share = |number: u64| number as f64 / most.unwrap_or(0).max(1) as f64;
+    let peak = minutes.iter().map(|one| one.applied + one.failed).max();
+    let share = |number: u64| number as f64 / peak.unwrap_or(0).max(1) as f64;
     let bars = Vec::from_iter(minutes.iter().map(|one| Bar {
         height: share(one.applied + one.failed),
         failed: match one.failed {
@@ -100,11 +100,11 @@ struct Bar {
     value: String,
 }
 
-fn chart(name: &str, most: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
+fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
     let now = bars.last().map_or("no data", |bar| bar.value.as_str());
     html! {
         figure {
-            figcaption { span.name { (name) } " " strong { (now) } " now" @if !bars.iter().all(|bar| bar.value == most) { ", peak " (most) } }
+            figcaption { span.name { (name) } " " strong { (now) } " now" @if !bars.iter().all(|bar| bar.value == peak) { ", peak " (peak) } }
             (plot(name, marks, bars))
         }
     }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_hour_is_drawn_and_told() {
+    fn draws_and_describes_the_last_hour() {
         let mut minutes = [(0, None); 60];
         minutes[49] = (1_500, Some(7_200_000));
         minutes[59] = (3_000, Some(20));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_time_has_its_height() {
+    fn scales_latencies_to_heights() {
         let heights = [0, 1, 20, 1_000, 60_000, LONGEST, u64::MAX].map(height);
         assert!(heights.is_sorted() && heights[1] > 0.0, "{heights:?}");
         assert!(heights[5] >= 0.99 && heights[6] <= 1.0, "{heights:?}");

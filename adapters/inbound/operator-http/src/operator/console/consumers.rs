@@ -1,4 +1,4 @@
-//! What the broker and the consumers have done with one event.
+//! The part of an event's page that shows its state at the broker and at each subscription.
 
 use crate::console::action::Action;
 use crate::console::banner;
@@ -12,7 +12,7 @@ use domain_core::trouble::State;
 use library_operator_api::history::{EventTimeline, SubscriptionDelivery};
 use maud::{Markup, html};
 
-/// What one consumer, and several, have done with an event. The states that need an operator come first.
+/// The singular and plural wording of each state. The states that need an operator come first.
 const PREDICATES: [(Consumption, &str, &str); 7] = [
     (Consumption::Held, "holds it", "hold it"),
     (

@@ -4,7 +4,7 @@ use super::aggregates::{aggregate_pause_url, pause_target, pause_url};
 use super::audit::approval;
 use super::consumers;
 use crate::api::view::EventDetails;
-use crate::console::action::{Action, about_event, missing_or_limited};
+use crate::console::action::{Action, actions_on_event, missing_or_limited};
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{handle, linked_buttons};
 use crate::console::page::{ErrorPage, at_least, badge, command, page, prose, quantity, timestamp};
@@ -146,7 +146,7 @@ pub(crate) async fn actions(
 ) -> Result<Vec<Action>, ErrorPage> {
     let path = format!("/outbox/{}/actions", segment(&event.event_id));
     let possible: EventActions = context.get(&path).await?;
-    let mut actions = about_event(&context.who, event, params);
+    let mut actions = actions_on_event(&context.who, event, params);
     if let Some(why) = possible.requeue_unavailable
         && let Some(requeue) = actions.iter_mut().find(|action| action.word == "requeue")
     {

@@ -11,7 +11,11 @@ use domain_core::permission::Permission;
 use domain_core::trouble::{Disposition, State};
 use serde_json::json;
 
-pub(crate) fn about_event(who: &Principal, event: &EventDetails, params: &Params) -> Vec<Action> {
+pub(crate) fn actions_on_event(
+    who: &Principal,
+    event: &EventDetails,
+    params: &Params,
+) -> Vec<Action> {
     let seen = params.get("seen").map(str::to_owned);
     let seen =
         seen.unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));

@@ -2,7 +2,9 @@
 
 use super::remedy::keep_events;
 use crate::api::view::{EventLine, Events, LISTED, OutboxStatus};
-use crate::console::action::{FILTER, about_selected_events, about_selection, is_futile, options};
+use crate::console::action::{
+    FILTER, actions_on_matching_events, actions_on_selected_events, is_futile, options,
+};
 use crate::console::context::{Context, Params};
 use crate::console::page::{ErrorPage, at_least, badge, command, count, page};
 use crate::console::runbooks;
@@ -126,8 +128,8 @@ fn filter(params: &Params) -> Markup {
 /// The table, below the actions that apply to at least one of its events.
 fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
     let on_page = |disposition| page.events.iter().any(|event| applies(event, disposition));
-    let selected = about_selected_events(&context.who, on_page);
-    let all = about_selection(&context.who, params, on_page);
+    let selected = actions_on_selected_events(&context.who, on_page);
+    let all = actions_on_matching_events(&context.who, params, on_page);
     let selectable = !selected.is_empty();
     let head = html! {
         @if selectable { (select_header()) }

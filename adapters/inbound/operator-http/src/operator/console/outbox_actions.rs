@@ -11,7 +11,11 @@ use domain_core::permission::Permission;
 use serde_json::{Value, json};
 
 /// The actions that the overview offers: pausing, and undoing a pause or a freeze.
-pub(crate) fn about_outbox(who: &Principal, status: &OutboxStatus, params: &Params) -> Vec<Action> {
+pub(crate) fn actions_on_outbox(
+    who: &Principal,
+    status: &OutboxStatus,
+    params: &Params,
+) -> Vec<Action> {
     let denied = missing(who, &[Permission::Control]);
     let not_paused = status
         .fences

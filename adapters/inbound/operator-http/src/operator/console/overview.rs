@@ -4,7 +4,7 @@ use super::aggregates::{pause_target, pause_url};
 use super::chart::{deliveries, last_hour};
 use crate::advice;
 use crate::api::view::OutboxStatus;
-use crate::console::action::about_outbox;
+use crate::console::action::actions_on_outbox;
 use crate::console::context::{Context, Form, Params};
 use crate::console::form::{buttons, handle};
 use crate::console::page::{
@@ -50,7 +50,7 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
         (facts(&status))
         section aria-labelledby="acts" {
             h2 #acts { "Outbox actions" }
-            (buttons("/console/outbox", "", &about_outbox(&context.who, &status, &Params::default())))
+            (buttons("/console/outbox", "", &actions_on_outbox(&context.who, &status, &Params::default())))
             p { a href=(super::described::URL) { "More actions" } }
             (command("countersign outbox status"))
         }
@@ -65,7 +65,7 @@ pub(crate) async fn action_form(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
-    let actions = about_outbox(&context.who, &status, &form.params);
+    let actions = actions_on_outbox(&context.who, &status, &form.params);
     handle(
         &context,
         actions,

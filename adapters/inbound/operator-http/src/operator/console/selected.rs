@@ -7,12 +7,12 @@
 use crate::api::Code;
 use crate::api::view::EventDetails;
 use crate::console::action::{
-    Action, FILTER, about_selected_events, about_selected_records, quoted,
+    Action, FILTER, actions_on_selected_events, actions_on_selected_records, quoted,
 };
 use crate::console::context::{Context, Form, Params, segment};
 use crate::console::form::{confirmation, label_errors};
 use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
-use crate::console::table::{MOST, PREFIX, aggregate_link, event_link, table};
+use crate::console::table::{MAX_SELECTED, PREFIX, aggregate_link, event_link, table};
 use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
 use crate::inbox::console::filters::RECORD_FILTER;
@@ -57,7 +57,7 @@ pub(crate) async fn events(
     Path(word): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let mut actions = about_selected_events(&context.who, |_| true).into_iter();
+    let mut actions = actions_on_selected_events(&context.who, |_| true).into_iter();
     let Some(action) = actions.find(|action| action.word == word) else {
         return Err(missing().await);
     };
@@ -107,7 +107,7 @@ pub(crate) async fn records(
     Path(word): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let mut actions = about_selected_records(&context.who).into_iter();
+    let mut actions = actions_on_selected_records(&context.who).into_iter();
     let Some(action) = actions.find(|action| action.word == word) else {
         return Err(missing().await);
     };
@@ -142,9 +142,9 @@ fn selection(params: &Params) -> Result<Vec<(&str, &str)>, ErrorPage> {
     let rows: Vec<_> = params.with_prefix(PREFIX).collect();
     let problem = match rows.len() {
         0 => "No rows are selected. Go back and select at least one.".to_owned(),
-        1..=MOST => return Ok(rows),
+        1..=MAX_SELECTED => return Ok(rows),
         selected => format!(
-            "{selected} rows are selected, but the limit is {MOST}. Select fewer, or filter the list and apply the action to all matches."
+            "{selected} rows are selected, but the limit is {MAX_SELECTED}. Select fewer, or filter the list and apply the action to all matches."
         ),
     };
     Err(ErrorPage::new(400, &problem))

@@ -10,7 +10,7 @@ use domain_core::trouble::Disposition;
 use serde_json::json;
 
 /// The actions on selected events for which `offered` holds.
-pub(crate) fn about_selected_events(
+pub(crate) fn actions_on_selected_events(
     who: &Principal,
     offered: impl Fn(Disposition) -> bool,
 ) -> Vec<Action> {
@@ -59,7 +59,7 @@ pub(crate) fn about_selected_events(
 }
 
 /// The actions on selected held records.
-pub(crate) fn about_selected_records(who: &Principal) -> Vec<Action> {
+pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
     let all = [
         (
             Resume::Retry,

@@ -1,12 +1,12 @@
-//! Everything that is wrong with something, at once.
+//! A list of validation errors that are reported together.
 
-/// What is wrong: one sentence each, with the place and the bound, never a value.
+/// Validation errors. Each is one sentence with the location and the rule, and never quotes a value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("; "))]
 pub struct Findings(pub Vec<String>);
 
 impl Findings {
-    /// The value, unless something was found.
+    /// Returns `value` if there are no findings.
     ///
     /// # Errors
     /// The findings, when there are any.

@@ -1,7 +1,7 @@
 //! Names of the record headers that a transport may carry.
 //!
-//! Invariant: [`ALL`] is the whole allow-list of events. The envelope is the authority;
-//! a header that repeats an identity says the same as the envelope.
+//! Invariant: [`ALL`] is the complete allow-list for events. The envelope is authoritative, and a header that repeats
+//! one of its fields has the same value.
 
 /// The event id.
 pub const ID: &str = "id";
@@ -17,13 +17,13 @@ pub const TRACESTATE: &str = "tracestate";
 /// Every header name, in the order they are written.
 pub const ALL: [&str; 5] = [ID, CONTRACT_ID, PAYLOAD_VERSION, TRACEPARENT, TRACESTATE];
 
-/// Beside the record's own, in a dead-letter topic: one identity for every repetition of the same record.
+/// Added to a dead letter: an id that stays the same when the dead letter is sent again.
 pub const DEAD_LETTER_ID: &str = "dead-letter-id";
-/// Where the record stands: `TOPIC/PARTITION/OFFSET`.
+/// The original record's location: `TOPIC/PARTITION/OFFSET`.
 pub const DEAD_LETTER_SOURCE: &str = "dead-letter-source";
 /// The consumer that could not apply it.
 pub const DEAD_LETTER_CONSUMER: &str = "dead-letter-consumer";
-/// The stable class of its trouble, and the reason in words.
+/// The failure's stable class and its message.
 pub const DEAD_LETTER_TROUBLE: &str = "dead-letter-trouble";
 /// When the record first failed, in milliseconds since the Unix epoch.
 pub const DEAD_LETTER_FIRST_FAILURE: &str = "dead-letter-first-failure-ms";

@@ -22,7 +22,7 @@ pub fn read(document: &[u8], levels: usize) -> serde_json::Result<Value> {
     Ok(value)
 }
 
-/// One value, with what it may still nest.
+/// Deserializes one value that may nest `levels` deep.
 #[derive(Clone, Copy)]
 struct Strict {
     levels: usize,
@@ -90,7 +90,7 @@ impl<'de> Visitor<'de> for Strict {
         let mut object = Map::new();
         while let Some(name) = members.next_key::<String>()? {
             without_nul::<A::Error>(&name)?;
-            // The value is read before the name is judged, so that a place of an error inside comes first.
+            // An error inside the value is reported before a duplicate name.
             if object
                 .insert(name, members.next_value_seed(inside)?)
                 .is_some()
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_is_bounded_where_it_is_said() {
+    fn enforces_the_nesting_limit() {
         let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
         assert!(read(nested(64).as_bytes(), 64).is_ok());
         let refusal = read(nested(65).as_bytes(), 64).expect_err("65 levels");

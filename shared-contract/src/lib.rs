@@ -1,4 +1,4 @@
-//! What crosses the process boundary: strict JSON, schemas, wire names, golden vectors.
+//! The formats that producers and consumers share: strict JSON, schemas, header names and golden vectors.
 //!
 //! Invariant: a published document is immutable. `CHECKSUMS` pins the envelope's schema; the vectors
 //! under `golden/` hold the database, the encoder and the clients of every language to the same bytes.

@@ -1,7 +1,7 @@
 //! A payload's schema, compiled once.
 //!
 //! Invariant: Draft 2020-12 with formats asserted, patterns that need linear time, bounded work, and nothing
-//! fetched. Writers and the relay judge by this same code.
+//! fetched. Writers and the relay validate with this same code.
 
 use crate::bounded::{Options, Validator};
 use crate::findings::Findings;
@@ -13,10 +13,10 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
-/// Findings that one refusal lists; a payload with a thousand wrong items is as wrong as one with these.
+/// The maximum number of errors reported for one payload.
 const MAXIMUM_FINDINGS: usize = 20;
 
-/// A schema that payloads are held against.
+/// A compiled payload schema.
 #[derive(Debug)]
 pub struct Schema {
     validator: Validator,
@@ -29,7 +29,7 @@ impl Schema {
     /// Compiles a schema document.
     ///
     /// # Errors
-    /// Why it is none.
+    /// The document is not strict JSON, or not a valid JSON Schema.
     pub fn compile(document: &str) -> Result<Self, Findings> {
         let schema = parse(document)
             .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
@@ -58,10 +58,10 @@ impl Schema {
         &self.sha256
     }
 
-    /// Holds a payload against the schema.
+    /// Validates a payload.
     ///
     /// # Errors
-    /// What is wrong, or that the payload is too complex to validate.
+    /// The violations, or that the payload is too complex to validate.
     pub fn check(&self, payload: &Value) -> Result<(), Findings> {
         if !payload.is_object() {
             return Err("the payload must be a JSON object".to_owned().into());
@@ -93,8 +93,7 @@ fn configure<F: Json>(
         .with_pattern_options(PatternOptions::regex())
 }
 
-/// SHA-256 of a schema's text, in lower-case hexadecimal. A checkout with line ends of Windows has the
-/// same hash.
+/// The SHA-256 of a schema's text, in lower-case hexadecimal. CRLF line endings count as LF.
 pub fn sha256(document: &str) -> String {
     hex_sha256(document.replace("\r\n", "\n").as_bytes())
 }
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn every_finding_at_once_and_no_value() {
+    fn reports_all_violations_without_values() {
         let schema = schema(
             r#"{"a":{"type":"string","maxLength":3},"b":{"type":"array","items":{"type":"integer"}},
                 "c":{"format":"uuid"},"d":{"propertyNames":{"maxLength":2}}}"#,
@@ -166,15 +165,15 @@ mod tests {
         );
         let findings = schema.check(&payload).expect_err("five findings").0;
         assert_eq!(findings.len(), 5, "{findings:?}");
-        for (place, rule) in [
+        for (pointer, rule) in [
             ("/a", "longer than 3"),
             ("/b/1", "integer"),
             ("/c", "uuid"),
             ("/d", "longer than 2"),
             ("/e", "unexpected property"),
         ] {
-            let found = |one: &String| one.starts_with(place) && one.contains(rule);
-            assert!(findings.iter().any(found), "{place} {rule}: {findings:?}");
+            let found = |one: &String| one.starts_with(pointer) && one.contains(rule);
+            assert!(findings.iter().any(found), "{pointer} {rule}: {findings:?}");
         }
         assert!(!findings.concat().contains("hunter2"));
         let map =
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_that_cannot_be_held_to_is_refused() {
+    fn rejects_invalid_and_unsupported_schemas() {
         for (properties, named) in [
             (r#"{"a":{"type":"text"}}"#, "/properties/a/type"),
             (r#"{"a":{"pattern":"(a"}}"#, "pattern"),

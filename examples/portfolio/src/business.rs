@@ -1,7 +1,7 @@
 //! The business tables, and the transactions that change them.
 //!
-//! Invariant: a command is executed once, however often its line comes, and an event is applied once, however
-//! often it is delivered.
+//! Invariant: a command is executed once even if its line is repeated, and an event is applied once even if it is
+//! redelivered.
 
 use crate::command::{Action, Command};
 use application_core::inbox::ports::Handler;
@@ -31,25 +31,25 @@ const PUBLISH: &str = "INSERT INTO portfolio_poster AS p (id, title, edition, ve
     ON CONFLICT (id) DO UPDATE SET title = excluded.title, edition = excluded.edition, version = p.version + 1
      WHERE p.edition < excluded.edition RETURNING version";
 
-/// The feature in one database, which has an outbox.
+/// The sample application's database, which has an outbox.
 #[derive(Debug, Clone)]
 pub enum Business {
-    /// A file.
+    /// A SQLite file.
     Sqlite(SqlitePool),
-    /// A server.
+    /// A PostgreSQL database.
     Postgres(PgPool),
 }
 
-/// Why a command was not executed, or an event not applied. Nothing of it is there.
+/// Why a command was not executed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The business, or the outbox, refuses it.
+    /// A business rule or the outbox rejected it.
     #[error("{0}")]
     Refused(Findings),
-    /// The outbox did not take the event.
+    /// The append failed.
     #[error("cannot append the event to the outbox")]
     Outbox(#[source] countersign::Error),
-    /// The database did not answer.
+    /// A query failed.
     #[error("a query on the business tables failed")]
     Database(#[from] sqlx::Error),
 }
@@ -65,20 +65,20 @@ macro_rules! with {
 }
 
 impl Business {
-    /// In a file that has an outbox.
+    /// Opens a SQLite file that has an outbox, and creates the business tables.
     ///
     /// # Errors
-    /// The driver's.
+    /// A database error.
     pub async fn in_file(file: &Path) -> Result<Self, sqlx::Error> {
         let pool = SqlitePool::connect_with(SqliteConnectOptions::new().filename(file)).await?;
         sqlx::raw_sql(TABLES).execute(&pool).await?;
         Ok(Self::Sqlite(pool))
     }
 
-    /// In a database that has an outbox.
+    /// Connects to a PostgreSQL database that has an outbox, and creates the business tables.
     ///
     /// # Errors
-    /// The driver's.
+    /// A database error.
     pub async fn on_server(url: &str) -> Result<Self, sqlx::Error> {
         let pool = PgPool::connect(url).await?;
         sqlx::raw_sql(TABLES).execute(&pool).await?;
@@ -142,16 +142,16 @@ impl Business {
     /// How many events the read model has counted.
     ///
     /// # Errors
-    /// The driver's.
+    /// A database error.
     pub async fn applied(&self) -> Result<i64, sqlx::Error> {
         let applied = "SELECT CAST(coalesce(sum(events), 0) AS BIGINT) FROM portfolio_activity";
         with!(self, pool => sqlx::query_scalar(applied).fetch_one(pool).await)
     }
 
-    /// The event of every command that was ever committed.
+    /// The event ids of all committed commands.
     ///
     /// # Errors
-    /// The driver's.
+    /// A database error.
     pub async fn committed(&self) -> Result<Vec<String>, sqlx::Error> {
         let committed = "SELECT event_id FROM portfolio_command";
         with!(self, pool => sqlx::query_scalar(committed).fetch_all(pool).await)
@@ -162,15 +162,15 @@ fn refused(rule: &str) -> Error {
     Error::Refused(Findings::from(rule.to_owned()))
 }
 
-/// The same effect for both databases: each event is counted where its aggregate's last one was.
+/// Defines the handler for one database. It counts an event if it directly follows its aggregate's previous one.
 macro_rules! effect {
     ($(#[$about:meta])* $name:ident $database:ty) => {
         $(#[$about])*
         pub fn $name() -> Handler<Transaction<'static, $database>> {
             Arc::new(|mut tx, event| {
                 Box::pin(async move {
-                    // What comes out of order is not counted, and so is missed at the end. Other databases' events may
-                    // lie in the same topic.
+                    // An out-of-order event is not counted, so the final total reveals it. The topic may also have the
+                    // events of other databases.
                     let count = "INSERT INTO portfolio_activity AS a (aggregate, events, version)
                         SELECT $1, 1, $2 WHERE EXISTS (SELECT 1 FROM portfolio_command WHERE event_id = $3)
                         ON CONFLICT (aggregate) DO UPDATE SET events = a.events + 1, version = excluded.version
@@ -188,10 +188,10 @@ macro_rules! effect {
     };
 }
 effect!(
-    /// The consumer's effect in a file.
+    /// The consumer's handler for SQLite.
     effect_in_file Sqlite
 );
 effect!(
-    /// The consumer's effect on a server.
+    /// The consumer's handler for PostgreSQL.
     effect_on_server Postgres
 );

@@ -1,7 +1,7 @@
-//! One line of the input as a command.
+//! Parses a line of input into a command.
 //!
-//! Invariant: what a command says satisfies the schema of its event. A refusal names everything that is wrong
-//! with a line by JSON pointer and bound, and quotes nothing.
+//! Invariant: a parsed command satisfies its event's schema. A rejection lists every error by JSON pointer and rule,
+//! and quotes no values.
 
 use crate::events::{PosterPublished, WorkLogCompleted, WorkLogReserved};
 use countersign::{Event, Outbox};
@@ -16,16 +16,16 @@ use time::format_description::well_known::Rfc3339;
 /// One command.
 #[derive(Debug)]
 pub struct Command {
-    /// The event's id: the line's own word, or made from the line, so that the same line is the same event.
+    /// The line's `eventId`, or else derived from its hash, so that a repeated line has the same id.
     pub(crate) event_id: String,
     /// The line's hash.
     pub(crate) line: String,
-    /// Says everything beside the payload.
+    /// Carries the event's metadata.
     pub(crate) outbox: Outbox,
     pub(crate) action: Action,
 }
 
-/// What happened, as the event that tells it.
+/// The event that a command appends.
 #[derive(Debug)]
 pub(crate) enum Action {
     Reserve(WorkLogReserved),
@@ -37,19 +37,19 @@ impl Command {
     /// Reads one line.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// All validation errors of the line.
     pub fn parse(line: &str) -> Result<Self, Findings> {
         let value = json::read(line.as_bytes(), json::MAXIMUM_DEPTH)
             .map_err(|error| Findings::from(format!("not strict JSON: {error}")))?;
         let Value::Object(mut members) = value else {
             return Err(Findings::from("the line must be a JSON object".to_owned()));
         };
-        let mut found = Vec::new();
+        let mut errors = Vec::new();
         let mut text = |name: &str, required: bool| match members.remove(name) {
             Some(Value::String(text)) => Some(text),
             None if !required => None,
             _ => {
-                found.push(format!("/{name}: must be a string"));
+                errors.push(format!("/{name}: must be a string"));
                 None
             }
         };
@@ -61,7 +61,7 @@ impl Command {
             let parsed = OffsetDateTime::parse(&at, &Rfc3339);
             parsed
                 .map_err(|_| {
-                    found.push(
+                    errors.push(
                         "/occurredAt: must be an RFC 3339 timestamp, \
                                 such as 2026-07-28T05:10:30.123Z"
                             .to_owned(),
@@ -78,7 +78,7 @@ impl Command {
                     .to_owned(),
             )),
         };
-        let action = action.map_err(|findings| found.extend(findings.0)).ok();
+        let action = action.map_err(|findings| errors.extend(findings.0)).ok();
 
         let hash = Sha256Digest::of(line.as_bytes()).to_hex();
         let event_id = event_id.unwrap_or_else(|| format!("line-{}", &hash[..32]));
@@ -96,18 +96,18 @@ impl Command {
             outbox = outbox.occurred_at(at);
         }
         match action {
-            Some(action) if found.is_empty() => Ok(Self {
+            Some(action) if errors.is_empty() => Ok(Self {
                 event_id,
                 line: hash,
                 outbox,
                 action,
             }),
-            _ => Err(Findings(found)),
+            _ => Err(Findings(errors)),
         }
     }
 }
 
-/// The payload of an event, held against its contract before it becomes one.
+/// Validates a payload against its contract, and deserializes it.
 fn event<E: Event + DeserializeOwned>(members: Map<String, Value>) -> Result<E, Findings> {
     let payload = Value::Object(members);
     E::contract().check(&payload)?;

@@ -52,7 +52,7 @@ macro_rules! files {
     };
 }
 
-/// The contracts of every event, as their files say.
+/// The events' contracts, from their embedded files.
 pub fn contracts() -> Vec<contracts::Contract> {
     let files = files!("portfolio.worklog.reserved.v1" "portfolio.worklog.completed.v1" "portfolio.poster.published.v1");
     let read = |(stem, terms, schema): (_, _, &str)| {
@@ -63,7 +63,7 @@ pub fn contracts() -> Vec<contracts::Contract> {
         .into()
 }
 
-/// All of them, as the feature's consumer takes them.
+/// A subscription to all of the contracts.
 pub fn subscription() -> contracts::Subscription {
     let mut subscription = contracts::Subscription::new(usize::MAX);
     for contract in contracts() {

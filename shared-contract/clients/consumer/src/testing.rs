@@ -32,7 +32,7 @@ use domain_core::inbox::Answer;
 /// A consumer's handlers and its real inbox, without Kafka.
 pub struct TestInbox(Parts);
 
-/// What happened to a delivered event.
+/// The outcome of delivering an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Delivery {

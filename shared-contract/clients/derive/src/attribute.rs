@@ -1,19 +1,18 @@
-//! What stands in `#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]`.
+//! Parses `#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]`.
 //!
-//! The command line includes this file too, so that both read the attribute alike.
+//! `countersign contracts add` includes this file too, so that it parses the attribute as the macro does.
 
 use syn::parse::{Parse, ParseStream};
 use syn::{Attribute, Ident, LitInt, LitStr, Token};
 
-/// The attribute, as it is written.
+/// The attribute's arguments.
 pub(crate) struct Declared {
-    /// The contract's name.
     pub(crate) contract: LitStr,
-    /// The version of its payload; 1 where nothing is said.
+    /// The payload version, which is 1 by default.
     pub(crate) version: i32,
     /// The destination.
     pub(crate) to: Option<LitStr>,
-    /// The kind of aggregate.
+    /// The aggregate type.
     pub(crate) aggregate: Option<LitStr>,
 }
 

@@ -25,7 +25,7 @@ use syn::{DeriveInput, LitStr};
 pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = syn::parse_macro_input!(input as DeriveInput);
     let source = input.ident.span().unwrap().file();
-    // The trait is there in any case, so that what is wrong is told once and not at every append.
+    // Implement the trait even after an error, so that the compiler reports it once instead of at every append.
     let body = body(&input, &source).unwrap_or_else(|error| {
         let error = error.into_compile_error();
         quote!(#error ::core::unreachable!())
@@ -42,47 +42,47 @@ pub fn event(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     implementation.into()
 }
 
-/// The contract, with its files compiled in.
+/// Generates the body of `Event::contract`, which embeds the contract's files.
 fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let declared = Declared::of(name, &input.attrs)?;
-    let wrong = |text: String| syn::Error::new(declared.contract.span(), text);
+    let contract_error = |text: String| syn::Error::new(declared.contract.span(), text);
     let stem = declared.stem();
-    let (schema, terms) = find(&stem).ok_or_else(|| {
-        wrong(format!(
+    let (schema, settings) = find(&stem).ok_or_else(|| {
+        contract_error(format!(
             "cannot find messaging/contracts/{stem}.schema.json and its .toml file; \
              generate both with\n \
              countersign contracts add {source} {name}"
         ))
     })?;
-    let text = std::fs::read_to_string(&terms)
-        .map_err(|error| wrong(format!("{}: {error}", terms.display())))?;
-    for (key, said) in [
+    let text = std::fs::read_to_string(&settings)
+        .map_err(|error| contract_error(format!("{}: {error}", settings.display())))?;
+    for (key, argument) in [
         ("destination", &declared.to),
         ("aggregate", &declared.aggregate),
     ] {
-        if let (Some(said), Some(stated)) = (said, value(&text, key))
-            && said.value() != stated
+        if let (Some(argument), Some(in_file)) = (argument, value(&text, key))
+            && argument.value() != in_file
         {
             let text = format!(
-                "does not match {stem}.toml, which has {key} = \"{stated}\"; make them the same"
+                "does not match {stem}.toml, which has {key} = \"{in_file}\"; make them the same"
             );
-            return Err(syn::Error::new(said.span(), text));
+            return Err(syn::Error::new(argument.span(), text));
         }
     }
 
     let (contract, version) = (&declared.contract, declared.version);
-    let (schema, terms) = (literal(&schema), literal(&terms));
+    let (schema, settings) = (literal(&schema), literal(&settings));
     Ok(quote! {
-        // Named here so that a change of the file compiles the type again.
-        const _: &str = include_str!(#terms);
+        // Including the file makes Cargo rebuild the crate when it changes.
+        const _: &str = include_str!(#settings);
         static CONTRACT: ::countersign::Contract =
             ::countersign::Contract::new(#contract, #version, include_str!(#schema));
         &CONTRACT
     })
 }
 
-/// Schema and contract file, in the crate's folder or the nearest one above it that has both.
+/// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent that has both.
 fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
     let crate_folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
     let folders = crate_folder
@@ -95,13 +95,13 @@ fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
                 folder.join(format!("{stem}.toml")),
             )
         })
-        .find(|(schema, terms)| schema.is_file() && terms.is_file())
+        .find(|(schema, settings)| schema.is_file() && settings.is_file())
 }
 
-/// The text of a key. `countersign contracts check` reads the file properly; here a contradiction is to
-/// be noticed, not a mistake of form.
-fn value<'t>(terms: &'t str, key: &str) -> Option<&'t str> {
-    terms.lines().find_map(|line| {
+/// Reads a `key = "value"` line without a TOML parser. That is enough to detect a conflict with the attribute;
+/// `countersign contracts check` validates the syntax.
+fn value<'t>(settings: &'t str, key: &str) -> Option<&'t str> {
+    settings.lines().find_map(|line| {
         let (name, value) = line.split_once('=')?;
         let value = value.trim().strip_prefix('"')?;
         (name.trim() == key).then(|| value.split('"').next())?
@@ -116,8 +116,8 @@ fn literal(path: &Path) -> LitStr {
 mod tests {
     use super::*;
 
-    /// What becomes of the attribute; the golden contracts lie two folders above this crate.
-    fn derived(attribute: TokenStream) -> String {
+    /// The macro's expansion or its error message. It uses the contracts in `shared-contract/messaging`.
+    fn expand(attribute: TokenStream) -> String {
         let input = syn::parse2(quote!(#attribute struct OrderPlaced;)).expect("a type");
         let expanded = body(&input, "src/events.rs");
         expanded.map_or_else(|error| error.to_string(), |tokens| tokens.to_string())
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_type_without_its_contract_does_not_compile() {
-        for (attribute, said) in [
+        for (attribute, expected) in [
             (quote!(), "add one such as #[event("),
             (quote!(#[event]), "expected attribute arguments"),
             (
@@ -149,12 +149,12 @@ mod tests {
                 "v1.toml, which has aggregate = \"order\"",
             ),
         ] {
-            let told = derived(attribute);
-            assert!(told.contains(said), "{said}: {told}");
+            let message = expand(attribute);
+            assert!(message.contains(expected), "{expected}: {message}");
         }
         let whole = quote!(#[event("shop.order.placed", version = 2, to = "shop-events", aggregate = "order",)]);
         for attribute in [whole, quote!(#[event("shop.order.placed")])] {
-            assert!(derived(attribute).contains("Contract :: new"));
+            assert!(expand(attribute).contains("Contract :: new"));
         }
     }
 }

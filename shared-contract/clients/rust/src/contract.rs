@@ -1,4 +1,4 @@
-//! What the derive compiles in: a contract with its schema.
+//! A contract and its schema, as `#[derive(Event)]` embeds them.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -62,7 +62,7 @@ impl Contract {
     /// Lists each invalid field and the rule that it breaks.
     pub fn payload(&self, event: &impl Serialize) -> Result<(String, &str), Findings> {
         let schema = self.schema()?;
-        // The serializer's own error may quote what it could not write.
+        // The serializer's error is dropped, because it may quote payload values.
         let payload = serde_json::to_string(event).map_err(|_| {
             let hint =
                 "check for a map with non-string keys or a failing `serialize_with` function";

@@ -51,7 +51,7 @@ impl Error {
     }
 
     /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later statements commit by themselves.
-    pub(crate) fn unless_open(is_open: bool) -> Result<(), Self> {
+    pub(crate) fn require_open(is_open: bool) -> Result<(), Self> {
         let ended = "the transaction was rolled back, as happens when a nested `begin()` is cancelled; repeat it from its start";
         is_open
             .then_some(())

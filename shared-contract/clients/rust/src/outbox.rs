@@ -1,4 +1,4 @@
-//! The outbox as a writer sees it.
+//! The API for appending events, independent of the database.
 
 use crate::{Contract, Error, Event};
 use shared_contract::findings::Findings;
@@ -96,7 +96,7 @@ impl Outbox {
 
     /// Appends events in order and returns their ids. On PostgreSQL it takes one round trip.
     ///
-    /// It stores and rejects what [`Outbox::append`] would. Each event has the metadata of the outbox that created it.
+    /// It validates and stores each event as [`Outbox::append`] does, with the metadata of the outbox that created it.
     ///
     /// # Errors
     /// [`Error`]; the transaction cannot commit then. The first finding of [`Error::Refused`] has the event's index.
@@ -180,9 +180,9 @@ impl Outbox {
         self.with(|outbox| outbox.tenant_id = Some(id.to_string()))
     }
 
-    fn with(&self, say: impl FnOnce(&mut Self)) -> Self {
+    fn with(&self, set: impl FnOnce(&mut Self)) -> Self {
         let mut outbox = self.clone();
-        say(&mut outbox);
+        set(&mut outbox);
         outbox
     }
 }
@@ -245,7 +245,7 @@ impl From<Option<i64>> for Sequence {
     }
 }
 
-/// A number beyond 64 bits of sign becomes the greatest one, which the outbox refuses.
+/// A number that overflows `i64` becomes `i64::MAX`, which the outbox rejects.
 macro_rules! sequence_from {
     ($($integer:ty)*) => {$(
         impl From<$integer> for Sequence {

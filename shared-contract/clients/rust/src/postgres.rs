@@ -1,4 +1,4 @@
-//! PostgreSQL: the database function `countersign.append` does the work.
+//! Appends on PostgreSQL, by calling the SQL function `countersign.append`.
 
 use crate::statement::{REFUSE, arguments, epoch_micros, trace_header};
 use crate::{Append, Error, Writer};
@@ -18,7 +18,7 @@ const APPEND_MANY: &str = "SELECT countersign.append_many(coalesce(json_agg(even
          'occurred_at', timestamptz 'epoch' + ($2::bigint[])[place] * interval '1 microsecond') ORDER BY place), '[]')) \
      FROM jsonb_array_elements($1::text::jsonb) WITH ORDINALITY AS batch (event, place)";
 
-/// What a writer holds: a transaction, a connection of a pool, or one of its own.
+/// A transaction, a pooled connection or a plain connection.
 pub(crate) trait Handle {
     /// Fails if the caller would wrongly expect a statement to commit together with the earlier ones.
     fn connection(&mut self) -> Result<&mut PgConnection, Error>;
@@ -38,7 +38,7 @@ impl Handle for PoolConnection<Postgres> {
 
 impl Handle for sqlx::Transaction<'_, Postgres> {
     fn connection(&mut self) -> Result<&mut PgConnection, Error> {
-        Error::unless_open(self.is_in_transaction())?;
+        Error::require_open(self.is_in_transaction())?;
         Ok(self)
     }
 }
@@ -136,20 +136,20 @@ async fn warn_in_autocommit(
     Ok(())
 }
 
-/// The function's only answer is an error, which leaves the transaction nothing but to roll back. Where it
-/// cannot be asked the connection is gone, and the transaction with it.
+/// Aborts the transaction by calling a function that always raises an error. If the call does not reach the server, the
+/// connection is lost and the transaction cannot commit either.
 async fn refuse(connection: &mut PgConnection, reason: &str) {
     let query = sqlx::query(REFUSE).bind(reason);
     let _refused = query.execute(connection).await;
 }
 
 pub(crate) fn refusal(error: sqlx::Error) -> Error {
-    let answer = error
+    let server_error = error
         .as_database_error()
         .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
-    match answer.map(|answer| (answer.code(), answer)) {
-        Some(("CS001", answer)) => {
-            let findings = answer.detail().unwrap_or(answer.message());
+    match server_error.map(|server_error| (server_error.code(), server_error)) {
+        Some(("CS001", server_error)) => {
+            let findings = server_error.detail().unwrap_or(server_error.message());
             Error::Refused(Findings(findings.lines().map(str::to_owned).collect()))
         }
         Some(("CS002", _)) => Error::Frozen,

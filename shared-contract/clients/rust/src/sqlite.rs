@@ -1,9 +1,9 @@
-//! SQLite: what the database function does elsewhere is done here, in the caller's transaction.
+//! Appends on SQLite. This is the counterpart of PostgreSQL's `countersign.append`, run in the caller's transaction.
 //!
-//! Invariant: an append either stands or leaves a row that keeps its transaction from committing. That row
-//! needs `PRAGMA foreign_keys`, which `sqlx` turns on; without it every append is refused.
+//! Invariant: an append either succeeds or leaves a guard row, whose foreign key violation keeps the transaction from
+//! committing. That needs `PRAGMA foreign_keys`, which `sqlx` enables; without it every append is rejected.
 //!
-//! A transaction that reads before it writes begins with `BEGIN IMMEDIATE`, as always on SQLite.
+//! A transaction that reads before it writes should begin with `BEGIN IMMEDIATE`.
 
 use crate::{Append, Error, Writer};
 use domain_core::envelope::Envelope;
@@ -19,8 +19,8 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Draws the event's position. From this first write on nobody else writes, so the gate stands as it is read.
-const ENTER: &str = "UPDATE outbox_gate SET position = position + 1 \
+/// Allocates the event's position and reads the gate, which cannot change while this transaction holds the write lock.
+const ALLOCATE_POSITION: &str = "UPDATE outbox_gate SET position = position + 1 \
      RETURNING position, admission = 'FROZEN' AS frozen, authority = 'POLLING_V2' AS ours, \
                strftime('%Y-%m-%dT%H:%M:%fZ', coalesce($1 / 1000.0, unixepoch('subsec')), 'unixepoch') AS occurred_at";
 const CONTRACT: &str = "SELECT c.destination, c.aggregate_type, c.schema_sha256, c.schema, d.maximum_envelope_bytes, d.tenants, foreign_keys \
@@ -36,28 +36,29 @@ const YEARS: std::ops::RangeInclusive<i64> = -62_135_596_800_000..=253_402_300_7
 
 impl Writer for sqlx::Transaction<'_, Sqlite> {
     async fn append(&mut self, event: &Append<'_>) -> Result<(), Error> {
-        Error::unless_open(sqlx::Connection::is_in_transaction(&**self))?;
-        // The row is there until the event is, or whoever drops this half-way could commit without it.
-        let refusal = refuse(self).await?;
+        Error::require_open(sqlx::Connection::is_in_transaction(&**self))?;
+        // The guard row stays until the event is stored, so a caller that cancels this future cannot commit without it.
+        let guard = refuse(self).await?;
         append(self, event).await?;
-        let appended = sqlx::query("DELETE FROM outbox_refusal WHERE rowid = $1").bind(refusal);
+        let appended = sqlx::query("DELETE FROM outbox_refusal WHERE rowid = $1").bind(guard);
         appended.execute(&mut **self).await?;
         Ok(())
     }
 
     async fn refuse(&mut self, _reason: &str) {
-        // What cannot write this cannot write anything else.
+        // If this insert fails, the transaction cannot write anything else either.
         let _ = refuse(self).await;
     }
 }
 
-/// Keeps a transaction from committing; returns the row that does it.
+/// Inserts the guard row that keeps the transaction from committing, and returns its rowid.
 async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
     loop {
         let refuse = "INSERT INTO outbox_refusal DEFAULT VALUES RETURNING rowid";
         let refused = sqlx::query_scalar(refuse).fetch_one(&mut *connection).await;
         match &refused {
-            // While another transaction writes, this one cannot; it must not get the chance later without the row.
+            // Retry on SQLITE_BUSY. Otherwise the transaction could get the write lock later, and commit without the
+            // guard.
             Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("5") => {}
             _ => return refused,
         }
@@ -66,7 +67,7 @@ async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
 
 async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result<(), Error> {
     let occurred_at = event.occurred_at.map(epoch_millis);
-    let gate = sqlx::query(ENTER)
+    let gate = sqlx::query(ALLOCATE_POSITION)
         .bind(occurred_at)
         .fetch_one(&mut *connection)
         .await?;
@@ -74,13 +75,13 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         return Err(Error::Frozen);
     }
     let (id, version) = (event.contract.id(), event.contract.version());
-    let known = sqlx::query(CONTRACT)
+    let published = sqlx::query(CONTRACT)
         .bind(id)
         .bind(version)
         .fetch_one(&mut *connection)
         .await?;
-    let mut findings = findings(event, occurred_at, &known)?;
-    let Some(destination) = known.try_get::<Option<&str>, _>("destination")? else {
+    let mut findings = findings(event, occurred_at, &published)?;
+    let Some(destination) = published.try_get::<Option<&str>, _>("destination")? else {
         let other = "SELECT 1 FROM outbox_contract WHERE contract_id = $1";
         let other = sqlx::query(other)
             .bind(id)
@@ -98,7 +99,10 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         return Err(Error::Refused(Findings(findings)));
     }
 
-    let (position, aggregate_type) = (gate.try_get("position")?, known.try_get("aggregate_type")?);
+    let (position, aggregate_type) = (
+        gate.try_get("position")?,
+        published.try_get("aggregate_type")?,
+    );
     let envelope = Envelope {
         event_id: event.event_id,
         contract_id: id,
@@ -119,7 +123,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     let document = envelope.write().into_bytes();
     let (bytes, maximum) = (
         document.len(),
-        known.try_get::<u32, _>("maximum_envelope_bytes")?,
+        published.try_get::<u32, _>("maximum_envelope_bytes")?,
     );
     if bytes > maximum as usize {
         let finding = format!(
@@ -132,7 +136,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         .bind(position)
         .bind(envelope.sequence)
         .bind(event.index)
-        // Another authority publishes what has no lane.
+        // An event has no lane unless the relay is the publication authority.
         .bind(gate.try_get::<bool, _>("ours")?.then_some(0))
         .bind(version)
         .bind(event.schema_sha256.is_some())
@@ -147,68 +151,69 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     Ok(())
 }
 
-/// Everything that is wrong, by the names that the database function gives its arguments.
+/// All validation errors, each under the name of the corresponding argument of `countersign.append`.
 fn findings(
     event: &Append<'_>,
     occurred_at: Option<i64>,
-    known: &SqliteRow,
+    published: &SqliteRow,
 ) -> Result<Vec<String>, sqlx::Error> {
     let (correlation, causation) = (event.correlation_id, event.causation_id);
     let identities = [
-        wrong("aggregate_id", AggregateId::parse(event.aggregate_id)),
-        wrong("event_id", EventId::parse(event.event_id)),
-        wrong(
+        field_error("aggregate_id", AggregateId::parse(event.aggregate_id)),
+        field_error("event_id", EventId::parse(event.event_id)),
+        field_error(
             "correlation_id",
             correlation.map(CorrelationId::parse).transpose(),
         ),
-        wrong(
+        field_error(
             "causation_id",
             causation.map(CausationId::parse).transpose(),
         ),
-        wrong(
+        field_error(
             "tenant_id",
             event.tenant_id.map(TenantId::parse).transpose(),
         ),
-        wrong(
+        field_error(
             "sequence",
             event.sequence.map(AggregateSequence::new).transpose(),
         ),
-        wrong("event_index", EventIndex::new(event.index.into())),
+        field_error("event_index", EventIndex::new(event.index.into())),
     ];
     let payload = json::read(event.payload.as_bytes(), usize::MAX);
-    let schema: Option<&str> = known.try_get("schema_sha256")?;
-    let vouched = event.schema_sha256.filter(|_| schema.is_some());
+    let schema: Option<&str> = published.try_get("schema_sha256")?;
+    let validated_hash = event.schema_sha256.filter(|_| schema.is_some());
     let same_json = || {
         // Hashing the published text is needed only if the compiled one was reformatted.
-        let own = event
+        let compiled = event
             .contract
             .schema()
             .ok()
-            .filter(|own| Some(own.sha256()) == schema);
-        Ok::<_, sqlx::Error>(match own {
-            Some(own) => Some(own.json_sha256()) == vouched,
+            .filter(|compiled| Some(compiled.sha256()) == schema);
+        Ok::<_, sqlx::Error>(match compiled {
+            Some(compiled) => Some(compiled.json_sha256()) == validated_hash,
             None => {
-                shared_contract::schema::identity(known.try_get("schema")?).as_deref() == vouched
+                shared_contract::schema::identity(published.try_get("schema")?).as_deref()
+                    == validated_hash
             }
         })
     };
     let rules = [
-        (known.try_get("foreign_keys")?, CONNECTION),
+        (published.try_get("foreign_keys")?, CONNECTION),
         (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD),
         (
             occurred_at.is_none_or(|at| YEARS.contains(&at)),
             OCCURRED_AT,
         ),
         (
-            vouched.is_none() || vouched == schema || same_json()?,
+            validated_hash.is_none() || validated_hash == schema || same_json()?,
             SCHEMA,
         ),
     ];
-    let tenants: Option<&str> = known.try_get("tenants")?;
+    let tenants: Option<&str> = published.try_get("tenants")?;
     let tenants = tenants.and_then(TenantMode::from_name);
     let tenant = tenants.and_then(|mode| mode.refusal(event.tenant_id.is_some()));
     let tenant = tenant.map(|why| format!("tenant_id: {why}"));
-    let broken = rules.into_iter().filter(|(fine, _)| !fine);
+    let broken = rules.into_iter().filter(|(is_met, _)| !is_met);
     let broken = broken.map(|(_, rule)| rule.to_owned());
     Ok(identities
         .into_iter()
@@ -224,11 +229,11 @@ const PAYLOAD: &str = "payload: must be a well-formed JSON object without duplic
 const OCCURRED_AT: &str = "occurred_at: the year must be between 1 and 9999";
 const SCHEMA: &str = "schema_sha256: does not match the published schema";
 
-fn wrong<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<String> {
+fn field_error<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<String> {
     parsed.err().map(|error| format!("{field}: {error}"))
 }
 
-/// Finer parts are cut towards the past; what 64 bits cannot hold becomes a year that is refused.
+/// Rounds down. A time that overflows becomes one that the outbox rejects.
 fn epoch_millis(instant: SystemTime) -> i64 {
     match instant.duration_since(UNIX_EPOCH) {
         Ok(after) => i64::try_from(after.as_millis()).unwrap_or(i64::MAX),

@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::Instrument as _;
 
-/// What an [effect check](crate::Actor::check_effect) has established.
+/// The result of an [effect check](crate::Actor::check_effect).
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Effect<Output = serde_json::Value> {

@@ -1,6 +1,6 @@
 //! Composition root of countersign: one profile becomes one running relay.
 //!
-//! Invariant: only this crate knows adapters; no policy lives here, only wiring, loops and words.
+//! Invariant: this crate chooses the adapters. It holds no policy, only wiring, loops and messages.
 #![forbid(unsafe_code)]
 
 mod brokers;

@@ -1,17 +1,17 @@
-//! Time, given from outside.
+//! The clock and timer ports, which let tests control time.
 
 use domain_core::instant::MonotonicInstant;
 use std::time::Duration;
 
 /// The process's monotonic clock.
 pub trait Clock: Send + Sync {
-    /// Now.
+    /// The current time.
     fn now(&self) -> MonotonicInstant;
 }
 
-/// Waits.
+/// An async timer that is independent of the runtime.
 #[async_trait::async_trait]
 pub trait Timer: Send + Sync {
-    /// Returns after this long.
+    /// Completes after `duration`.
     async fn sleep(&self, duration: Duration);
 }

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_export_holds_the_shorter() {
+    fn a_later_export_extends_an_earlier_one() {
         let rows = chain(&["a", "b", "c"]);
         assert_eq!(verify(&rows[..2], &rows), Ok(3));
         assert_eq!(verify(&[], &rows), Ok(3));
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_changed_is_found() {
+    fn detects_tampering() {
         let rows = chain(&["a", "b", "c"]);
         let mut missing = rows.clone();
         missing.remove(1);

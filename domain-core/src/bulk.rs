@@ -37,7 +37,7 @@ named!(
 );
 
 impl BulkState {
-    /// The state after a step; `None` where there is no such step.
+    /// The state after a step, or `None` if the step is not allowed.
     pub fn after(self, step: BulkStep) -> Option<Self> {
         match (self, step) {
             (Self::Previewed, BulkStep::Approve) => Some(Self::Previewed),
@@ -68,17 +68,17 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// The size of the next batch, up to `most`.
-    pub fn part(&self, most: u32) -> u64 {
-        let mut most = u64::from(most);
+    /// The size of the next batch, up to `limit`.
+    pub fn part(&self, limit: u32) -> u64 {
+        let mut limit = u64::from(limit);
         if self.canary > 0 {
-            most = most.min(self.canary);
+            limit = limit.min(self.canary);
         }
         if self.rate > 0 {
             let idle = u64::try_from(self.idle.min(SAVED_UP).as_millis()).unwrap_or(u64::MAX);
-            most = most.min(self.rate.saturating_mul(idle) / 1_000);
+            limit = limit.min(self.rate.saturating_mul(idle) / 1_000);
         }
-        most
+        limit
     }
 
     /// The state after a batch that asked for `part` events and processed `done`. A short batch is the last.
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_step_there_is() {
+    fn allows_exactly_these_steps() {
         let steps: Vec<_> = BulkState::ALL
             .iter()
             .flat_map(|from| BulkStep::ALL.iter().map(move |step| (*from, *step)))
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pace_has_a_rate_and_a_first_stop() {
+    fn paces_by_rate_and_pauses_after_the_canary() {
         let pace = |canary, rate, millis| Pace {
             canary,
             rate,
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(pace(0, 0, 0).part(500), 500);
         assert_eq!(pace(3, 0, 0).part(500), 3);
         assert_eq!(pace(0, 10, 650).part(500), 6);
-        assert_eq!(pace(0, 10, 60_000).part(500), 20, "it makes up for little");
+        assert_eq!(pace(0, 10, 60_000).part(500), 20, "the burst is capped");
         assert_eq!(pace(3, 0, 0).after(3, 3), BulkState::Paused);
         assert_eq!(pace(3, 0, 0).after(2, 2), BulkState::Running);
         assert_eq!(pace(3, 0, 0).after(3, 2), BulkState::Done);

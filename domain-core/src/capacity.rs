@@ -69,7 +69,7 @@ pub fn breaches(
         ),
     ]
     .into_iter()
-    .filter_map(|(passed, breach)| passed.then_some(breach))
+    .filter_map(|(exceeded, breach)| exceeded.then_some(breach))
     .collect()
 }
 
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_is_inclusive_and_named_when_passed() {
+    fn limits_are_inclusive_and_each_breach_is_named() {
         let within = sample(100, 100, Some(40), 1_000);
         assert_eq!(breaches(&QUOTA, &within, Some(&sample(90, 0, None, 0))), []);
         let beyond = sample(100, 101, Some(39), 1_001);

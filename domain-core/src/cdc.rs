@@ -14,7 +14,7 @@ pub struct Lsn(pub u64);
 pub struct InvalidLsn;
 
 named!(
-    /// What a connector is for.
+    /// The purpose of a connector.
     ConnectorRole {
         /// Publishes to the destinations' topics.
         Production = "production",

@@ -3,7 +3,7 @@
 use crate::failure::named;
 
 named!(
-    /// What a consumer did with an event.
+    /// An event's outcome at a consumer.
     Consumption {
         /// Its effect is committed, or its webhook accepted it.
         Applied = "APPLIED",

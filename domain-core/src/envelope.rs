@@ -9,7 +9,7 @@ use std::borrow::Cow;
 /// An envelope's fields. Strings are borrowed verbatim, except for the aggregate id, which may need JSON escapes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope<'a> {
-    /// The event's identity.
+    /// The event id.
     pub event_id: &'a str,
     /// The contract's name.
     pub contract_id: &'a str,
@@ -17,21 +17,21 @@ pub struct Envelope<'a> {
     pub payload_version: u32,
     /// The logical destination.
     pub destination: &'a str,
-    /// The kind of aggregate.
+    /// The aggregate type.
     pub aggregate_type: &'a str,
     /// The aggregate's id.
     pub aggregate_id: Cow<'a, str>,
     /// The aggregate's version.
     pub sequence: i64,
-    /// The event's place within that version.
+    /// The event's number among those that share its sequence.
     pub index: i32,
     /// When it happened: UTC with milliseconds, `2026-07-28T05:10:30.123Z`.
     pub occurred_at: &'a str,
     /// Groups the events of one workflow.
     pub correlation_id: &'a str,
-    /// What caused the event.
+    /// The id of the command or event that caused this event.
     pub causation_id: Option<&'a str>,
-    /// The tenant, where the deployment has tenants.
+    /// The tenant, in a multi-tenant deployment.
     pub tenant_id: Option<&'a str>,
     /// The payload, exactly as its writer serialized it.
     pub payload: &'a str,
@@ -88,7 +88,7 @@ impl<'a> Envelope<'a> {
         Some((contract, version))
     }
 
-    /// Reads a document back.
+    /// Parses a document that [`Self::write`] produced.
     ///
     /// # Errors
     /// [`LayoutError`] with the first byte that differs from the layout.
@@ -139,7 +139,7 @@ impl<'a> Envelope<'a> {
 /// The contract id and version lie within this many bytes of the start.
 const HEAD_BYTES: usize = 1_024;
 
-/// The identity grammar leaves two characters that JSON escapes.
+/// Escapes quotes and backslashes, the only characters of an aggregate id that need it.
 fn escaped(text: &str) -> Cow<'_, str> {
     if text.contains(['"', '\\']) {
         Cow::Owned(text.replace('\\', r"\\").replace('"', r#"\""#))
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn round_trips() {
         let mut envelope = sample();
         let document = envelope.write();
         assert_eq!(Envelope::read(&document), Ok(envelope.clone()));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn another_layout_is_refused_where_it_differs() {
+    fn rejects_another_layout_at_its_first_difference() {
         let document = sample().write();
         let spaced = document.replacen(":1,", ": 1,", 1);
         assert_eq!(Envelope::read(&spaced), Err(LayoutError(0)));
@@ -286,7 +286,7 @@ mod tests {
         );
         for cut in 0..document.len() {
             if let Some(head) = document.get(..cut) {
-                // A cut inside the payload leaves a shorter payload; the hash tells.
+                // Truncation inside the payload can still parse. The envelope's hash detects it.
                 let inside = cut > document.find("payload\":").expect("there") + 10;
                 assert!(inside || Envelope::read(head).is_err(), "cut at {cut}");
             }

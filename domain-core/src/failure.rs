@@ -31,7 +31,7 @@ macro_rules! named {
                 }
             }
 
-            /// The value of a stable name, if it is one.
+            /// Parses a stable name.
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|value| value.as_str() == name)
             }

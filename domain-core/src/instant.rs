@@ -67,8 +67,8 @@ impl OccurredAt {
         self.nanos
     }
 
-    /// Milliseconds since 1970-01-01T00:00:00Z; finer parts are cut, towards the past. Saturates
-    /// for instants some 292 million years away, which no envelope can hold.
+    /// Milliseconds since 1970-01-01T00:00:00Z, rounded down. Saturates at about 292 million years, which no envelope
+    /// can hold.
     pub fn epoch_millis(self) -> i64 {
         self.seconds
             .saturating_mul(1000)
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn milliseconds_are_cut_towards_the_past() {
+    fn milliseconds_round_down() {
         let millis = |seconds, nanos| {
             OccurredAt::new(seconds, nanos)
                 .expect("in range")

@@ -16,7 +16,7 @@ pub struct TailCursor {
     pub writers: Vec<String>,
 }
 
-/// What a store found in a cursor's gaps and after its end.
+/// The result of polling a cursor's gaps and the positions after its end.
 #[derive(Debug, Clone, Default)]
 pub struct Poll {
     /// Whether the cursor's writers had all ended before the read.

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_step_there_is() {
+    fn allows_exactly_these_dispositions() {
         let steps: Vec<_> = State::ALL
             .iter()
             .flat_map(|from| Disposition::ALL.iter().map(move |act| (*from, *act)))
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_both_ways() {
+    fn names_round_trip() {
         for state in State::ALL {
             assert_eq!(State::from_name(state.as_str()), Some(*state));
         }

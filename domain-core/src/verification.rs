@@ -84,7 +84,7 @@ pub struct UnmatchedEvent {
     pub tombstone_timestamp: Option<i64>,
 }
 
-/// What a complete read of a topic has shown.
+/// The result of a complete read of a topic.
 #[derive(Debug, Clone, Copy)]
 pub struct TopicRead<'a> {
     /// The topic's name.
@@ -97,7 +97,7 @@ pub struct TopicRead<'a> {
     pub now: i64,
 }
 
-/// A cleanup setting that a topic has had, which goes on explaining the deletions of its time.
+/// A former cleanup setting of a topic, which still explains the deletions made while it applied.
 #[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct CleanupRule {

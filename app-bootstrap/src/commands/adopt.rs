@@ -51,7 +51,7 @@ enum Action {
     Repair(AdoptRepair),
 }
 
-/// What the commands other than `plan` work with.
+/// The dependencies of every subcommand but `plan`.
 struct Adoption {
     profile: Profile,
     store: Arc<PostgresStore>,

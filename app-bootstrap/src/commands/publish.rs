@@ -73,7 +73,7 @@ pub(crate) async fn publish(
     Ok(bindings.collect())
 }
 
-/// A rollout publishes too, so this step may be nobody's intention.
+/// A rollout publishes too, so partitions can be added without an operator intending it.
 fn report_added_partitions(before: &[Destination], after: &[Destination]) {
     for new in after {
         let is_same = |old: &&Destination| old.name == new.name && old.topic == new.topic;

@@ -206,7 +206,7 @@ impl Profile {
         Ok(())
     }
 
-    /// How operators are told which deployment this is. Staging needs a production profile too, so that has no default name.
+    /// The deployment's name as operators see it. Staging needs a production profile too, so that has no default name.
     pub(crate) fn installation(&self) -> Installation {
         let default = (self.environment == Environment::Development).then_some("development");
         let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);

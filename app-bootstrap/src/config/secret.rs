@@ -1,4 +1,4 @@
-//! Where secrets are kept; a profile names the place.
+//! References to secrets in files and environment variables.
 //!
 //! Invariant: neither an error nor `Debug` nor `Display` shows a secret.
 
@@ -8,10 +8,10 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// Bytes that a secret may have; bundles of certificates are the largest.
+/// The size limit of a secret. CA bundles are the largest.
 const MAXIMUM_BYTES: usize = SECRET.bytes();
 
-/// A place that holds a secret.
+/// The source of a secret.
 #[derive(Debug, Clone)]
 pub enum Secret {
     /// `secret://file/PATH`: the file's text without its last line break.
@@ -22,7 +22,7 @@ pub enum Secret {
     Literal(SecretString),
 }
 
-/// Why a secret cannot be had.
+/// Why a secret cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The file cannot be read.
@@ -30,13 +30,13 @@ pub enum SecretError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         kind: ErrorKind,
     },
-    /// The variable is not set, or is no text.
+    /// The variable is not set, or is not UTF-8.
     #[error("the environment variable {0} is not set{hint}", hint = variable_hint(.0))]
     NotSet(String),
-    /// There is no text, or too much.
+    /// The secret is empty or too large.
     #[error("the secret {0} is empty or larger than {MAXIMUM_BYTES} bytes")]
     NoText(String),
 }
@@ -64,10 +64,10 @@ impl Secret {
     pub(super) const ALLOWED: &str =
         "\"secret://file/PATH\" or \"secret://env/NAME\" (in development, also a literal string)";
 
-    /// Reads a reference, or takes the text itself.
+    /// Parses a `secret://` reference. Any other text is a literal secret.
     ///
     /// # Errors
-    /// What is allowed instead.
+    /// The text is blank or a malformed reference. The message lists the accepted forms.
     pub fn parse(text: &str) -> Result<Self, String> {
         let Some(reference) = text.strip_prefix("secret://") else {
             let empty = text.trim().is_empty();
@@ -87,7 +87,7 @@ impl Secret {
         }
     }
 
-    /// Reads the secret as it is now.
+    /// Reads the secret's current value.
     ///
     /// # Errors
     /// [`SecretError`].

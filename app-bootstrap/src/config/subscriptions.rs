@@ -1,4 +1,4 @@
-//! What each subscription reads: one of the profile's destinations, or another service's topic.
+//! The source of each subscription: one of the profile's destinations, or another service's topic.
 
 use super::values::{Validation, Values, narrow};
 use super::{Profile, Subscription, jetstream, keys};

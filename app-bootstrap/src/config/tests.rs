@@ -3,7 +3,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The whole profile of a production service.
-const DOZEN: &str = r#"
+const PRODUCTION_PROFILE: &str = r#"
 environment = "production"
 database = "secret://file/etc/orders/postgres.url"
 contracts = "messaging/contracts"
@@ -22,7 +22,7 @@ fn read(text: &str) -> Result<Profile, Vec<Problem>> {
     parse(text, Path::new("/etc/orders/countersign.toml"))
 }
 
-fn wrong(text: &str) -> Vec<(Option<usize>, String, String)> {
+fn rejections(text: &str) -> Vec<(Option<usize>, String, String)> {
     let problems = read(text).expect_err(text).into_iter();
     problems
         .map(|problem| (problem.line, problem.key, problem.what))
@@ -31,7 +31,7 @@ fn wrong(text: &str) -> Vec<(Option<usize>, String, String)> {
 
 #[test]
 fn a_dozen_lines_are_a_profile() {
-    let profile = read(DOZEN).unwrap();
+    let profile = read(PRODUCTION_PROFILE).unwrap();
     assert_eq!(profile.environment, Environment::Production);
     assert!(profile.active);
     assert_eq!(
@@ -41,7 +41,7 @@ fn a_dozen_lines_are_a_profile() {
     assert_eq!(profile.destinations[0].minimum_in_sync_replicas, 2);
     assert_eq!(profile.relay.lease, Duration::from_secs(5));
     assert_eq!(profile.backlog.store_bytes, u64::MAX);
-    let development = DOZEN.replace("production", "development");
+    let development = PRODUCTION_PROFILE.replace("production", "development");
     assert_eq!(
         read(&development).unwrap().destinations[0].minimum_in_sync_replicas,
         1
@@ -50,7 +50,7 @@ fn a_dozen_lines_are_a_profile() {
 
 #[test]
 fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
-    let profile = read(DOZEN).unwrap();
+    let profile = read(PRODUCTION_PROFILE).unwrap();
     let text = profile.as_text();
     let lines: Vec<_> = text
         .lines()
@@ -64,7 +64,7 @@ fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
     ] {
         assert!(lines.iter().any(|shown| shown == line), "{line}\n{text}");
     }
-    // What is shown says the same again.
+    // The printed profile parses to the same values.
     let values = |profile: &Profile| {
         profile
             .settings
@@ -95,7 +95,7 @@ topic = "shop events"
 [retention]
 keep = 30
 "#;
-    let wrong = wrong(text);
+    let rejections = rejections(text);
     for (line, key, what) in [
         (Some(2), "database", "literal secrets are not allowed"),
         (
@@ -115,13 +115,13 @@ keep = 30
         (None, "destinations.b.topic", "missing"),
         (Some(13), "retention.period", "must be a duration"),
     ] {
-        let found = wrong
+        let found = rejections
             .iter()
             .any(|found| found.0 == line && found.1 == key && found.2.contains(what));
-        assert!(found, "{line:?} {key} {what}\n{wrong:#?}");
+        assert!(found, "{line:?} {key} {what}\n{rejections:#?}");
     }
-    assert_eq!(wrong.len(), 9, "{wrong:#?}");
-    assert!(!format!("{wrong:?}").contains("hunter2"));
+    assert_eq!(rejections.len(), 9, "{rejections:#?}");
+    assert!(!format!("{rejections:?}").contains("hunter2"));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn renamed_keys_are_read_under_either_name() {
     ] {
         let keys =
             format!("[relay]\n{batch} = 7\n{poll} = \"9ms\"\n[retention]\n{period} = \"2h\"");
-        let profile = read(&format!("{DOZEN}{keys}")).unwrap();
+        let profile = read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap();
         assert_eq!(profile.relay.window_records, 7);
         assert_eq!(profile.relay.look_every, Duration::from_millis(9));
         assert_eq!(profile.keep, Duration::from_hours(2));
@@ -178,7 +178,7 @@ fn errors_about_renamed_keys_name_both_spellings() {
             "retention.period: must be a duration from \"1m\" to \"3650d\" (set here under its former name retention.keep)",
         ),
     ] {
-        let problems = read(&format!("{DOZEN}[retention]\n{keys}")).unwrap_err();
+        let problems = read(&format!("{PRODUCTION_PROFILE}[retention]\n{keys}")).unwrap_err();
         let problems: Vec<_> = problems.iter().map(ToString::to_string).collect();
         assert_eq!(problems, [expected]);
     }
@@ -186,12 +186,12 @@ fn errors_about_renamed_keys_name_both_spellings() {
 
 #[test]
 fn points_out_a_non_breaking_space() {
-    let wrong = wrong(&DOZEN.replace("topic =", "topic\u{a0}="));
+    let rejections = rejections(&PRODUCTION_PROFILE.replace("topic =", "topic\u{a0}="));
     assert!(
-        wrong
+        rejections
             .iter()
             .any(|(_, _, what)| what.contains("non-breaking space")),
-        "{wrong:#?}"
+        "{rejections:#?}"
     );
 }
 
@@ -205,17 +205,17 @@ fn reports_the_line_of_invalid_utf8() {
 
 #[test]
 fn accepts_a_byte_order_mark_and_crlf() {
-    let windows = format!("\u{feff}{}", DOZEN.replace('\n', "\r\n"));
+    let windows = format!("\u{feff}{}", PRODUCTION_PROFILE.replace('\n', "\r\n"));
     assert_eq!(
         read(&windows).unwrap().as_text(),
-        read(DOZEN).unwrap().as_text()
+        read(PRODUCTION_PROFILE).unwrap().as_text()
     );
 }
 
 #[test]
 fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
     let keys = |text: &str| {
-        wrong(text)
+        rejections(text)
             .into_iter()
             .map(|(_, key, _)| key)
             .collect::<Vec<_>>()
@@ -224,7 +224,7 @@ fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
         keys(""),
         ["environment", "database", "kafka.brokers", "destinations"]
     );
-    let broken = wrong(
+    let broken = rejections(
         "environment = production\nkafka = 3\n[destinations.a]\ntopic = \"a\"\ntopic = \"b\"",
     );
     assert!(
@@ -245,7 +245,7 @@ fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
             .any(|(line, key, _)| *line == Some(2) && key == "kafka"),
         "{broken:#?}"
     );
-    let shared = format!("{DOZEN}[destinations.other]\ntopic = \"shop.events\"");
+    let shared = format!("{PRODUCTION_PROFILE}[destinations.other]\ntopic = \"shop.events\"");
     assert_eq!(keys(&shared), ["destinations.shop-events.topic"]);
 }
 
@@ -262,17 +262,17 @@ destinations = ["shop-events"]
 [operators.roles.auditor]
 permissions = ["outbox:audit"]
 "#;
-    let profile = read(&format!("{DOZEN}{operators}")).unwrap();
+    let profile = read(&format!("{PRODUCTION_PROFILE}{operators}")).unwrap();
     let issuer = profile.operators.unwrap().issuer.unwrap();
     assert_eq!(issuer.audience, "countersign");
     assert_eq!(issuer.roles["on-call"].permissions.len(), 2);
     assert!(
         matches!(issuer.keys, inbound_operator_http::KeySource::File(path) if path == Path::new("/etc/orders/keys.json"))
     );
-    assert!(read(DOZEN).unwrap().operators.is_none());
+    assert!(read(PRODUCTION_PROFILE).unwrap().operators.is_none());
 
-    let wrong = wrong(&format!(
-        "{DOZEN}[operators]\nlisten = \"0.0.0.0:80\"\n[operators.roles.a]\npermissions = [\"outbox:write\"]\n\
+    let rejections = rejections(&format!(
+        "{PRODUCTION_PROFILE}[operators]\nlisten = \"0.0.0.0:80\"\n[operators.roles.a]\npermissions = [\"outbox:write\"]\n\
          destinations = [\"mail\"]\ntenants = [\"system\"]\n[operators.roles.b]\ntenants = []"
     ));
     for (key, what) in [
@@ -287,18 +287,18 @@ permissions = ["outbox:audit"]
         ("operators.roles.b.permissions", "missing"),
         ("operators.roles.b.tenants", "list of names"),
     ] {
-        let found = wrong
+        let found = rejections
             .iter()
             .any(|found| found.1 == key && found.2.contains(what));
-        assert!(found, "{key} {what}\n{wrong:#?}");
+        assert!(found, "{key} {what}\n{rejections:#?}");
     }
-    assert_eq!(wrong.len(), 7, "{wrong:#?}");
+    assert_eq!(rejections.len(), 7, "{rejections:#?}");
 }
 
 #[test]
 fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
     let profile = format!(
-        "{DOZEN}[operators]\nlisten = '127.0.0.1:1'\nissuer = 'https://id.test'\nkeys = 'keys.json'\n\
+        "{PRODUCTION_PROFILE}[operators]\nlisten = '127.0.0.1:1'\nissuer = 'https://id.test'\nkeys = 'keys.json'\n\
          token-header = 'X-Token'\nsso.client-id = 'console'\nsso.redirect-url = 'https://ops.test/console/callback'\n"
     );
     assert!(read(&profile).unwrap().authenticator().is_some());
@@ -319,14 +319,14 @@ fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
         ),
         ("X-Token", "X-Token:", "token-header"),
     ] {
-        let found = wrong(&profile.replace(from, to));
+        let found = rejections(&profile.replace(from, to));
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!(found[0].1, format!("operators.{key}"));
     }
 }
 
 #[test]
-fn the_page_lists_the_keys_as_they_are() {
+fn the_configuration_reference_is_up_to_date() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let text = std::fs::read_to_string(&page).unwrap();
     let (before, _) = text.split_once("| Key |").expect("the page has the table");
@@ -341,9 +341,9 @@ fn the_page_lists_the_keys_as_they_are() {
 }
 
 #[test]
-fn evidence_is_named_with_whose_signature_counts() {
-    let named = DOZEN.replace("[kafka]", "[kafka]\nevidence = \"kafka.json\"");
-    let alone = wrong(&named);
+fn evidence_needs_trusted_keys() {
+    let named = PRODUCTION_PROFILE.replace("[kafka]", "[kafka]\nevidence = \"kafka.json\"");
+    let alone = rejections(&named);
     assert_eq!(alone.len(), 1, "{alone:?}");
     assert_eq!(alone[0].1, "kafka.evidence-keys");
     let whole = named.replace("[kafka]", "[kafka]\nevidence-keys = [\"MCowBQYDK2VwAyEA\"]");
@@ -352,7 +352,7 @@ fn evidence_is_named_with_whose_signature_counts() {
 }
 
 #[test]
-fn a_subscription_names_a_destination_and_what_it_takes() {
+fn a_subscription_needs_a_destination_and_contracts() {
     let subscription = r#"
 [subscriptions.billing]
 destination = "shop-events"
@@ -360,7 +360,7 @@ contracts = ["shop.order.placed"]
 url = "https://billing.internal/events"
 secret = "secret://env/BILLING"
 "#;
-    let profile = read(&format!("{DOZEN}{subscription}")).unwrap();
+    let profile = read(&format!("{PRODUCTION_PROFILE}{subscription}")).unwrap();
     let billing = &profile.subscriptions[0];
     assert_eq!(
         (billing.consumer.as_str(), billing.topic.as_str()),
@@ -371,9 +371,9 @@ secret = "secret://env/BILLING"
         .replace("shop-events", "stock-events")
         .replace("shop.order.placed", "Order Placed")
         .replace("https:", "http:");
-    let keys: Vec<_> = wrong(&format!("{DOZEN}{bad}"))
+    let keys: Vec<_> = rejections(&format!("{PRODUCTION_PROFILE}{bad}"))
         .into_iter()
-        .map(|wrong| wrong.1)
+        .map(|rejection| rejection.1)
         .collect();
     for key in ["destination", "contracts", "url"] {
         let key = format!("subscriptions.billing.{key}");
@@ -389,7 +389,10 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
              url = 'http://127.0.0.1:8080'\nsecret = 'secret://env/BILLING'\n{more}\n"
         )
     };
-    let meshed = format!("{DOZEN}{}", subscription("billing", "allow-http = true"));
+    let meshed = format!(
+        "{PRODUCTION_PROFILE}{}",
+        subscription("billing", "allow-http = true")
+    );
     read(&meshed).unwrap();
     for (more, key) in [
         (&*subscription("other", ""), "subscriptions.other.url"),
@@ -400,7 +403,7 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
             "subscriptions.billing.group-prefix",
         ),
     ] {
-        let problems = wrong(&format!("{meshed}{more}"));
+        let problems = rejections(&format!("{meshed}{more}"));
         assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.1)), [key]);
     }
 }

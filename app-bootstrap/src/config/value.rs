@@ -58,7 +58,7 @@ impl Kind {
     /// # Errors
     /// The [allowed](Self::allowed) values.
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
-        let fits = match self {
+        let is_valid = match self {
             Self::Addresses => is_address,
             Self::Contracts => |text: &str| ContractId::parse(text).is_ok(),
             _ => |text: &str| is_name(text, 200),
@@ -68,7 +68,7 @@ impl Kind {
                 if !entries.is_empty() =>
             {
                 let entry = |entry: &toml::Spanned<DeValue<'_>>| match entry.get_ref() {
-                    DeValue::String(text) if fits(text) => Ok(text.to_string()),
+                    DeValue::String(text) if is_valid(text) => Ok(text.to_string()),
                     _ => Err(self.allowed()),
                 };
                 entries
@@ -94,15 +94,15 @@ impl Kind {
     pub(super) fn accept(&self, text: &str) -> Result<Value, String> {
         let accepted = match *self {
             Self::Word(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
-            Self::Name(most) => is_name(text, most).then(|| Value::Text(text.to_owned())),
+            Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
             Self::Path => (!text.is_empty()).then(|| Value::Path(text.into())),
-            Self::Count(least, most) => text
+            Self::Count(min, max) => text
                 .parse()
                 .ok()
-                .filter(|count| (least..=most).contains(count))
+                .filter(|count| (min..=max).contains(count))
                 .map(Value::Count),
-            Self::Span(least, most) => duration(text)
-                .filter(|span| (least..=most).contains(span))
+            Self::Span(min, max) => duration(text)
+                .filter(|span| (min..=max).contains(span))
                 .map(Value::Span),
             Self::Address => text
                 .parse::<SocketAddr>()
@@ -118,14 +118,14 @@ impl Kind {
     pub fn allowed(&self) -> String {
         match *self {
             Self::Word(words) => format!("one of \"{}\"", words.join("\", \"")),
-            Self::Name(most) => format!("a string of 1 to {most} bytes without whitespace"),
+            Self::Name(max) => format!("a string of 1 to {max} bytes without whitespace"),
             Self::Path => "a path".to_owned(),
-            Self::Count(least, most) => format!("an integer from {least} to {most}"),
-            Self::Span(least, most) => {
+            Self::Count(min, max) => format!("an integer from {min} to {max}"),
+            Self::Span(min, max) => {
                 format!(
                     "a duration from \"{}\" to \"{}\"",
-                    Shown(least),
-                    Shown(most)
+                    WithUnit(min),
+                    WithUnit(max)
                 )
             }
             Self::Addresses => {
@@ -150,7 +150,7 @@ impl fmt::Display for Value {
             Self::Text(text) => write!(f, "{}", quoted(&without_credentials(text))),
             Self::Path(path) => write!(f, "{}", quoted(&path.to_string_lossy())),
             Self::Count(count) => write!(f, "{count}"),
-            Self::Span(span) => write!(f, "\"{}\"", Shown(*span)),
+            Self::Span(span) => write!(f, "\"{}\"", WithUnit(*span)),
             Self::Texts(texts) => {
                 let texts: Vec<_> = texts.iter().map(|text| quoted(text).to_string()).collect();
                 write!(f, "[{}]", texts.join(", "))
@@ -181,8 +181,8 @@ fn quoted(text: &str) -> toml::Value {
     toml::Value::String(text.to_owned())
 }
 
-/// A duration in the largest unit that shows it whole.
-struct Shown(Duration);
+/// Displays a duration in the largest unit that divides it evenly.
+struct WithUnit(Duration);
 
 const UNITS: [(&str, u64); 5] = [
     ("d", 86_400_000),
@@ -192,7 +192,7 @@ const UNITS: [(&str, u64); 5] = [
     ("ms", 1),
 ];
 
-impl fmt::Display for Shown {
+impl fmt::Display for WithUnit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let milliseconds = u64::try_from(self.0.as_millis()).unwrap_or(u64::MAX);
         let whole = |unit: &&(&str, u64)| milliseconds.is_multiple_of(unit.1);
@@ -213,9 +213,9 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
         .map(Duration::from_millis)
 }
 
-fn is_name(text: &str, most: usize) -> bool {
+fn is_name(text: &str, max: usize) -> bool {
     let plain = |character: char| !character.is_whitespace() && !character.is_control();
-    (1..=most).contains(&text.len()) && text.chars().all(plain)
+    (1..=max).contains(&text.len()) && text.chars().all(plain)
 }
 
 fn is_address(text: &str) -> bool {
@@ -235,7 +235,7 @@ mod tests {
         for (text, milliseconds) in [("500ms", 500), ("90s", 90_000), ("7d", 604_800_000)] {
             let read = duration(text);
             assert_eq!(read, Some(Duration::from_millis(milliseconds)));
-            assert_eq!(Shown(read.unwrap()).to_string(), text);
+            assert_eq!(WithUnit(read.unwrap()).to_string(), text);
         }
         for bad in [
             "",

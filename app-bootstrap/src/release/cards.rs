@@ -1,8 +1,8 @@
-//! Capability cards: what this build can be made of, and what was qualified together.
+//! Capability cards, which describe this build's features, and the tuples of cards that were qualified together.
 //!
-//! Invariant: a profile leads to exactly one listed tuple. Nobody writes that a card is release-eligible: that follows
-//! from evidence for the versions in this build. Production runs nothing else; the one way around is the feature
-//! `qualification`, which no deployable build has, and a process under it never calls itself ready for production.
+//! Invariant: a profile selects exactly one listed tuple. Production runs only release-eligible cards, and that status
+//! is never declared but derived from the evidence for this build's versions. The only bypass is the feature
+//! `qualification`, which no deployable build has, and under which a process never reports itself production-ready.
 
 pub use crate::release::card_files::{Card, Maturity, QUALIFICATION, scenarios};
 
@@ -27,7 +27,7 @@ impl Card {
         ids.into_iter().flatten().filter_map(|id| id.as_str())
     }
 
-    /// What works and was shown of this build, production may run.
+    /// Makes an implemented card release-eligible if the evidence covers it.
     fn promote(&mut self, evidence: &Evidence) {
         if self.maturity == Maturity::ImplementedCandidate
             && !self.required_scenarios.is_empty()
@@ -47,11 +47,11 @@ pub struct Tuple {
     pub tuple_id: String,
     /// Its cards.
     pub cards: Vec<Card>,
-    /// Tests that show them together.
+    /// The tests that exercise the cards together.
     pub interaction_scenarios: Vec<String>,
 }
 
-/// Production was asked for before its time.
+/// A production profile selects cards that are not qualified in this build.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this build is not qualified for production ({tuple} is not promoted): {why}. Build a released commit with \
@@ -63,7 +63,7 @@ pub struct NotPromoted {
 }
 
 impl Tuple {
-    /// The tuple that a profile leads to.
+    /// The tuple that a profile selects.
     pub fn of(profile: &Profile) -> Self {
         let selected = match profile.uses_jetstream() {
             true => BTreeSet::from(["nats-jetstream-acknowledged.v1"]),
@@ -129,7 +129,7 @@ impl Tuple {
     /// Whether the profile may run.
     ///
     /// # Errors
-    /// [`NotPromoted`] with everything that holds production back.
+    /// [`NotPromoted`], with the unqualified cards or the reason why there is no evidence.
     pub fn admit(&self, environment: Environment) -> Result<(), NotPromoted> {
         match environment {
             Environment::Production if !QUALIFICATION => {
@@ -140,19 +140,19 @@ impl Tuple {
     }
 
     fn promoted(&self, evidence: Result<&Evidence, &NoEvidence>) -> Result<(), NotPromoted> {
-        let not = |why| {
+        let reject = |why| {
             let tuple = self.tuple_id.clone();
             Err(NotPromoted { tuple, why })
         };
         if let Err(reason) = evidence {
-            return not(reason.to_string());
+            return reject(reason.to_string());
         }
-        let waiting = self.cards.iter();
-        let waiting = waiting.filter(|card| card.maturity != Maturity::ReleaseEligible);
-        let waiting: Vec<_> = waiting.map(|card| card.card_id.as_str()).collect();
-        match waiting.as_slice() {
+        let unqualified = self.cards.iter();
+        let unqualified = unqualified.filter(|card| card.maturity != Maturity::ReleaseEligible);
+        let unqualified: Vec<_> = unqualified.map(|card| card.card_id.as_str()).collect();
+        match unqualified.as_slice() {
             [] => Ok(()),
-            waiting => not(format!("NOT_SHOWN: {}", waiting.join(", "))),
+            unqualified => reject(format!("NOT_SHOWN: {}", unqualified.join(", "))),
         }
     }
 }
@@ -216,7 +216,7 @@ mod tests {
         let build = Identity::of_this_build();
         let admit = |qualified: serde_json::Value| {
             let evidence = Evidence::compare(&qualified.to_string(), &build);
-            let mut cards = written_of(&tuple);
+            let mut cards = declared_cards(&tuple);
             if let Ok(evidence) = &evidence {
                 cards.iter_mut().for_each(|card| card.promote(evidence));
             }
@@ -318,8 +318,8 @@ mod tests {
         }
     }
 
-    /// The cards of a tuple as they are written, whatever was shown of this build.
-    fn written_of(tuple: &Tuple) -> Vec<Card> {
+    /// The tuple's cards as declared, before any promotion.
+    fn declared_cards(tuple: &Tuple) -> Vec<Card> {
         let written = written().into_iter();
         let of = |card: &Card| tuple.cards.iter().any(|one| one.card_id == card.card_id);
         written.filter(of).collect()

@@ -1,4 +1,4 @@
-//! What differs between `countersign serve` and a relay inside another program.
+//! The differences between `countersign serve` and a relay that is embedded in another program.
 
 use super::signals::Signals;
 use super::supervisor::Supervisor;

@@ -252,7 +252,8 @@ pub(crate) async fn open_and_test(
     Ok((operations, policy))
 }
 
-/// A digest of what only a new executor can change. The client itself reads well-formed TLS files for each connection.
+/// A digest of the settings and secrets whose change needs a new executor. The client itself reads well-formed TLS
+/// files for each connection.
 fn digest(nats: &Nats) -> Sha256Digest {
     let policy = [
         "nats.groups.",

@@ -65,7 +65,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Says whether the process has no destinations, so that it needs no published contracts.
+    /// Records that the process has no destinations, and so needs no published contracts.
     #[doc(hidden)]
     pub fn set_only_consumes(&self, only_consumes: bool) {
         self.only_consumes.store(only_consumes, Ordering::Relaxed);
@@ -177,13 +177,14 @@ impl HealthMonitor {
         self.state().take_log_lines(self.clock.now())
     }
 
-    /// The same with structured fields.
+    /// Like [`take_log_lines`](Self::take_log_lines), with structured fields.
     #[doc(hidden)]
     pub fn take_log_entries(&self) -> Vec<LogEntry> {
         self.state().take_log_entries(self.clock.now())
     }
 
-    /// The same at shutdown, without recovery lines: findings that disappear with the process have not cleared.
+    /// The changes to log at shutdown. Recovery lines are omitted: findings that disappear with the process have not
+    /// cleared.
     pub fn take_final_log_lines(&self) -> Vec<Line> {
         let mut lines = self.take_log_lines();
         lines.retain(|line| line.level != Level::Info);

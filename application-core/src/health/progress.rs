@@ -39,7 +39,7 @@ pub(super) struct Progress {
     sampled: Option<MonotonicInstant>,
 }
 
-/// What has happened since the last success.
+/// The attempts since the last success.
 #[derive(Debug)]
 struct Attempts {
     since: MonotonicInstant,

@@ -39,7 +39,7 @@ impl Operators {
         Ok(search.tail(&visible(who, query), cursor, last).await?)
     }
 
-    /// What consumers did with the events at these positions. Empty for a limited principal.
+    /// The consumers' outcomes for the events at these positions. Empty for a limited principal.
     ///
     /// # Errors
     /// [`Denial`].

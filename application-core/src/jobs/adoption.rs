@@ -52,7 +52,7 @@ impl BackgroundJobs {
             let check = async {
                 let (statuses, findings) = inspect_adoptions(queue).await?;
                 self.health.set_findings("adoption", findings);
-                // The finding must outlast a repair by hand too.
+                // The finding must also outlast a manual repair.
                 for status in statuses.iter().filter(|status| trigger(status).is_some()) {
                     queue.note_missed_rows(&status.table).await?;
                 }
@@ -109,7 +109,7 @@ fn missed_rows(tables: &[String]) -> Option<Finding> {
     })
 }
 
-/// What is wrong with the adopted tables: at most one finding for each code.
+/// The adopted tables' problems, with at most one finding for each code.
 pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
     type Check = fn(&Status) -> Option<String>;
     let checks: [(_, &[Role], Check); 3] = [

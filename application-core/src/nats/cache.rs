@@ -30,7 +30,7 @@ pub(super) type Key = (Home, String);
 #[derive(Default)]
 pub(super) struct Cache(Mutex<BTreeMap<Key, Arc<Slot>>>);
 
-/// What this process knows about one operation.
+/// The cached state of one operation.
 #[derive(Default)]
 pub(super) struct Slot {
     record: Arc<AsyncMutex<Record>>,

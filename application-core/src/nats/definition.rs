@@ -178,7 +178,7 @@ pub enum Binding {
 /// The peers that an interaction addresses.
 #[derive(Debug, Clone)]
 pub struct Audience {
-    /// What the id names.
+    /// The kind of audience.
     pub kind: AudienceKind,
     /// The input that holds the id.
     pub input: String,
@@ -194,7 +194,7 @@ pub struct Audience {
     pub include_offline: bool,
 }
 
-/// What an audience's id names.
+/// The kind of entity that an audience's id refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AudienceKind {
@@ -315,11 +315,11 @@ pub struct Adapter {
 pub struct Step {
     /// Transforms the previous step's output.
     pub input_adapter: Option<Adapter>,
-    /// What the step runs.
+    /// The step's action.
     pub action: Action,
 }
 
-/// What a pipeline step runs.
+/// The action of a pipeline step.
 #[derive(Debug, Clone)]
 pub enum Action {
     /// One of [`Contract::interactions`].

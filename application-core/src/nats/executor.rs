@@ -50,7 +50,7 @@ pub(super) struct Contact {
     pub(super) since_ms: u64,
 }
 
-/// Everything that an executor needs.
+/// An executor's configuration and ports.
 #[derive(Clone)]
 pub struct Setup {
     /// The application.
@@ -109,7 +109,7 @@ impl<A: Observer + ?Sized, B: Observer + ?Sized> Observer for (Arc<A>, Arc<B>) {
     }
 }
 
-/// Something that an executor did or met.
+/// An event that an executor reports to its observer.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub enum Event<'a> {

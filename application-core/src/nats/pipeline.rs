@@ -412,14 +412,14 @@ impl Executor {
                 return Ok(None);
             }
             let mut end = end.clone();
-            let goes_on = end.outcome == Outcome::Succeeded
+            let continues = end.outcome == Outcome::Succeeded
                 && next < steps.len()
                 && transaction.record.decision().is_none();
             let progress = &mut transaction.record.progress;
             progress.attempt = None;
             progress.steps[current.index].state = end.outcome.as_str().into();
             progress.inherited = end.inherited.take().or(progress.inherited.take());
-            let begun = if goes_on {
+            let begun = if continues {
                 progress.stage = end.output;
                 self.begin_next(&current.admission, steps, &mut transaction)
             } else {

@@ -74,7 +74,7 @@ pub trait History: Send + Sync {
     ) -> Result<Page, Cause>;
 }
 
-/// The answer of [`History::read`].
+/// The result of [`History::read`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Page {
     /// The messages, oldest first.
@@ -149,7 +149,7 @@ pub struct Incoming {
     pub stored_ms: Option<u64>,
 }
 
-/// What to tell the server about a received message.
+/// How a received message is settled with the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Disposition {
     /// Acknowledge it.
@@ -210,7 +210,7 @@ pub trait InteractionStore: Send + Sync {
     async fn purge(&self, age_ms: u64, limit: u32) -> Result<u64, StoreError>;
 }
 
-/// The answer of [`InteractionStore::load`].
+/// The result of [`InteractionStore::load`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded {
     /// The store's clock.

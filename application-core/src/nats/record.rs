@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// that it cannot read would block its operation for ever.
 pub(super) const MAX_DEPTH: usize = 64;
 
-/// What is fixed when an operation is admitted.
+/// The immutable part of an operation, which is set at admission.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Admission {
     pub(super) name: String,

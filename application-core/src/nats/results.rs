@@ -49,7 +49,7 @@ struct Candidate<'a> {
     stored_ms: Option<u64>,
 }
 
-/// What a candidate says about its attempt.
+/// The correlation fields of a candidate.
 struct Attempt<'a> {
     branch: &'a str,
     peer: &'a Value,
@@ -124,7 +124,7 @@ impl Executor {
         routes
     }
 
-    /// Returns what to tell the server about each message.
+    /// Returns the disposition of each message.
     pub(super) async fn admit_batch(
         &self,
         routes: &[Route<'_>],

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// How long the commands of a crashed worker stay leased.
 const LEASE: Duration = Duration::from_secs(20);
-/// Between renewals of a lease, which also notice cancellations.
+/// The interval between lease renewals, which also detect cancellations.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// How long an external handler may keep running after it was told to stop. It fits into a lease that is not renewed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ pub enum Executed {
     Superseded,
 }
 
-/// What an attempt leads to.
+/// The executor's next step after an attempt.
 enum Decision<Tx> {
     Complete(Tx, Value),
     /// An outcome without the handler's writes, and its data.
@@ -108,7 +108,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Decision::Retry { failed: true, .. } if claim.in_doubt => true,
                 _ => !handler.external,
             };
-            if assumes_no_writes && self.persist(|| execution.has_committed()).await? {
+            if assumes_no_writes && self.retry_store(|| execution.has_committed()).await? {
                 let message = "the handler committed some of its writes, and the command did not complete; \
                                check its effect before resubmitting";
                 decision =
@@ -133,7 +133,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
                         failed,
                         in_doubt,
                     };
-                    self.persist(|| self.queue.release(claim, retry)).await?;
+                    self.retry_store(|| self.queue.release(claim, retry))
+                        .await?;
                     return Ok(Executed::Retried(reason));
                 }
                 Decision::Settle(kind, data) => (kind, data, Executed::Settled),
@@ -143,7 +144,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 }
             };
             let settlement = only_outcome(kind, &data);
-            let settled = self.persist(|| self.queue.settle(None, claim, &settlement));
+            let settled = self.retry_store(|| self.queue.settle(None, claim, &settlement));
             return Ok(match settled.await? {
                 CommandSettled::Saved => executed,
                 _ => Executed::Superseded,
@@ -259,7 +260,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         loop {
             let renewal = async {
                 self.timer.sleep(HEARTBEAT).await;
-                let renewed = self.persist(|| self.queue.renew(claim, LEASE)).await;
+                let renewed = self.retry_store(|| self.queue.renew(claim, LEASE)).await;
                 renewed.unwrap_or(CommandLease::Lost)
             };
             // The last renewal may be as old as the whole previous round, so each round gets half a lease.
@@ -319,7 +320,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
     }
 
     /// Repeats an idempotent request until the store answers it.
-    async fn persist<T, F>(&self, request: impl Fn() -> F) -> Result<T, StoreError>
+    async fn retry_store<T, F>(&self, request: impl Fn() -> F) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,
     {

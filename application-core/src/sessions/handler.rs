@@ -1,4 +1,4 @@
-//! What a command handler receives and returns.
+//! The arguments and results of a command handler.
 //!
 //! Invariant: application updates and state are validated when they are recorded, and saved only with a completed outcome.
 
@@ -36,7 +36,7 @@ pub struct CommandHandler<Tx> {
     pub reconcile: Option<Step<Tx>>,
 }
 
-/// What is known about a command's effect.
+/// Whether a command has taken effect.
 #[derive(Debug)]
 pub enum Evidence<Tx, Output = Value> {
     /// It took effect. The transaction commits together with a `completed` outcome that has this output.

@@ -30,7 +30,7 @@ use domain_core::identity::{ActorId, CommandId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What may be asked in a session, by whom, and how it is done. One that is only followed takes no commands.
+/// A session's access rules and command handlers. With the default methods, the session is read-only.
 #[async_trait::async_trait]
 pub trait Profile: Send + Sync {
     /// Whether a principal may follow the session. It is checked before each response, and others get "not found".
@@ -40,18 +40,18 @@ pub trait Profile: Send + Sync {
     /// command that was already admitted.
     ///
     /// # Errors
-    /// Why it is not admitted.
+    /// Why the command is rejected.
     fn judge(&self, _who: &Principal, _command: &Command) -> Result<(), Refusal> {
         Err(Refusal::UnsupportedCommand)
     }
 
-    /// Whether doing a command a second time changes nothing, because its effect knows its id. Of any other it is
-    /// uncertain what became of it when its worker was lost.
+    /// Whether the command is idempotent, so that it may run again after its worker crashed or timed out. Otherwise its
+    /// outcome is then `uncertain`.
     fn is_repeatable(&self, _command: &Command) -> bool {
         false
     }
 
-    /// Does an admitted command.
+    /// Runs an admitted command.
     async fn perform(&self, _command: &Command) -> Outcome {
         Outcome::failed(
             "unsupported_command",
@@ -79,12 +79,12 @@ pub struct View {
     pub state: String,
 }
 
-/// An admission.
+/// The receipt for an admitted command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Admitted {
-    /// The update that it is.
+    /// The sequence of the command's `accepted` update.
     pub sequence: i64,
-    /// Whether an equal command was admitted before, and this one changed nothing.
+    /// Whether the command is a duplicate of one that was already admitted.
     pub again: bool,
 }
 
@@ -92,7 +92,7 @@ impl Host {
     /// The `source` of a host whose store has no identity, or has not answered yet.
     pub const UNIDENTIFIED: &str = "urn:countersign:host";
 
-    /// A service with these sessions and no others.
+    /// Creates a host for these declared sessions.
     pub fn new(
         store: Arc<dyn CommandStore>,
         sessions: impl IntoIterator<Item = (Session, Arc<dyn Profile>)>,
@@ -117,7 +117,7 @@ impl Host {
         })
     }
 
-    /// Opens a session, the first time or again; returns the number of its last update.
+    /// Opens or reopens a session, and returns the sequence of its last update.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -128,10 +128,10 @@ impl Host {
         actor: &ActorId,
         profile: &str,
     ) -> Result<i64, Refusal> {
-        if let Some(actors) = self.on_demand(session) {
+        if let Some(actors) = self.actors_for(session) {
             return actors.open(who, session, actor, profile).await;
         }
-        let (session, _) = self.enter(who, session)?;
+        let (session, _) = self.declared_session(who, session)?;
         if session.profile != profile {
             return Err(Refusal::UnsupportedProfile);
         }
@@ -141,15 +141,15 @@ impl Host {
         self.store.open(session).await?.ok_or(Refusal::Conflict)
     }
 
-    /// Admits a command, once. From then on it is done, whatever becomes of who asked.
+    /// Admits a command, once per id. It then runs even if the caller disconnects.
     ///
     /// # Errors
-    /// [`Refusal`]; after one of the store it may be admitted, and the same command tells.
+    /// [`Refusal`]. After a store error the command may have been admitted; retry with the same id to find out.
     pub async fn admit(&self, who: &Principal, command: &Command) -> Result<Admitted, Refusal> {
-        let receipt = match self.on_demand(&command.session) {
+        let receipt = match self.actors_for(&command.session) {
             Some(actors) => actors.admit(self, who, command).await?,
             None => {
-                let (_, profile) = self.enter(who, &command.session)?;
+                let (_, profile) = self.declared_session(who, &command.session)?;
                 if let Err(refusal) = profile.judge(who, command) {
                     self.reject_unless_admitted(command, refusal).await?;
                 }
@@ -166,7 +166,7 @@ impl Host {
         Ok(Admitted { sequence, again })
     }
 
-    /// The updates after this one, at most `limit`, and the number of the last.
+    /// Up to `limit` updates after the sequence `after`, and the sequence of the session's last update.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -188,7 +188,7 @@ impl Host {
         }
     }
 
-    /// What is known of a command.
+    /// A command's admission, and its outcome if it has one.
     ///
     /// # Errors
     /// [`Refusal`].
@@ -208,7 +208,7 @@ impl Host {
     /// # Errors
     /// [`Refusal`].
     pub async fn view(&self, who: &Principal, session: &SessionId) -> Result<View, Refusal> {
-        if let Some(actors) = self.on_demand(session) {
+        if let Some(actors) = self.actors_for(session) {
             let (stored, _) = actors.enter(who, session).await?;
             return Ok(View {
                 session: stored.session,
@@ -216,7 +216,7 @@ impl Host {
                 state: stored.state,
             });
         }
-        let (declared, _) = self.enter(who, session)?;
+        let (declared, _) = self.declared_session(who, session)?;
         let (_, cursor) = self.updates(who, session, 0, 1).await?;
         Ok(View {
             session: declared.clone(),
@@ -236,7 +236,7 @@ impl Host {
     }
 
     /// The actors, unless the session is a declared one.
-    fn on_demand(&self, session: &SessionId) -> Option<&Actors> {
+    fn actors_for(&self, session: &SessionId) -> Option<&Actors> {
         let declared = self.sessions.contains_key(session);
         self.actors.as_ref().filter(|_| !declared)
     }
@@ -247,13 +247,13 @@ impl Host {
         who: &Principal,
         session: &SessionId,
     ) -> Result<Option<i64>, Refusal> {
-        match self.on_demand(session) {
+        match self.actors_for(session) {
             Some(actors) => Ok(Some(actors.enter(who, session).await?.0.head)),
-            None => self.enter(who, session).map(|_| None),
+            None => self.declared_session(who, session).map(|_| None),
         }
     }
 
-    fn enter(
+    fn declared_session(
         &self,
         who: &Principal,
         session: &SessionId,

@@ -1,4 +1,4 @@
-//! What operators do, as a session that is only followed: their acts are admitted elsewhere, with their audit rows.
+//! A read-only session that lists operator actions. The operator store admits them, together with their audit rows.
 
 use super::Profile;
 use crate::operator::Principal;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 struct Operators;
 
 impl Profile for Operators {
-    /// Acts name events of every destination and tenant.
+    /// The session shows actions on all destinations and tenants.
     fn lets_in(&self, who: &Principal) -> bool {
         who.may(Permission::Audit) && !who.is_limited()
     }

@@ -132,7 +132,7 @@ fn is_safe(integer: i64) -> bool {
     (-Session::LARGEST..=Session::LARGEST).contains(&integer)
 }
 
-fn visit(value: &Value, place: &str, levels: usize, found: &mut Vec<String>) {
+fn visit(value: &Value, pointer: &str, levels: usize, found: &mut Vec<String>) {
     if found.len() >= MAX_VIOLATIONS {
         return;
     }
@@ -157,7 +157,7 @@ fn visit(value: &Value, place: &str, levels: usize, found: &mut Vec<String>) {
         }
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {
-                visit(item, &format!("{place}/{index}"), levels - 1, found);
+                visit(item, &format!("{pointer}/{index}"), levels - 1, found);
             }
             return;
         }
@@ -166,13 +166,13 @@ fn visit(value: &Value, place: &str, levels: usize, found: &mut Vec<String>) {
                 // Other keys may be application data.
                 let known = matches!(key.as_str(), "data" | "input" | "after" | "limit");
                 let key = if known { key } else { "…" };
-                visit(member, &format!("{place}/{key}"), levels - 1, found);
+                visit(member, &format!("{pointer}/{key}"), levels - 1, found);
             }
             return;
         }
         _ => return,
     };
-    found.push(format!("{place}: {rule}"));
+    found.push(format!("{pointer}: {rule}"));
 }
 
 #[cfg(test)]

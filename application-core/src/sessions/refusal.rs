@@ -2,14 +2,14 @@
 
 use crate::store::StoreError;
 
-/// A refusal, with the code that the draft of DASP gives to it. Nothing was changed, unless the store says that this is
-/// unknown.
+/// A rejected request, with its error code from the DASP draft. Nothing was changed, unless the store reports an
+/// unknown outcome.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// The message or the command's input is not as it has to be.
+    /// The message or the command's input is invalid.
     #[error("{0}")]
     InvalidMessage(String),
-    /// The message is of another version of the protocol.
+    /// The message uses another protocol version.
     #[error("unsupported protocol version; `type` must start with dasp.v1.")]
     UnsupportedVersion,
     /// The session has another profile.
@@ -18,7 +18,7 @@ pub enum Refusal {
     /// The session's profile has no such command.
     #[error("the session does not support this command; check `name`")]
     UnsupportedCommand,
-    /// There is none, or none that the caller may know of.
+    /// The session or command does not exist, or the caller may not see it.
     #[error(
         "the session or command does not exist, or you are not allowed to see it; check its id and your roles"
     )]
@@ -33,7 +33,7 @@ pub enum Refusal {
         "the cursor is past the session's last update; pass a sequence number that you have received, or 0"
     )]
     InvalidCursor,
-    /// There is no room for more.
+    /// The session has reached its capacity.
     #[error(
         "the session has reached its capacity and accepts no more commands; use another session"
     )]
@@ -41,18 +41,18 @@ pub enum Refusal {
     /// The profile declines the command.
     #[error("{message}")]
     Declined {
-        /// Why, as a name of the profile: `[a-z][a-z0-9_.-]*`.
+        /// The profile's error code: `[a-z][a-z0-9_.-]*`.
         code: &'static str,
-        /// Why, in words.
+        /// The error message.
         message: String,
     },
-    /// The store has no answer.
+    /// The store failed or is unavailable.
     #[error("the session store failed or is unavailable; retry with the same ids")]
     Unavailable(#[from] StoreError),
 }
 
 impl Refusal {
-    /// The stable name.
+    /// The stable error code.
     pub fn code(&self) -> &'static str {
         match self {
             Self::InvalidMessage(_) => "invalid_message",
@@ -68,7 +68,7 @@ impl Refusal {
         }
     }
 
-    /// Whether the same may succeed later.
+    /// Whether the same request may succeed later.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Unavailable(error) if !matches!(error, StoreError::Refused { .. }))
     }

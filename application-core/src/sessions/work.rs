@@ -1,7 +1,7 @@
-//! Doing what was admitted.
+//! Runs the admitted commands of declared sessions.
 //!
-//! Invariant: a command whose worker was lost is done again only when that changes nothing; otherwise its outcome is
-//! uncertain, for ever. Saving an outcome is retried until the store responds.
+//! Invariant: after its worker is lost, a command runs again only if it is idempotent. Otherwise its final outcome is
+//! `uncertain`. Saving an outcome is retried until the store responds.
 
 use super::payload::PayloadError;
 use super::{Host, payload};
@@ -13,28 +13,27 @@ use domain_core::identity::ClaimToken;
 use futures_util::future::{Either, select};
 use std::time::Duration;
 
-/// Between two tries to save an outcome.
-const WAIT: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How a command ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was done. The output is a JSON object of at most 60 KiB that follows the rules for inputs. Fractions and
+    /// It succeeded. The output is a JSON object of at most 60 KiB that follows the rules for inputs. Fractions and
     /// unsafe integers are saved as strings; any other violation makes the outcome `uncertain`.
     Completed(String),
-    /// It was not done, or not wholly.
+    /// The command failed, possibly after a partial effect.
     Failed {
-        /// Why, as a name of the profile.
+        /// The profile's error code.
         code: &'static str,
-        /// Why, in words.
+        /// The error message.
         message: String,
     },
-    /// Whether it was done cannot be established.
+    /// Whether the command took effect cannot be established.
     Uncertain(String),
 }
 
 impl Outcome {
-    /// It was not done.
+    /// A failure with this code and message.
     pub fn failed(code: &'static str, message: impl Into<String>) -> Self {
         let message = message.into();
         Self::Failed { code, message }
@@ -74,8 +73,8 @@ fn portable(output: &str) -> Result<String, PayloadError> {
 }
 
 impl Host {
-    /// Does the first command that waits in each session; returns whether there was one. What takes longer than `lease` is
-    /// given up, and taken over like a lost worker's.
+    /// Runs the first pending command of each session, and returns whether any ended. A command that outlasts `lease`
+    /// is dropped, and is later taken over as after a crash.
     ///
     /// # Errors
     /// [`StoreError`]: the store cannot list pending commands, or rejects an outcome.
@@ -85,7 +84,7 @@ impl Host {
         lease: Duration,
         timer: &dyn Timer,
     ) -> Result<bool, StoreError> {
-        let mut any = false;
+        let mut any_ended = false;
         for (session, profile) in self.sessions.values() {
             let next = self.store.dispatch(&session.id, worker, lease).await?;
             let Some(next) = next else { continue };
@@ -94,21 +93,21 @@ impl Host {
             } else {
                 match select(profile.perform(&next.command), timer.sleep(lease)).await {
                     Either::Left((outcome, _)) => outcome,
-                    // It is lost, as if its worker were: other sessions wait.
+                    // Treat the timeout like a crash, so that the other sessions are not blocked.
                     Either::Right(_) => continue,
                 }
             };
             let report = outcome.report();
-            // What is answered in the end: it is saved now, or was by a try whose answer was lost; or it took too long,
-            // and is another's.
+            // Any response is final: the outcome is saved, an earlier attempt saved it, or another worker has taken the
+            // command over.
             while let Err(error) = self.store.report(worker, &next.command.id, &report).await {
                 if matches!(error, StoreError::Refused { .. }) {
                     return Err(error);
                 }
-                timer.sleep(WAIT).await;
+                timer.sleep(RETRY_DELAY).await;
             }
-            any = true;
+            any_ended = true;
         }
-        Ok(any)
+        Ok(any_ended)
     }
 }

@@ -24,7 +24,7 @@ use domain_core::identity::LogicalDestinationId;
 /// The deployment as one principal may see it.
 #[derive(Debug)]
 pub struct Status {
-    /// What was read from the store.
+    /// The data that was read from the store.
     pub snapshot: Snapshot,
     /// The problems and notices, in the order in which to resolve them.
     pub problems: Vec<Problem>,

@@ -23,7 +23,7 @@ impl Sha256Digest {
     /// Length in bytes.
     pub const LENGTH: usize = 32;
 
-    /// The hash of no bytes: what a journal's first record names as its predecessor.
+    /// The hash of the empty input, which a journal's first record has as its predecessor.
     pub const OF_NOTHING: Self = Self([
         0xe3, 0xb0, 0xc4, 0x42, 0x98, 0xfc, 0x1c, 0x14, 0x9a, 0xfb, 0xf4, 0xc8, 0x99, 0x6f, 0xb9,
         0x24, 0x27, 0xae, 0x41, 0xe4, 0x64, 0x9b, 0x93, 0x4c, 0xa4, 0x95, 0x99, 0x1b, 0x78, 0x52,
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_value_and_both_text_directions() {
+    fn matches_a_known_hash_and_round_trips_as_hex() {
         let digest = Sha256Digest::of(b"abc");
         let hex = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         assert_eq!(digest.to_hex(), hex);

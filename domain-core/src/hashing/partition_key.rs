@@ -1,4 +1,4 @@
-//! The partition key: one text per ordering scope.
+//! The partition key, which all events of one aggregate share.
 //!
 //! Invariant: 64 lower-case hexadecimal characters, derived only from scope, destination and
 //! aggregate, so that polling and change data capture send the same bytes.

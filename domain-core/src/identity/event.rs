@@ -1,4 +1,4 @@
-//! Identities that travel with one event.
+//! The identifiers in an event's envelope.
 //!
 //! Invariant: all of them are US-ASCII of the canonical event-id grammar, so that they fit a
 //! header, a column and a log line unchanged.
@@ -17,7 +17,7 @@ text_identity!(
     |text| canonical("correlation id", text, 128)
 );
 text_identity!(
-    /// Names what caused the event: 1–128 bytes of the event-id grammar.
+    /// The id of the command or event that caused an event: 1–128 bytes of the event-id grammar.
     CausationId,
     |text| canonical("causation id", text, 128)
 );

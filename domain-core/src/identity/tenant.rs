@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mode_refuses_what_it_does_not_take() {
+    fn each_mode_enforces_its_tenant_rule() {
         let refused = TenantMode::ALL
             .iter()
             .map(|mode| [true, false].map(|named| mode.refusal(named).is_some()));

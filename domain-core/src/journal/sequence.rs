@@ -19,7 +19,7 @@ impl Sequence {
     /// Sequence of the first record.
     pub const FIRST: Sequence = Sequence(NonZeroU64::MIN);
 
-    /// Largest sequence there can be.
+    /// The largest sequence.
     pub const LAST: Sequence = match NonZeroU64::new(i64::MAX as u64) {
         Some(value) => Sequence(value),
         None => Sequence::FIRST,

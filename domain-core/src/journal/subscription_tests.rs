@@ -33,7 +33,7 @@ fn every_step_from_every_phase() {
     let cut_over = at(5, Phase::CuttingOver { at: 5 });
     let online = at(5, Phase::Online);
     let degraded = at(5, Phase::Degraded);
-    // Beside each start: what each step of the list above leads to.
+    // Each row has an initial state and the result of each step above.
     let table = [
         (
             on_the_way,

@@ -17,7 +17,7 @@ pub struct Limits {
     pub longest_wait: Duration,
 }
 
-/// What happened to the events after a batch's acknowledged prefix.
+/// The outcome of the events after a batch's acknowledged prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// All events were acknowledged.
@@ -33,7 +33,7 @@ pub enum Ending {
     },
 }
 
-/// What the lane does next.
+/// The lane's next step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Fetch and send the next batch.
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(pace.records(), 500);
         pace.ended(500, 500, Ending::Complete);
         assert_eq!((pace.records(), pace.alone()), (250, true));
-        // Whatever was wrong has gone: the other half is taken too.
+        // The rejection does not recur, so the second half is acknowledged too.
         pace.ended(250, 250, Ending::Complete);
         pace.ended(250, 250, Ending::Complete);
         while pace.alone() {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_double_to_their_bound_and_never_give_up() {
+    fn backoff_doubles_up_to_its_limit_and_never_gives_up() {
         let mut pace = Pace::new(LIMITS);
         let waits: Vec<_> = (0..100)
             .map(|_| pace.ended(10, 0, Ending::Failed { alone: false }))

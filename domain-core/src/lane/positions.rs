@@ -6,16 +6,16 @@
 /// Encodes numbers in the order they are given.
 pub fn encode_positions(numbers: impl IntoIterator<Item = i64>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut before = 0_i64;
+    let mut previous = 0_i64;
     for number in numbers {
-        let difference = number.wrapping_sub(before);
+        let difference = number.wrapping_sub(previous);
         let mut left = ((difference << 1) ^ (difference >> 63)).cast_unsigned();
         while left >= 0x80 {
             bytes.push(left.to_le_bytes()[0] | 0x80);
             left >>= 7;
         }
         bytes.push(left.to_le_bytes()[0]);
-        before = number;
+        previous = number;
     }
     bytes
 }
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_neighbour_takes_one_byte() {
+    fn a_nearby_position_takes_one_byte() {
         assert!(encode_positions([]).is_empty());
         assert_eq!(encode_positions([0, 1, 2, 1]), [0, 2, 2, 1]);
         assert_eq!(encode_positions([-65, 63]), [0x81, 0x01, 0x80, 0x02]);

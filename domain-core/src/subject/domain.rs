@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// The longest token, in bytes.
-const LONGEST: usize = 128;
-/// Sets up to this size are kept value by value.
-const MOST_VALUES: u128 = 256;
+const MAX_TOKEN_BYTES: usize = 128;
+/// Sets up to this size are stored as an enumeration.
+const MAX_ENUMERATED: u128 = 256;
 
 /// Characters after the prefix. Each alphabet contains the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,25 +24,25 @@ pub enum Alphabet {
     Ascii,
 }
 
-/// What the character after the prefix must be.
+/// The constraint on the first character after the prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum First {
-    /// Any of the alphabet, or none at all.
+    /// Any character of the alphabet, or none.
     Any,
-    /// A letter, which must be there.
+    /// A letter is required.
     Letter,
 }
 
 /// A rule that tokens follow.
 #[derive(Clone, Debug)]
 pub struct Shape<'a> {
-    /// What each token begins with, literally; may be empty.
+    /// The literal prefix of every token; may be empty.
     pub prefix: &'a str,
-    /// What may follow the prefix.
+    /// The characters that are allowed after the prefix.
     pub alphabet: Alphabet,
-    /// What must follow it first.
+    /// The constraint on the first of them.
     pub first: First,
-    /// Bytes of the whole token.
+    /// The length of the whole token, in bytes.
     pub length: RangeInclusive<usize>,
 }
 
@@ -79,7 +79,8 @@ pub enum DomainError {
 
 /// Whether `text` is 1 to 128 ASCII letters, digits, underscores and hyphens.
 pub fn is_token(text: &str) -> bool {
-    (1..=LONGEST).contains(&text.len()) && text.bytes().all(|byte| Alphabet::Ascii.has(byte))
+    (1..=MAX_TOKEN_BYTES).contains(&text.len())
+        && text.bytes().all(|byte| Alphabet::Ascii.has(byte))
 }
 
 impl Alphabet {
@@ -109,7 +110,7 @@ impl Domain {
             return Err(DomainError::NoToken(shape.prefix.to_owned()));
         }
         let (least, most) = (*shape.length.start(), *shape.length.end());
-        normal(shape.prefix, shape.alphabet, shape.first, least, most).ok_or(DomainError::Empty)
+        canonical(shape.prefix, shape.alphabet, shape.first, least, most).ok_or(DomainError::Empty)
     }
 
     /// Exactly these tokens.
@@ -130,7 +131,7 @@ impl Domain {
         (!set.is_empty()).then_some(Self(Set::Values(Arc::new(set))))
     }
 
-    /// Whether the token is one of these.
+    /// Whether the domain contains the token.
     pub fn contains(&self, token: &str) -> bool {
         match &self.0 {
             Set::Values(values) => values.contains(token),
@@ -180,8 +181,8 @@ impl Domain {
                 },
             ) => {
                 let between = long.strip_prefix(short.as_str())?;
-                // What the shorter prefix asks of its next character falls on the longer prefix, or,
-                // if they are equal, on what follows both.
+                // The shorter prefix's `first` constraint applies to the rest of the longer prefix or, if the prefixes
+                // are equal, to the character after both.
                 let first = if between.is_empty() {
                     *first.max(then)
                 } else if follows(between, *alphabet, *first) {
@@ -190,12 +191,12 @@ impl Domain {
                     return None;
                 };
                 let alphabet = *alphabet.min(inner);
-                normal(long, alphabet, first, *min.max(least), *max.min(most))
+                canonical(long, alphabet, first, *min.max(least), *max.min(most))
             }
         }
     }
 
-    /// Whether each of these tokens is one of `other`.
+    /// Whether this domain is a subset of `other`.
     pub fn is_within(&self, other: &Self) -> bool {
         self.intersection(other).as_ref() == Some(self)
     }
@@ -232,12 +233,12 @@ impl Domain {
         }
     }
 
-    /// A short token of these.
+    /// A short token of this domain.
     pub fn example(&self) -> String {
         self.candidates(0).next().unwrap_or_default()
     }
 
-    /// A short token of these that is not one of `other`.
+    /// A short token of this domain that is not in `other`.
     pub fn example_outside(&self, other: &Self) -> Option<String> {
         if self.is_within(other) {
             return None;
@@ -292,7 +293,7 @@ fn follows(rest: &str, alphabet: Alphabet, first: First) -> bool {
 }
 
 /// The canonical form of a set; `None` if it is empty.
-fn normal(
+fn canonical(
     prefix: &str,
     alphabet: Alphabet,
     first: First,
@@ -300,7 +301,7 @@ fn normal(
     max: usize,
 ) -> Option<Domain> {
     let shortest = prefix.len() + usize::from(first == First::Letter);
-    let (min, max) = (min.max(shortest).max(1), max.min(LONGEST));
+    let (min, max) = (min.max(shortest).max(1), max.min(MAX_TOKEN_BYTES));
     if min > max {
         return None;
     }
@@ -312,7 +313,7 @@ fn normal(
             suffix => heads.saturating_mul(others.saturating_pow(suffix as u32 - 1)),
         })
         .fold(0_u128, u128::saturating_add);
-    if count > MOST_VALUES {
+    if count > MAX_ENUMERATED {
         return Some(Domain(Set::Rule {
             prefix: prefix.to_owned(),
             alphabet,

@@ -21,7 +21,7 @@ static TOKENS: LazyLock<Vec<String>> = LazyLock::new(|| {
     all
 });
 
-/// A rule or a list, with the plainest words for what belongs to it.
+/// A rule or a list, with a naive membership test as the oracle.
 #[derive(Clone, Debug)]
 enum Spec {
     Rule(String, Alphabet, First, usize, usize),
@@ -212,7 +212,7 @@ fn matches(pattern: &str, subject: &str) -> bool {
 }
 
 #[test]
-fn what_is_no_pattern_is_refused_with_the_reason() {
+fn rejects_invalid_patterns_with_a_reason() {
     let read = |text: &str| Pattern::parse(text, |_| None).map_err(|error| error.to_string());
     for (text, reason) in [
         ("crew..ask", "`` is neither"),
@@ -227,9 +227,9 @@ fn what_is_no_pattern_is_refused_with_the_reason() {
     }
 }
 
-/// Each position alone can be a literal, and every choice leaves the same behind: looked at once, it takes no time.
+/// Every position can be a literal, and each choice leaves the same remainder, which must be examined only once.
 #[test]
-fn many_positions_with_many_literals_are_no_riddle() {
+fn many_literal_positions_do_not_take_exponential_time() {
     const TOKENS: usize = 16;
     let any = vec!["*"; TOKENS];
     let mut subjects = vec![any.join(".")];

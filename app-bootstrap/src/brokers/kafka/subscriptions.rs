@@ -113,9 +113,9 @@ async fn monitor(
                 Ok(status) => status.stall_reasons(),
                 Err(reason) => vec![reason.clone()],
             };
-            let waits =
+            let stalled =
                 (!reasons.is_empty()).then(|| Finding::subscription_stalled(name, &reasons));
-            let waits = waits.or_else(|| {
+            let stalled = stalled.or_else(|| {
                 let reason = state
                     .as_ref()
                     .ok()?
@@ -129,7 +129,7 @@ async fn monitor(
             let throttled =
                 delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
             let incidents = state.as_ref().map(|status| incidents(name, status));
-            waits
+            stalled
                 .into_iter()
                 .chain(incidents.unwrap_or_default())
                 .chain(held)

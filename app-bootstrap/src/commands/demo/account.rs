@@ -1,4 +1,4 @@
-//! The account: each committed event, its status in the outbox, and whether the broker has it.
+//! The demo's report, which reconciles the committed events with the outbox, the broker and the consumer.
 
 use anyhow::Context as _;
 use application_core::operator::ports::OperatorView;
@@ -9,26 +9,26 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What became of everything that was ever committed there.
+/// The outcome of every event in the database, including those of earlier runs.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Account {
     /// Events whose business rows are committed.
     committed: u64,
     /// Of those: acknowledged, recorded, and found at the broker.
     recorded: u64,
-    /// Events that the broker has more than once, since an answer was lost.
+    /// Events that the broker has more than once, because an acknowledgement was lost.
     retried: u64,
-    /// Events that were given up, and wait for an operator.
+    /// Events in `EXHAUSTED`.
     exhausted: u64,
-    /// Events that must not be sent, and wait for an operator.
+    /// Events in `HOLD`.
     held: u64,
-    /// Events that wait behind those.
+    /// Events that are parked behind a failed event.
     waiting: u64,
     /// Events that the consumer's read model has counted.
     applied: u64,
-    /// Lines of this input that were refused.
+    /// Input lines that were rejected in this run.
     refused: u64,
-    /// Why: line, place and bound.
+    /// Their validation errors, each with its line number.
     refusals: Vec<String>,
     /// Events that are recorded as acknowledged and not at the broker.
     missing: Vec<String>,
@@ -40,7 +40,7 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// Compares the business with the outbox, and the outbox with what the broker holds: how often each event.
+    /// Looks up each committed event in the outbox. `broker` has the number of records with each event id.
     pub(super) async fn of(
         business: &Business,
         store: &dyn OperatorView,

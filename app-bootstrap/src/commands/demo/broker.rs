@@ -1,7 +1,6 @@
-//! A broker whose first answer is lost in part: the most ordinary failure there is.
+//! A broker wrapper that drops the last acknowledgement of the first batch.
 //!
-//! Invariant: nothing is invented. The broker has the event but its acknowledgement is lost, so the relay sends it
-//! again and the consumer's inbox drops the duplicate.
+//! The broker has stored the event, so the relay's retry creates a real duplicate, which the consumer's inbox drops.
 
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, PublishResult, SendFailure, TopicCheck,
@@ -12,13 +11,13 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub(super) struct LosesOneAnswer {
+pub(super) struct LosesOneAck {
     broker: Arc<dyn Broker>,
     /// The batch whose last acknowledgement is lost.
     lost: Mutex<Option<[u8; 16]>>,
 }
 
-impl LosesOneAnswer {
+impl LosesOneAck {
     pub(super) fn new(broker: Arc<dyn Broker>) -> Self {
         Self {
             broker,
@@ -28,7 +27,7 @@ impl LosesOneAnswer {
 }
 
 #[async_trait::async_trait]
-impl Broker for LosesOneAnswer {
+impl Broker for LosesOneAck {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let mut lost = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         if lost.is_some() && batch.follows == *lost {

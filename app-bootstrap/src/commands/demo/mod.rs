@@ -1,7 +1,7 @@
-//! `countersign demo`: the sample feature through the real relay, and an account of every event.
+//! `countersign demo`: sends the sample application's events through the real relay, and reports their outcomes.
 //!
 //! Invariant: the report is counted from the database, the broker and the read model, never from the demo's
-//! own state. Interrupted anywhere and run again on the same folder, it finishes.
+//! own state. An interrupted demo resumes when it is run again with the same directory.
 
 mod account;
 mod broker;
@@ -18,7 +18,7 @@ use application_core::inbox::ports::Consumer;
 use application_core::operator::ports::OperatorView;
 use application_core::relay::ports::{Broker, Contracts, RelayStore};
 use application_core::relay::{Observation, Observer, Polling, Settings};
-use broker::LosesOneAnswer;
+use broker::LosesOneAck;
 use clap::Args;
 use domain_core::identity::ConsumerId;
 use domain_core::lane::Limits;
@@ -46,8 +46,8 @@ pub(crate) struct Demo {
     failure: bool,
 }
 
-/// Runs the demo: on the profile's PostgreSQL and Kafka if there is one, otherwise on two files. Exit code 0
-/// means that everything that was ever committed there is accounted for.
+/// Runs the demo on the profile's PostgreSQL and Kafka, or else on SQLite and a journal. It succeeds if every committed
+/// event is accounted for.
 pub(crate) async fn run(
     demo: Demo,
     profile: Option<Profile>,
@@ -90,7 +90,6 @@ pub(crate) async fn run(
     })
 }
 
-/// What the demo's events are applied for.
 fn consumer() -> anyhow::Result<Consumer> {
     Ok(Consumer {
         id: ConsumerId::parse("portfolio-activity")?,
@@ -98,7 +97,7 @@ fn consumer() -> anyhow::Result<Consumer> {
     })
 }
 
-/// Commits the business rows of every line with their events; returns what was refused.
+/// Commits each line's business rows and event. Returns the errors of the rejected lines.
 async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>> {
     let mut refused = Vec::new();
     for (line, number) in input.trim_start_matches('\u{feff}').lines().zip(1..) {
@@ -131,7 +130,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
     broker: Arc<dyn Broker>,
     contracts: Arc<dyn Contracts>,
 ) -> anyhow::Result<()> {
-    let observer = Arc::new(Quiet::default());
+    let observer = Arc::new(IdleObserver::default());
     let options = RelayOptions {
         observer: Some(observer.clone()),
         start: None,
@@ -148,7 +147,7 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
         },
     };
     let mut runtime = Runtime::new("demo".to_owned(), &crate::runtime::Host::Binary);
-    let broker = Arc::new(LosesOneAnswer::new(broker));
+    let broker = Arc::new(LosesOneAck::new(broker));
     runtime.spawn_relay(store.clone(), broker, contracts, options);
     while store.outbox(1).await?.backlog.unresolved > 0 && !observer.is_done() {
         tokio::select! {
@@ -161,23 +160,24 @@ async fn relay<S: RelayStore + OperatorView + 'static>(
 
 /// Notices when only failed events, and those parked behind them, are left.
 #[derive(Default)]
-struct Quiet {
+struct IdleObserver {
     failed_events: AtomicU32,
     /// Consecutive polls that found nothing to send.
-    quiet: AtomicU32,
+    idle_polls: AtomicU32,
 }
 
-impl Quiet {
+impl IdleObserver {
     fn is_done(&self) -> bool {
-        self.failed_events.load(Ordering::Relaxed) > 0 && self.quiet.load(Ordering::Relaxed) > 20
+        self.failed_events.load(Ordering::Relaxed) > 0
+            && self.idle_polls.load(Ordering::Relaxed) > 20
     }
 }
 
-impl Observer for Quiet {
+impl Observer for IdleObserver {
     fn observe(&self, observation: Observation) {
         match observation {
             Observation::Looked => {
-                self.quiet.fetch_add(1, Ordering::Relaxed);
+                self.idle_polls.fetch_add(1, Ordering::Relaxed);
                 return;
             }
             Observation::Trouble {
@@ -194,6 +194,6 @@ impl Observer for Quiet {
             }
             _ => {}
         }
-        self.quiet.store(0, Ordering::Relaxed);
+        self.idle_polls.store(0, Ordering::Relaxed);
     }
 }

@@ -24,8 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long reading a topic back may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Account> {
     profile.require_kafka("the demo")?;
@@ -60,23 +59,23 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         topic.context("the profile lacks [destinations.portfolio-events]")?,
     );
     let read = topic.clone();
-    let times = tokio::task::spawn_blocking(move || {
-        let mut times = BTreeMap::new();
-        read_back_topic(&brokers, &read, PATIENCE, |record| {
-            *times
+    let copies = tokio::task::spawn_blocking(move || {
+        let mut copies = BTreeMap::new();
+        read_back_topic(&brokers, &read, READ_TIMEOUT, |record| {
+            *copies
                 .entry(record.id.unwrap_or_default().to_owned())
                 .or_default() += 1;
         })?;
-        anyhow::Ok(times)
+        anyhow::Ok(copies)
     });
-    let times = times.await??;
+    let copies = copies.await??;
     let committed = business.committed().await?;
-    let published = committed.iter().filter(|id| times.contains_key(*id));
+    let published = committed.iter().filter(|id| copies.contains_key(*id));
     let applied = consume(profile, &store, &business, topic, published.count()).await?;
-    Account::of(&business, &*store, &times, applied, refusals).await
+    Account::of(&business, &*store, &copies, applied, refusals).await
 }
 
-/// Consumes the topic until so many events are applied; tells how many were.
+/// Consumes the topic until `published` events are applied or the time is up. Returns the number applied.
 async fn consume(
     profile: &Profile,
     store: &PostgresStore,
@@ -87,10 +86,15 @@ async fn consume(
     let url = profile.database.read()?;
     let database = Sha256Digest::of(url.expose_secret().as_bytes()).to_hex();
     let mut configuration = Configuration::new(kafka::configuration(profile)?.connection, &topic);
-    // Each database has its own read model, and so its own place in the topic.
+    // Each database has its own read model, and so needs its own consumer group.
     configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
-    let most = PostgresInbox::MOST_STORED;
-    let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, most);
+    let max_stored = PostgresInbox::MOST_STORED;
+    let inbox = store.inbox(
+        super::consumer()?,
+        portfolio::effect_on_server(),
+        4,
+        max_stored,
+    );
     let consumer = KafkaConsumer::new(
         configuration,
         super::consumer()?,
@@ -108,7 +112,7 @@ async fn consume(
         }
     };
     consumer
-        .run(timeout(PATIENCE, all_applied).map(drop))
+        .run(timeout(READ_TIMEOUT, all_applied).map(drop))
         .await?;
     Ok(business.applied().await?.unsigned_abs())
 }

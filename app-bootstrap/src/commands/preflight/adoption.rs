@@ -12,16 +12,16 @@ pub(super) async fn check(store: &PostgresStore, findings: &mut Findings) {
         Ok(statuses) => statuses,
         // The schema check reports pending migrations.
         Err(_) if !matches!(store.is_migrated().await, Ok(true)) => return,
-        Err(error) => return findings.wrong(SUBJECT, crate::chain(&error)),
+        Err(error) => return findings.fail(SUBJECT, crate::chain(&error)),
     };
     let problems = adoption_findings(&statuses);
     if problems.is_empty() && !statuses.is_empty() {
-        findings.fine(SUBJECT, "their rows are captured");
+        findings.pass(SUBJECT, "their rows are captured");
     }
     for problem in problems {
         match problem.stops {
             [] => findings.warn(SUBJECT, problem.text),
-            _ => findings.wrong(SUBJECT, problem.text),
+            _ => findings.fail(SUBJECT, problem.text),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Preflight checks of what applications' appends will meet.
+//! Preflight checks of the rules and conditions that affect appends.
 
 use super::Findings;
 use crate::commands::append_rules;
@@ -23,17 +23,17 @@ pub(super) async fn check(
                 settings.join(", ")
             ),
         ),
-        Err(error) => findings.wrong("append rules", format!("{error:#}")),
+        Err(error) => findings.fail("append rules", format!("{error:#}")),
     }
     match store.append_obstacles().await {
         // Missing contracts have a check of their own, which names them.
         Ok(obstacles) => {
             for obstacle in obstacles {
                 if obstacle != AppendObstacle::NothingPublished {
-                    findings.wrong("appends", obstacle.finding().text);
+                    findings.fail("appends", obstacle.finding().text);
                 }
             }
         }
-        Err(error) => findings.wrong("appends", crate::chain(&error)),
+        Err(error) => findings.fail("appends", crate::chain(&error)),
     }
 }

@@ -30,10 +30,10 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         // The relay confirms the connector's events by reading its topics.
         let login = profile.relay_login();
         for destination in &profile.destinations {
-            let what = format!("reading topic {}", destination.topic);
-            checked.insert((what.clone(), login.table.clone()));
+            let label = format!("reading topic {}", destination.topic);
+            checked.insert((label.clone(), login.table.clone()));
             let result = login::probe(profile, &login, &destination.topic, Access::Read).await;
-            record(findings, what, &login, result);
+            record(findings, label, &login, result);
         }
     }
     for subscription in &profile.subscriptions {
@@ -41,19 +41,19 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
             profile.subscription_login(subscription),
             &subscription.topic,
         );
-        let what = format!("reading topic {topic}");
-        if checked.insert((what.clone(), login.table.clone())) {
+        let label = format!("reading topic {topic}");
+        if checked.insert((label.clone(), login.table.clone())) {
             let result = login::probe(profile, &login, topic, Access::Read).await;
-            record(findings, what, &login, result);
+            record(findings, label, &login, result);
         }
         let Some(topic) = &subscription.dead_letter_topic else {
             continue;
         };
         let login = profile.dead_letter_login(subscription);
-        let what = format!("dead-letter topic {topic}");
-        if checked.insert((what.clone(), login.table.clone())) {
+        let label = format!("dead-letter topic {topic}");
+        if checked.insert((label.clone(), login.table.clone())) {
             let result = dead_letters(profile, &login, topic, findings).await;
-            record(findings, what, &login, result);
+            record(findings, label, &login, result);
         }
     }
 }
@@ -69,20 +69,20 @@ async fn is_under_cdc(profile: &Profile) -> bool {
 
 fn record(
     findings: &mut Findings,
-    mut what: String,
+    mut label: String,
     login: &Login,
     result: anyhow::Result<Result<(), Failure>>,
 ) {
     if !login.is_the_relays() {
-        what = format!("{what} as {}", login.table);
+        label = format!("{label} as {}", login.table);
     }
     match result {
-        Ok(Ok(())) => findings.fine(what, "exists, and the principal has access"),
-        Ok(Err(failure)) => findings.wrong(
-            what,
+        Ok(Ok(())) => findings.pass(label, "exists, and the principal has access"),
+        Ok(Err(failure)) => findings.fail(
+            label,
             format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
         ),
-        Err(error) => findings.wrong(what, format!("{error:#}")),
+        Err(error) => findings.fail(label, format!("{error:#}")),
     }
 }
 
@@ -99,9 +99,9 @@ async fn destinations(
         .and_then(|configuration| Ok(Kafka::start_with(configuration, options)?));
     let kafka = match started {
         Ok(kafka) => kafka,
-        Err(error) => return findings.wrong("brokers", format!("{error:#}")),
+        Err(error) => return findings.fail("brokers", format!("{error:#}")),
     };
-    // What is wrong is asked for topic by topic.
+    // Failures are reported below, for each topic.
     if kafka.partitions().await.is_ok()
         && let Ok(store) = database::open(profile, DATABASE, &profile.database)
     {
@@ -114,10 +114,10 @@ async fn destinations(
         super::clusters::check(profile, &routes, findings).await;
     }
     for destination in &profile.destinations {
-        let what = format!("topic {}", destination.topic);
+        let label = format!("topic {}", destination.topic);
         if let Some(warning) = warnings.get(&destination.id) {
             let finding = Finding::topic_not_durable(destination.id.clone(), warning);
-            findings.warn(format!("durability of {what}"), finding.text);
+            findings.warn(format!("durability of {label}"), finding.text);
         }
         let lane = first_lane(&destination.id);
         if !under_cdc && kafka.ready(&lane).is_ok() {
@@ -133,8 +133,8 @@ async fn destinations(
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => {
-                findings.wrong(
-                    what,
+                findings.fail(
+                    label,
                     format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
                 );
             }
@@ -144,15 +144,15 @@ async fn destinations(
                     known.partitions
                 );
                 if known.partitions < *found {
-                    findings.warn(what, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`. The next `countersign prepare` or Helm upgrade does so too, and it cannot be undone"));
+                    findings.warn(label, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`. The next `countersign prepare` or Helm upgrade does so too, and it cannot be undone"));
                 } else {
-                    findings.wrong(
-                        what,
+                    findings.fail(
+                        label,
                         format!("{counts}; add partitions until the counts match"),
                     );
                 }
             }
-            _ => findings.fine(what, "exists with the required settings"),
+            _ => findings.pass(label, "exists with the required settings"),
         }
     }
 }
@@ -181,11 +181,11 @@ async fn consumer_groups(
             inspector.identify().await.map_err(anyhow::Error::msg)?;
             inspector.offsets(vec![0]).await.map_err(anyhow::Error::msg)
         };
-        let what = format!("consumer group {group}");
+        let label = format!("consumer group {group}");
         match read.await {
-            Ok(_) => findings.fine(what, "its offsets are readable"),
+            Ok(_) => findings.pass(label, "its offsets are readable"),
             Err(error) => findings.warn(
-                what,
+                label,
                 format!(
                     "{error:#}. Delivery would stall after partitions are added; check that the relay's principal has \
                      Describe on the group"

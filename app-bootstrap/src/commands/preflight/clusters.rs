@@ -30,7 +30,7 @@ pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Fin
             let remedy = format!(
                 "correct the profile, or run `countersign outbox accept-cluster {destination} --cluster-id={own}`"
             );
-            findings.wrong(
+            findings.fail(
                 subject,
                 format!("{difference}, which was refused; {remedy}"),
             );

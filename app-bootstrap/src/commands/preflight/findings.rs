@@ -30,31 +30,32 @@ pub(super) enum Verdict {
 }
 
 impl Findings {
-    pub(super) fn fine(&mut self, what: impl Into<String>, result: &'static str) {
-        self.results.push((what.into(), Verdict::Passed(result)));
+    pub(super) fn pass(&mut self, check: impl Into<String>, result: &'static str) {
+        self.results.push((check.into(), Verdict::Passed(result)));
     }
 
-    pub(super) fn wrong(&mut self, what: impl Into<String>, why: impl Into<String>) {
+    pub(super) fn fail(&mut self, check: impl Into<String>, reason: impl Into<String>) {
         self.results
-            .push((what.into(), Verdict::Failed(why.into())));
+            .push((check.into(), Verdict::Failed(reason.into())));
     }
 
     /// A failure that `contracts publish` corrects.
-    pub(super) fn unpublished(&mut self, what: impl Into<String>, why: impl Into<String>) {
+    pub(super) fn unpublished(&mut self, check: impl Into<String>, reason: impl Into<String>) {
         if self.stage.is_last() {
-            self.wrong(what, why);
+            self.fail(check, reason);
         }
     }
 
-    pub(super) fn warn(&mut self, what: impl Into<String>, why: impl Into<String>) {
+    pub(super) fn warn(&mut self, check: impl Into<String>, reason: impl Into<String>) {
         self.results
-            .push((what.into(), Verdict::Warning(why.into())));
+            .push((check.into(), Verdict::Warning(reason.into())));
     }
 
-    pub(super) fn judge(&mut self, what: &str, result: &'static str, wrong: &[String]) {
-        match wrong {
-            [] => self.fine(what, result),
-            wrong => self.wrong(what, wrong.join("; ")),
+    /// Passes if there are no `problems`, and otherwise fails with all of them.
+    pub(super) fn record(&mut self, check: &str, result: &'static str, problems: &[String]) {
+        match problems {
+            [] => self.pass(check, result),
+            _ => self.fail(check, problems.join("; ")),
         }
     }
 }

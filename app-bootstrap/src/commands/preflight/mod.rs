@@ -1,7 +1,6 @@
-//! `countersign preflight`: whether a profile would work here and now.
+//! `countersign preflight`: checks a profile against its database, brokers and receivers.
 //!
-//! Invariant: it connects and asks, and changes nothing; everything that is wrong comes in one answer, each with what
-//! to do.
+//! Invariant: the checks change nothing. All problems are reported in one run, each with its remedy.
 
 mod adoption;
 mod appends;
@@ -31,8 +30,8 @@ use outbound_persistence_postgres::{Destination, Fitness, PostgresStore};
 use serde_json::json;
 use std::process::ExitCode;
 
-/// Clocks that differ by more make ages and certificates hard to understand.
-const CLOCKS_DIFFER: i64 = 5_000_000;
+/// A larger skew distorts event ages and certificate validity.
+const MAX_CLOCK_SKEW_MICROS: u64 = 5_000_000;
 
 pub(crate) async fn preflight(profile: &Profile, json: bool) -> anyhow::Result<ExitCode> {
     finish(profile, Stage::Standalone, json).await
@@ -55,8 +54,8 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         results: Vec::new(),
     };
     match Tuple::of(profile).admit(profile.environment) {
-        Ok(()) => findings.fine("cards", "this build supports the profile"),
-        Err(refused) => findings.wrong("cards", refused.to_string()),
+        Ok(()) => findings.pass("cards", "this build supports the profile"),
+        Err(refused) => findings.fail("cards", refused.to_string()),
     }
     production(profile, &mut findings);
     memory::check(profile, &mut findings);
@@ -64,7 +63,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     receivers::check(profile, &mut findings).await;
     if let Some(authenticator) = profile.authenticator() {
         for (key, result) in authenticator.preflight().await {
-            findings.judge(key, "usable for authentication", result.err().as_slice());
+            findings.record(key, "usable for authentication", result.err().as_slice());
         }
         if let Some(warning) = authenticator.approval_warning().await {
             findings.warn("operators.person-claim", warning);
@@ -81,16 +80,20 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
     if ready && !stage.is_last() {
         return Ok(true);
     }
-    for (what, verdict) in findings.results {
+    for (check, verdict) in findings.results {
         match (json, verdict) {
-            (true, Verdict::Passed(_)) => print_line(json!({ "looked-at": what, "wrong": null }))?,
+            (true, Verdict::Passed(_)) => print_line(json!({ "looked-at": check, "wrong": null }))?,
             (true, Verdict::Warning(why)) => {
-                print_line(json!({ "looked-at": what, "wrong": null, "warning": why }))?
+                print_line(json!({ "looked-at": check, "wrong": null, "warning": why }))?
             }
-            (true, Verdict::Failed(why)) => print_line(json!({ "looked-at": what, "wrong": why }))?,
-            (false, Verdict::Passed(result)) => print_line(format_args!("  {what}: ok, {result}"))?,
-            (false, Verdict::Warning(why)) => print_line(format_args!("? {what}: {why}"))?,
-            (false, Verdict::Failed(why)) => print_line(format_args!("! {what}: {why}"))?,
+            (true, Verdict::Failed(why)) => {
+                print_line(json!({ "looked-at": check, "wrong": why }))?
+            }
+            (false, Verdict::Passed(result)) => {
+                print_line(format_args!("  {check}: ok, {result}"))?
+            }
+            (false, Verdict::Warning(why)) => print_line(format_args!("? {check}: {why}"))?,
+            (false, Verdict::Failed(why)) => print_line(format_args!("! {check}: {why}"))?,
         }
     }
     Ok(ready)
@@ -142,7 +145,8 @@ async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination
     let is_early = findings.stage == Stage::BeforeMigration;
     let mut relay = None;
     for (user, roles) in database_users(profile) {
-        let store = reach(profile, user, if is_early { &[] } else { &roles }, findings).await;
+        let store =
+            check_connection(profile, user, if is_early { &[] } else { &roles }, findings).await;
         relay.get_or_insert(store);
     }
     match relay.flatten() {
@@ -154,7 +158,7 @@ async fn database(profile: &Profile, findings: &mut Findings) -> Vec<Destination
 }
 
 /// Checks the database with the URL of a profile key. Returns `None` if it is unreachable.
-async fn reach(
+async fn check_connection(
     profile: &Profile,
     (key, url): (&'static str, &Secret),
     roles: &[&str],
@@ -163,9 +167,9 @@ async fn reach(
     let store = match open(profile, key, url) {
         Ok(store) => store,
         Err(error) => {
-            // The first link is the key, which begins the line already.
+            // Skip the outermost error, which only repeats the key.
             let causes: Vec<_> = error.chain().skip(1).map(ToString::to_string).collect();
-            findings.wrong(key, causes.join(": "));
+            findings.fail(key, causes.join(": "));
             return None;
         }
     };
@@ -173,7 +177,7 @@ async fn reach(
     let (platform, mut fitness) = match server.await {
         Ok(server) => server,
         Err(error) => {
-            findings.wrong(key, crate::chain(&error));
+            findings.fail(key, crate::chain(&error));
             return None;
         }
     };
@@ -181,7 +185,7 @@ async fn reach(
         self::roles::check(&platform, findings);
     }
     if let Some(reason) = platform.unsupported {
-        findings.wrong(key, reason);
+        findings.fail(key, reason);
         return None;
     }
     if key == DATABASE && profile.max_connections() * 2 > platform.connection_limit {
@@ -199,17 +203,22 @@ async fn reach(
     fitness.durable |= profile.durable_storage() && !platform.asynchronous_commit;
     let now = wall_clock();
     let user = store.quoted_user().await;
-    let failures = unfit(&fitness, roles, user.as_deref().unwrap_or("the user"), now);
-    findings.judge(key, "connected to a durable primary", &failures);
+    let failures = database_problems(&fitness, roles, user.as_deref().unwrap_or("the user"), now);
+    findings.record(key, "connected to a durable primary", &failures);
     for warning in store.url_warnings().into_iter().chain(platform.warning) {
         findings.warn(key, warning);
     }
     Some(store)
 }
 
-/// What keeps an outbox from working there, or from being safe.
-fn unfit(fitness: &Fitness, roles: &[&str], user: &str, now: DatabaseInstant) -> Vec<String> {
-    let apart = fitness.clock.epoch_micros().abs_diff(now.epoch_micros());
+/// The server settings and missing roles that make the database unusable or unsafe for an outbox.
+fn database_problems(
+    fitness: &Fitness,
+    roles: &[&str],
+    user: &str,
+    now: DatabaseInstant,
+) -> Vec<String> {
+    let skew = fitness.clock.epoch_micros().abs_diff(now.epoch_micros());
     let checks = [
         (
             fitness.standby,
@@ -222,12 +231,12 @@ fn unfit(fitness: &Fitness, roles: &[&str], user: &str, now: DatabaseInstant) ->
              layer replaces the first two, as on Neon, set postgres.storage = \"durable\"",
         ),
         (
-            apart > CLOCKS_DIFFER.unsigned_abs(),
+            skew > MAX_CLOCK_SKEW_MICROS,
             "the database's clock differs from this host's by more than 5 seconds: synchronise both with NTP",
         ),
     ];
-    let wrong = checks.into_iter().filter(|(wrong, _)| *wrong);
-    let wrong = wrong.map(|(_, what)| what.to_owned());
+    let problems = checks.into_iter().filter(|(failed, _)| *failed);
+    let problems = problems.map(|(_, message)| message.to_owned());
     let missing = roles
         .iter()
         .filter(|role| !fitness.roles.iter().any(|one| one == *role));
@@ -241,7 +250,7 @@ fn unfit(fitness: &Fitness, roles: &[&str], user: &str, now: DatabaseInstant) ->
                  GRANT {role} TO {user}{alternative}"
         )
     });
-    wrong.chain(missing).collect()
+    problems.chain(missing).collect()
 }
 
 async fn schema(
@@ -250,33 +259,33 @@ async fn schema(
     findings: &mut Findings,
 ) -> Result<(), StoreError> {
     if let Some(reason) = crate::runtime::schema_watch::dropped_tables(store).await {
-        findings.wrong("schema", reason);
+        findings.fail("schema", reason);
         return Ok(());
     }
     if !store.is_migrated().await? {
-        findings.wrong(
+        findings.fail(
             "schema",
             "migrations are pending; run `countersign migrate`",
         );
         return Ok(());
     }
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
-        findings.wrong("environment", reason);
+        findings.fail("environment", reason);
     }
     store.check_consistency().await?;
     if let Some(finding) = store.citus_finding().await? {
-        findings.wrong("schema", finding.text);
+        findings.fail("schema", finding.text);
         return Ok(());
     }
     let drift = "functions or privileges differ from the installed ones, as after a restore with --no-acl; run \
                  `countersign migrate`";
     if !store.has_drifted().await? {
-        findings.fine("schema", "up to date");
+        findings.pass("schema", "up to date");
     } else if store.platform().await?.missing_roles.is_empty() {
         findings.warn("schema", drift);
     } else {
         // This is a restore to a server without the roles, not a single-user installation.
-        findings.wrong("schema", drift);
+        findings.fail("schema", drift);
     }
     Ok(())
 }
@@ -288,14 +297,14 @@ async fn published(
     findings: &mut Findings,
 ) -> Vec<Destination> {
     if let Err(error) = schema(profile, store, findings).await {
-        findings.wrong("schema", crate::chain(&error));
+        findings.fail("schema", crate::chain(&error));
         return Vec::new();
     }
     adoption::check(store, findings).await;
     let (contracts, bound) = match (store.contracts().await, store.destinations().await) {
         (Ok(contracts), Ok(bound)) => (contracts, bound),
         (Err(error), _) | (_, Err(error)) => {
-            findings.wrong("contracts", crate::chain(&error));
+            findings.fail("contracts", crate::chain(&error));
             return Vec::new();
         }
     };
@@ -333,14 +342,14 @@ async fn published(
     match crate::commands::publish::unpublished_formats(profile, store).await {
         Ok(differences) if differences.is_empty() => {}
         Ok(differences) => findings.unpublished("formats", differences.join("; ")),
-        Err(error) => findings.wrong("formats", crate::chain(&error)),
+        Err(error) => findings.fail("formats", crate::chain(&error)),
     }
-    // `serve` needs no file of them: they may be with the service that appends.
+    // The contract files are optional: `serve` does not need them, and they may live with the appending service.
     let files = profile.contracts.exists().then(|| load(&profile.contracts));
     let local = match files.unwrap_or(Ok(Vec::new())) {
         Ok(local) => local,
-        Err(wrong) => {
-            findings.wrong("contracts", wrong.0.join("; "));
+        Err(problems) => {
+            findings.fail("contracts", problems.0.join("; "));
             return bound;
         }
     };
@@ -357,7 +366,7 @@ async fn published(
         published(contract).is_some_and(|published| published.schema != contract.schema)
     });
     for contract in changed {
-        findings.wrong(
+        findings.fail(
             contract.stem(),
             "the schema file differs from the published schema, which is immutable; \
              revert the file and put the \
@@ -373,7 +382,7 @@ async fn published(
             "contracts",
             "no contracts are published; run `countersign contracts publish`",
         ),
-        [] => findings.fine("contracts", "all are published"),
+        [] => findings.pass("contracts", "all are published"),
         missing => findings.unpublished(
             "contracts",
             format!(
@@ -397,7 +406,7 @@ fn subscriptions(
     }
     for subscription in &profile.subscriptions {
         if let Some(unknown) = unknown(profile, subscription, &known) {
-            findings.wrong("subscriptions", unknown);
+            findings.fail("subscriptions", unknown);
         }
     }
 }
@@ -417,17 +426,21 @@ mod tests {
             roles: vec!["countersign_relay".to_owned()],
         };
         let roles = ["countersign_relay", "countersign_operator"];
-        assert!(unfit(&fit, &roles[..1], "relay", at(14_000_000)).is_empty());
+        assert!(database_problems(&fit, &roles[..1], "relay", at(14_000_000)).is_empty());
         assert!(
-            unfit(&fit, &roles, "relay", at(14_000_000))[0].contains("GRANT countersign_operator")
+            database_problems(&fit, &roles, "relay", at(14_000_000))[0]
+                .contains("GRANT countersign_operator")
         );
-        let unfit_one = Fitness {
+        let unfit = Fitness {
             version: 160_014,
             clock: at(0),
             standby: true,
             durable: false,
             roles: Vec::new(),
         };
-        assert_eq!(unfit(&unfit_one, &roles, "relay", at(6_000_000)).len(), 5);
+        assert_eq!(
+            database_problems(&unfit, &roles, "relay", at(6_000_000)).len(),
+            5
+        );
     }
 }

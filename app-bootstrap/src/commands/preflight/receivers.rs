@@ -19,13 +19,13 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     for (subscription, result) in profile.subscriptions.iter().zip(results) {
         let what = format!("subscription {}", subscription.consumer);
         match result {
-            Ok(Ok(())) => findings.fine(what, "its secrets and TLS settings are usable"),
+            Ok(Ok(())) => findings.pass(what, "its secrets and TLS settings are usable"),
             // One receiver must not block a rollout of the relays, so `prepare` only warns.
             Ok(Err(HandshakeError::Rejected(why))) if stage == Stage::Standalone => {
-                findings.wrong(what, why)
+                findings.fail(what, why)
             }
             Ok(Err(error)) => findings.warn(what, error.to_string()),
-            Err(error) => findings.wrong(what, format!("{error:#}")),
+            Err(error) => findings.fail(what, format!("{error:#}")),
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) async fn check(
     if let Err(error) = run(profile, store, local, findings).await {
         match error.downcast_ref() {
             Some(RegistryError::Unavailable(_)) => findings.warn(CHECK, format!("{error:#}")),
-            _ => findings.wrong(CHECK, format!("{error:#}")),
+            _ => findings.fail(CHECK, format!("{error:#}")),
         }
     }
 }
@@ -61,11 +61,11 @@ async fn run(
     {
         return Err(error.into());
     }
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     for pin in &pins {
         let (name, version) = &pin.contract;
         match pinned_rules(&registry, pin).await?.map(|rules| rules.for_writing()) {
-            None => wrong.push(format!(
+            None => problems.push(format!(
                 "id {} no longer names the schema of {name}.v{version}, \
                  so consumers cannot read its events; restore the schema under that id, \
                  or publish a new contract version and remove this one's files",
@@ -82,6 +82,6 @@ async fn run(
             Some(None) => {}
         }
     }
-    findings.judge(CHECK, "reachable, with every pinned schema", &wrong);
+    findings.record(CHECK, "reachable, with every pinned schema", &problems);
     Ok(())
 }

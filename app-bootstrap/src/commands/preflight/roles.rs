@@ -1,4 +1,4 @@
-//! Says what a single-user installation gives up.
+//! Warns about the limitations of an installation with a single database user.
 
 use super::Findings;
 use outbound_persistence_postgres::Platform;

@@ -9,7 +9,7 @@ use application_core::health::Finding;
 pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let (mut probe, connection) = match jetstream::probe(profile).await {
         Ok(probe) => probe,
-        Err(error) => return findings.wrong("nats", format!("{error:#}")),
+        Err(error) => return findings.fail("nats", format!("{error:#}")),
     };
     probe
         .check_permissions(&connection, &profile.stream_bindings())
@@ -22,9 +22,9 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
                     let finding = Finding::topic_not_durable(destination.id.clone(), warning);
                     findings.warn(format!("durability of {subject}"), finding.text);
                 }
-                findings.fine(subject, "exists with the required settings");
+                findings.pass(subject, "exists with the required settings");
             }
-            Err(failure) => findings.wrong(
+            Err(failure) => findings.fail(
                 subject,
                 format!("{failure}. {}", BrokerKind::JetStream.advice(&failure)),
             ),

@@ -45,7 +45,7 @@ pub(crate) struct Descriptor {
     /// Whether this process serves the operator API. Its card is selected either way.
     operator_endpoint: bool,
     explicit_non_guarantees: BTreeSet<String>,
-    /// Tells whether two processes have the same settings; secrets are in it by their places.
+    /// Equal for processes with the same settings. It covers the references to secrets, not their values.
     settings_digest: String,
     /// The topic of each destination.
     destinations: BTreeMap<String, String>,
@@ -184,7 +184,7 @@ impl Descriptor {
             .send_modify(|live| live.client_certificates = certificates);
     }
 
-    /// Tells whether two processes have the same settings.
+    /// A digest that is equal for processes with the same settings.
     pub(crate) fn settings_digest(&self) -> &str {
         &self.settings_digest
     }

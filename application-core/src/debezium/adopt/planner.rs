@@ -16,7 +16,7 @@ pub struct Planner<'a> {
     pub tables: &'a dyn TableInspector,
 }
 
-/// What to plan.
+/// The input of the planner.
 #[derive(Debug, Default)]
 pub struct Request {
     /// The table, as SQL would name it.

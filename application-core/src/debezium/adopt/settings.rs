@@ -20,7 +20,7 @@ pub struct Remark {
     pub setting: String,
     /// Whether consumers would get other records, so that the plan is refused.
     pub blocking: bool,
-    /// What differs.
+    /// A description of the difference.
     pub text: String,
 }
 

@@ -106,7 +106,7 @@ pub trait Capture: Send + Sync {
     /// Removes an active table's trigger and commits the cutover.
     async fn retire(&self, table: &str, ticket: Ticket) -> Result<Lock, StoreError>;
 
-    /// What is left of the table's rows and of its destinations' events.
+    /// Whether the table still has undelivered rows, or its destinations undelivered events.
     async fn undelivered(&self, table: &str) -> Result<Undelivered, StoreError>;
 
     /// Deletes a retired adoption whose queue is empty.
@@ -142,7 +142,7 @@ pub trait Slots: Send + Sync {
 #[doc(hidden)]
 #[async_trait]
 pub trait Replication: TableInspector {
-    /// What a connector with these filters reads through a publication.
+    /// The tables that a connector with these filters reads through a publication.
     async fn coverage(
         &self,
         table: &str,
@@ -312,7 +312,7 @@ pub struct QuarantinedRow {
     pub blocks: u64,
 }
 
-/// What the relay has not delivered for an adopted table.
+/// The undelivered work of an adopted table.
 #[derive(Debug, Clone, Copy)]
 pub struct Undelivered {
     /// Rows are queued, or events are pending or parked.

@@ -237,7 +237,7 @@ impl Takeover {
                 }
                 replication.copy_slot(&copy, &source.slot).await?;
                 // PostgreSQL does not copy the option, and sets it only over the replication protocol.
-                // A failure to say so must not keep the connector stopped.
+                // A failure to report that must not keep the connector stopped.
                 if matches!(
                     self.ports
                         .lacks_failover(&self.handover, &source.slot)

@@ -13,7 +13,7 @@ const LAG: &str = "CDC_LAG";
 const WAL: &str = "CDC_WAL_RETAINED";
 const SHADOW: &str = "CDC_SHADOW_FAILED";
 
-/// Everything that is wrong with a connector.
+/// All findings for a connector.
 pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> Vec<Finding> {
     let connector = &status.connector;
     let mut found = Vec::new();

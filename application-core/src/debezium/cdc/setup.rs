@@ -12,7 +12,7 @@ use domain_core::cdc::ConnectorRole;
 /// The Debezium release series that the pinned properties are tested with.
 const DEBEZIUM_SERIES: &str = "3.6.";
 
-/// What is created for a connector, without secrets.
+/// The definitions from which a connector is created, without secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blueprint {
     /// The statement that creates the publication.

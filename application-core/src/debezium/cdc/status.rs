@@ -17,7 +17,7 @@ pub struct CdcStatus {
     pub connector: Connector,
     /// Connect's view; `Ok(None)` if it does not know the connector.
     pub task: Result<Option<ConnectorStatus>, ConnectError>,
-    /// Everything that is wrong.
+    /// The connector's problems.
     pub findings: Vec<Finding>,
     /// Events not yet found in their topics.
     pub unconfirmed: u64,
@@ -27,7 +27,7 @@ pub struct CdcStatus {
     pub connect_lsn: Option<Lsn>,
 }
 
-/// What Kafka Connect reports about a connector that it knows.
+/// An existing connector's state in Kafka Connect.
 struct Live {
     status: ConnectorStatus,
     offset: Option<SourceOffset>,

@@ -16,7 +16,7 @@ pub enum Event<'a> {
         total: usize,
         /// Its name.
         step: &'a str,
-        /// What it does.
+        /// Its description.
         description: &'a str,
     },
     /// The current step reports its progress, or what it waits for.
@@ -33,7 +33,7 @@ pub enum Event<'a> {
     NotUndone {
         /// Its name.
         step: &'a str,
-        /// Why.
+        /// The reason.
         reason: &'a str,
     },
 }
@@ -61,7 +61,7 @@ pub enum Error {
     Step {
         /// Its name.
         step: &'static str,
-        /// Why.
+        /// The reason.
         reason: String,
     },
     /// A step could not be undone. The abort can be repeated.
@@ -69,7 +69,7 @@ pub enum Error {
     Undo {
         /// Its name.
         step: &'static str,
-        /// Why.
+        /// The reason.
         reason: String,
     },
     /// The store failed.

@@ -304,7 +304,7 @@ pub(super) fn outbox_record(
     })
 }
 
-/// What tells two events with one id apart: the envelope's hash or, in the other formats, the sequence and the time.
+/// Distinguishes two events with one id: the envelope's hash or, in the other formats, the sequence and the time.
 fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     let value = record.value.as_deref().unwrap_or_default();
     if value.starts_with(format!("{ENVELOPE_START}{id}\"").as_bytes()) {

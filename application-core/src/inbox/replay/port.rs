@@ -1,4 +1,4 @@
-//! What a replay needs from the broker. Errors are texts for operators, and every failed call is retried.
+//! The broker port for replays. Errors are messages for operators, and every failed call is retried.
 
 use super::{Plan, Tally};
 use crate::inbox::ports::{Inbox, OffsetRange, Replay};

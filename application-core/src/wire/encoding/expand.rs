@@ -25,7 +25,7 @@ pub(super) struct Expansion {
     empty_arrays: bool,
 }
 
-/// What becomes of a payload.
+/// The result of expanding a payload.
 pub(super) enum Expanded {
     /// It stays a string.
     No,

@@ -33,7 +33,7 @@ impl Default for Policy {
     }
 }
 
-/// What a failed attempt says about its cause.
+/// The likely cause of a failed attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
     /// The receiver rejected this event. It gets a few quick retries.

@@ -29,7 +29,7 @@ const OVERLOAD_IF_SELECTIVE: u32 = 16;
 /// A task that takes longer no longer delays the next ones, so that a slow key does not slow the others.
 const LONGEST_STALL: Duration = Duration::from_millis(500);
 
-/// What a throttled request is attributed to.
+/// The presumed cause of a throttled request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     /// Possibly the rate.

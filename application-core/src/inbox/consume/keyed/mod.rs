@@ -94,7 +94,7 @@ struct Item {
     released: bool,
 }
 
-/// What a finished task means for its partition.
+/// The effect of a finished task on its partition.
 struct Ended {
     /// How soon a stored record may be due as a result.
     next_due: Duration,

@@ -6,12 +6,11 @@
 use crate::audit::AuditPage;
 use crate::extended::extended;
 use crate::history::sort_orders;
-use crate::schema::parameters;
+use crate::schema::query_parameters;
 use application_core::operator;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use utoipa::openapi::path::{Parameter, ParameterIn};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 /// Filters the audit log. An absent filter matches every row.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -120,8 +119,4 @@ impl fmt::Display for Approval {
     }
 }
 
-impl IntoParams for AuditSearch {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(AuditSearch);

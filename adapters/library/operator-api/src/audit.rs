@@ -2,14 +2,12 @@
 //!
 //! Invariant: a row is sent complete, so that the client can verify its seal.
 
-use crate::schema::{one_of, parameters};
+use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use domain_core::audit::{AuditEntry, AuditRow};
 use domain_core::hashing::Sha256Digest;
 use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
 use utoipa::ToSchema;
-use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa::openapi::schema::Schema;
 
 /// Filters the audit log. An absent filter matches every row.
@@ -42,11 +40,7 @@ fn sort_orders() -> Schema {
     one_of(["oldest", "newest"])
 }
 
-impl IntoParams for AuditQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(AuditQuery);
 
 /// A page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,14 +1,13 @@
 //! Erasures: the deletion of all events and held records of an aggregate or a tenant.
 
-use crate::schema::{one_of, parameters};
+use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::history::ports::erasure as port;
 use domain_core::erasure::ErasureStep;
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::path::{Parameter, ParameterIn};
+use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
-use utoipa::{IntoParams, ToSchema};
 
 requests! {
     /// Previews an erasure. It needs `aggregate`, `tenant` or both. Its `erasureId` is the `Idempotency-Key`.
@@ -160,11 +159,7 @@ pub struct ErasureOffset {
     pub event_id: Option<String>,
 }
 
-impl IntoParams for ErasureQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(ErasureQuery);
 
 impl From<port::Erasure> for Erasure {
     fn from(erasure: port::Erasure) -> Self {

@@ -5,7 +5,7 @@
 use crate::approvals::Approval;
 use crate::attempts::RecordDetails;
 use crate::extended::extended;
-use crate::schema::{one_of, parameters};
+use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use crate::view::{EventDetails, HistoryEntry};
 use application_core::history::ports::search::{
@@ -20,9 +20,8 @@ use domain_core::trouble::State;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use utoipa::openapi::path::{Parameter, ParameterIn};
+use utoipa::ToSchema;
 use utoipa::openapi::schema::Schema;
-use utoipa::{IntoParams, ToSchema};
 
 /// Searches stored events in all states. An absent filter matches every event.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -267,17 +266,8 @@ pub(crate) fn sort_orders() -> Schema {
     one_of(["oldest", "newest"])
 }
 
-impl IntoParams for HistoryQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
-
-impl IntoParams for TailQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(HistoryQuery);
+query_parameters!(TailQuery);
 
 impl HistoryPage {
     /// Gives each event its outcomes.

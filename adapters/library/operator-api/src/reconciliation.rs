@@ -1,11 +1,10 @@
 //! Reconciliation: how far the events are accounted for, and those that are not.
 
-use crate::schema::parameters;
+use crate::schema::query_parameters;
 use crate::timestamp;
 use application_core::operator::ports::reconciliation as port;
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::path::{Parameter, ParameterIn};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 /// The state of reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -123,11 +122,7 @@ pub struct Discrepancy {
     pub resent_at: Option<String>,
 }
 
-impl IntoParams for DiscrepancyQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(DiscrepancyQuery);
 
 impl From<Vec<port::Account>> for ReconciliationStatus {
     fn from(accounts: Vec<port::Account>) -> Self {

@@ -1,11 +1,10 @@
 //! The filters and counts that the lists of held and retrying records share.
 
-use crate::schema::parameters;
+use crate::schema::query_parameters;
 use application_core::operator::ports::records;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa::openapi::path::{Parameter, ParameterIn};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 /// Selects a page of records. A record must match every filter that is present. Unknown parameters are ignored.
 #[derive(Debug, Clone, Default, Deserialize, ToSchema)]
@@ -37,11 +36,7 @@ fn clamped<'de, D: serde::Deserializer<'de>>(limit: D) -> Result<Option<u32>, D:
     Ok(Option::<i64>::deserialize(limit)?.map(|limit| limit.clamp(1, 1_000) as u32))
 }
 
-impl IntoParams for RecordQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(RecordQuery);
 
 /// The numbers of matching records on all pages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

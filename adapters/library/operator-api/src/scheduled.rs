@@ -1,12 +1,11 @@
 //! Events that enter the outbox later.
 
-use crate::schema::parameters;
+use crate::schema::query_parameters;
 use crate::timestamp;
 use application_core::operator::ports::scheduled::{ScheduleFilter, SchedulePage, ScheduledEvent};
 use domain_core::instant::DatabaseInstant;
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::path::{Parameter, ParameterIn};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 /// Selects scheduled events.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
@@ -80,11 +79,7 @@ pub struct ScheduledLine {
     pub scheduled_by: Option<String>,
 }
 
-impl IntoParams for ScheduledQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(ScheduledQuery);
 
 impl From<ScheduledQuery> for ScheduleFilter {
     fn from(query: ScheduledQuery) -> Self {

@@ -13,6 +13,20 @@ pub(crate) fn one_of(values: impl IntoIterator<Item = &'static str>) -> Schema {
         .into()
 }
 
+/// Implements `IntoParams` for a query type, with [`parameters`].
+macro_rules! query_parameters {
+    ($query:ty) => {
+        impl utoipa::IntoParams for $query {
+            fn into_params(
+                _: impl Fn() -> Option<utoipa::openapi::path::ParameterIn>,
+            ) -> Vec<utoipa::openapi::path::Parameter> {
+                $crate::schema::parameters::<Self>()
+            }
+        }
+    };
+}
+pub(crate) use query_parameters;
+
 /// The properties of `T`'s schema, as query parameters.
 pub(crate) fn parameters<T: PartialSchema>() -> Vec<Parameter> {
     let RefOr::T(Schema::Object(query)) = T::schema() else {

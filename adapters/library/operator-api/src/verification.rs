@@ -1,13 +1,12 @@
 //! Verifications: comparisons of a topic with the events recorded as delivered to it.
 
 use crate::extended::extended;
-use crate::schema::parameters;
+use crate::schema::query_parameters;
 use crate::timestamp;
 use crate::wire::{Reasons, requests};
 use application_core::history::ports::verification as port;
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::path::{Parameter, ParameterIn};
-use utoipa::{IntoParams, ToSchema};
+use utoipa::ToSchema;
 
 requests! {
     /// Starts a verification. Its `reportId` is the `Idempotency-Key`.
@@ -159,11 +158,7 @@ impl PageQuery {
     }
 }
 
-impl IntoParams for PageQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(PageQuery);
 
 impl From<port::Verification> for Verification {
     fn from(report: port::Verification) -> Self {

@@ -3,7 +3,7 @@
 //! Invariant: none of these types carries a payload.
 
 use crate::findings::Finding;
-use crate::schema::{one_of, parameters};
+use crate::schema::{one_of, query_parameters};
 use crate::timestamp;
 use application_core::advice;
 use application_core::operator::ports;
@@ -15,9 +15,7 @@ use domain_core::failure::FailureClass;
 use domain_core::identity::EventId;
 use domain_core::trouble::State;
 use serde::{Deserialize, Serialize};
-use utoipa::IntoParams;
 use utoipa::ToSchema;
-use utoipa::openapi::path::{Parameter, ParameterIn};
 use utoipa::openapi::schema::Schema;
 
 /// The states that a list can filter by. The store keeps no per-event record of the others, or not of their end.
@@ -432,17 +430,8 @@ impl EventDetails {
     }
 }
 
-impl IntoParams for ScopeQuery {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
-
-impl IntoParams for EventFilter {
-    fn into_params(_: impl Fn() -> Option<ParameterIn>) -> Vec<Parameter> {
-        parameters::<Self>()
-    }
-}
+query_parameters!(ScopeQuery);
+query_parameters!(EventFilter);
 
 #[cfg(test)]
 mod tests {

@@ -163,31 +163,24 @@ impl From<Refusal> for ApiError {
         if let Some(detail) = detail(&refusal) {
             error.problem.detail = detail;
         }
-        let current = &mut error.problem.current;
-        match refusal {
-            Refusal::Changed(status) => *current = Some(Current::from(status)),
-            Refusal::HeldAnew(version) => {
-                *current = Some(Current {
-                    row_version: Some(version),
-                    ..Current::default()
-                });
-            }
-            Refusal::State(state) => *current = Some(Current::in_state(state.as_str())),
-            Refusal::Bulk(Some(state)) => *current = Some(Current::in_state(state.as_str())),
-            Refusal::InFlight(until) => {
-                *current = Some(Current {
-                    in_flight_until: Some(timestamp::format(until)),
-                    ..Current::default()
-                });
-            }
-            Refusal::Epoch(epoch) => {
-                *current = Some(Current {
-                    epoch: Some(epoch.number),
-                    ..Current::default()
-                });
-            }
-            _ => {}
-        }
+        error.problem.current = match refusal {
+            Refusal::Changed(status) => Some(status.into()),
+            Refusal::HeldAnew(version) => Some(Current {
+                row_version: Some(version),
+                ..Current::default()
+            }),
+            Refusal::State(state) => Some(Current::in_state(state.as_str())),
+            Refusal::Bulk(Some(state)) => Some(Current::in_state(state.as_str())),
+            Refusal::InFlight(until) => Some(Current {
+                in_flight_until: Some(timestamp::format(until)),
+                ..Current::default()
+            }),
+            Refusal::Epoch(epoch) => Some(Current {
+                epoch: Some(epoch.number),
+                ..Current::default()
+            }),
+            _ => None,
+        };
         error
     }
 }
@@ -283,9 +276,7 @@ impl From<StoreError> for ApiError {
             StoreError::Unavailable(cause)
                 if cause.is::<application_core::debezium::cutover::Conflict>() =>
             {
-                let mut error = Self::from(Code::NO_SUCH_STEP);
-                error.problem.detail = format!("Nothing was changed: {cause}.");
-                error
+                Self::detailed(Code::NO_SUCH_STEP, format!("Nothing was changed: {cause}."))
             }
             StoreError::Unavailable(cause) => {
                 // The response hides the cause, such as a rejected password, so the log must show it.
@@ -298,9 +289,7 @@ impl From<StoreError> for ApiError {
             }
             StoreError::OutcomeUnknown(_) => Code::OUTCOME_UNKNOWN.into(),
             StoreError::Refused { what, .. } if what == RECEIPTS_ONLY => {
-                let mut error = Self::from(Code::NOT_SET_UP);
-                error.problem.detail = what;
-                error
+                Self::detailed(Code::NOT_SET_UP, what)
             }
             StoreError::Refused { what, unready } => {
                 tracing::error!(

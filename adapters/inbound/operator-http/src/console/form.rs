@@ -67,19 +67,27 @@ pub(crate) async fn handle(
                 let read = reads::result(context, word, answer, back, subject);
                 return Ok(read.unwrap_or_else(|| Redirect::to(done).into_response()));
             }
-            Err(mut error) => {
-                label_errors(&mut error, &action.all_fields());
-                refused = Some(error);
-            }
+            Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-    let status = refused.as_ref().map_or(200, |why| why.0.status);
+
     let body = html! {
         @if let Some(moved) = moved { p.subject { "Reassigned " (count(moved)) " events. More remain; submit the form again." } }
         (confirmation(&action, &form, refused.as_ref(), back, subject))
     };
+    Ok(form_page(context, &action, refused.as_ref(), &body))
+}
+
+/// The page of an action's form. After a rejected submission, it has the error's HTTP status.
+pub(crate) fn form_page(
+    context: &Context,
+    action: &Action,
+    refused: Option<&ErrorPage>,
+    body: &Markup,
+) -> Response {
+    let status = refused.map_or(200, |error| error.0.status);
     let status = StatusCode::from_u16(status).unwrap_or_default();
-    Ok((status, page(context, action.name, &body)).into_response())
+    (status, page(context, action.name, body)).into_response()
 }
 
 /// An action's form, with the error of its last submission.
@@ -114,7 +122,8 @@ pub(crate) fn confirmation(
 }
 
 /// Replaces the JSON pointer at the start of each validation error with the label of its form field.
-pub(crate) fn label_errors(error: &mut ErrorPage, fields: &[Field]) {
+pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
+    let fields = action.all_fields();
     for message in &mut error.0.errors {
         let Some((pointer, text)) = message.split_once(": ") else {
             continue;
@@ -127,6 +136,7 @@ pub(crate) fn label_errors(error: &mut ErrorPage, fields: &[Field]) {
             *message = format!("{}: {text}", field.label);
         }
     }
+    error
 }
 
 fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {

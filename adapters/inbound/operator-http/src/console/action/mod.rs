@@ -26,7 +26,7 @@ pub(crate) use library_operator_api::shell::quoted;
 use serde_json::Value;
 
 /// An operator action, as the console presents it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Action {
     /// The last segment of its form's URL.
     pub(crate) word: &'static str,
@@ -44,7 +44,7 @@ pub(crate) struct Action {
     pub(crate) seen: String,
     /// The API route.
     pub(crate) path: String,
-    /// The fixed part of the request body.
+    /// The fixed part of the request body, or null if there is none.
     pub(crate) body: Value,
     /// The form's fields, besides the reference, reason and approval.
     pub(crate) fields: Vec<Field>,
@@ -70,6 +70,14 @@ pub(crate) struct Field {
     pub(crate) read: fn(&str) -> Value,
 }
 
+impl Field {
+    pub(crate) fn optional(mut self) -> Self {
+        self.optional = true;
+        self
+    }
+}
+
+/// A required text field.
 pub(crate) const fn field(
     name: &'static str,
     label: &'static str,
@@ -84,12 +92,8 @@ pub(crate) const fn field(
         option,
         choices: Vec::new(),
         optional: false,
-        read: text,
+        read: |input| input.into(),
     }
-}
-
-fn text(input: &str) -> Value {
-    input.into()
 }
 
 /// An optional integer field.

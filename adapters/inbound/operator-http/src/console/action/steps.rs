@@ -88,12 +88,10 @@ impl Steps<'_> {
             effect: effect.to_owned(),
             unavailable: missing(who, self.needed).or(blocked),
             destructive: self.needs_approver && step == BulkStep::Apply,
-            approval: false,
-            seen: String::new(),
             path: self.path.clone(),
             body: json!({ "step": step.as_str() }),
-            fields: Vec::new(),
             command: format!("{command} {word} {id}"),
+            ..Action::default()
         }
     }
 }

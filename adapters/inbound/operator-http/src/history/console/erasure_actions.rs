@@ -1,6 +1,6 @@
 //! Erasure actions: the preview, and the steps after it.
 
-use crate::console::action::{Action, Field, field, missing};
+use crate::console::action::{Action, field, missing};
 use crate::console::context::segment;
 use crate::console::page::{count, quantity};
 use application_core::operator::Principal;
@@ -12,10 +12,7 @@ const NEEDED: &[Permission] = &[Permission::Dispose, Permission::Destroy];
 
 /// Previews a new erasure.
 pub(crate) fn erasure_preview(who: &Principal) -> Action {
-    let optional = |name, label, hint, option| Field {
-        optional: true,
-        ..field(name, label, hint, option)
-    };
+    let optional = |name, label, hint, option| field(name, label, hint, option).optional();
     Action {
         word: "preview",
         name: "Preview an erasure",
@@ -26,10 +23,7 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
             .to_owned(),
         unavailable: missing(who, NEEDED),
         destructive: true,
-        approval: false,
-        seen: String::new(),
         path: "/erasures".to_owned(),
-        body: json!({}),
         fields: vec![
             optional(
                 "aggregate",
@@ -51,6 +45,7 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
             ),
         ],
         command: "countersign events erase".to_owned(),
+        ..Action::default()
     }
 }
 
@@ -63,12 +58,10 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
         effect,
         unavailable: missing(who, NEEDED).or(blocked.map(str::to_owned)),
         destructive: word == "apply",
-        approval: false,
-        seen: String::new(),
         path: format!("/erasures/{}/steps", segment(id)),
         body: json!({ "step": word.to_uppercase() }),
-        fields: Vec::new(),
         command: format!("countersign erasures {word} {id}"),
+        ..Action::default()
     };
     let is_me = |name: &str| who.name.is_person(name);
     let (approve, apply) = match erasure.state.as_str() {

@@ -27,10 +27,7 @@ pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
 }
 
 fn row(erasure: &Erasure) -> Markup {
-    let counts = match has_started(erasure) {
-        true => &erasure.erased,
-        false => &erasure.preview,
-    };
+    let counts = counts(erasure);
     html! {
         tr {
             td.name { a href={ (LIST) "/" (segment(&erasure.erasure_id)) } { (target(erasure)) } }
@@ -41,6 +38,13 @@ fn row(erasure: &Erasure) -> Markup {
                 @if let Some(approver) = &erasure.approved_by { ", approved by " (approver) } }
             td.when { (time(&erasure.requested_at)) }
         }
+    }
+}
+
+fn counts(erasure: &Erasure) -> &ErasureCounts {
+    match has_started(erasure) {
+        true => &erasure.erased,
+        false => &erasure.preview,
     }
 }
 
@@ -111,11 +115,7 @@ pub(crate) async fn step(
 
 fn summary(erasure: &Erasure) -> Markup {
     let started = has_started(erasure);
-    let counts = if started {
-        &erasure.erased
-    } else {
-        &erasure.preview
-    };
+    let counts = counts(erasure);
     html! {
         p.subject { strong { (target(erasure)) } " " (badge(&erasure.state)) }
         @if let Some(what) = &erasure.waiting_for { p.notice { "Waiting for " (prose(what)) ". The erasure continues automatically." } }

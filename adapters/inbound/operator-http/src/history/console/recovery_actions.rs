@@ -20,11 +20,7 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
                  from it or differ."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: "/verifications".to_owned(),
-        body: json!({}),
         fields: vec![
             field(
                 "destination",
@@ -32,12 +28,10 @@ pub(crate) fn verification_action(who: &Principal) -> Action {
                 "Its name in the profile and the contracts.",
                 "--destination",
             ),
-            Field {
-                optional: true,
-                ..since
-            },
+            since.optional(),
         ],
         command: "countersign outbox verify".to_owned(),
+        ..Action::default()
     }
 }
 
@@ -74,12 +68,10 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
                  through its latest. You see a preview before anything is sent."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: "/republications".to_owned(),
         body: json!({ "events": {} }),
         fields,
         command: "countersign events republish".to_owned(),
+        ..Action::default()
     }
 }

@@ -8,7 +8,7 @@ use crate::inbox::api::replay::ReplayDetails;
 use application_core::operator::Principal;
 use domain_core::permission::Permission;
 use domain_core::trouble::Disposition;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Reprocessing needs the same permissions as skipping an event.
 fn needed(reprocess: bool) -> &'static [Permission] {
@@ -31,10 +31,7 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     for event in events.split_whitespace() {
         command = format!("{command} --event {}", quoted(event));
     }
-    let optional = |field| Field {
-        optional: true,
-        ..field
-    };
+
     Action {
         word: "count",
         name: "Preview a replay",
@@ -42,11 +39,7 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
                  You can then start or cancel the replay."
             .to_owned(),
         unavailable: missing(who, needed(reprocess)),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: "/replays".to_owned(),
-        body: json!({}),
         fields: vec![
             field("consumer", "Consumer", "Its name in the profile.", ""),
             field(
@@ -55,19 +48,21 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
                 "The topic that it consumes, or its dead-letter topic.",
                 "--topic",
             ),
-            optional(field(
+            field(
                 "since",
                 "Written at or after",
                 "Optional. A timestamp such as 2026-01-31T03:00:00Z.",
                 "--since",
-            )),
-            optional(field("until", "Written before", "Optional.", "--until")),
-            optional(field(
+            )
+            .optional(),
+            field("until", "Written before", "Optional.", "--until").optional(),
+            field(
                 "contract",
                 "Contract",
                 "Leave blank for all contracts.",
                 "--contract",
-            )),
+            )
+            .optional(),
             number(
                 "payloadVersion",
                 "Payload version",
@@ -94,12 +89,13 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
             ),
             Field {
                 read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
-                ..optional(field(
+                ..field(
                     "events",
                     "Event ids",
                     "Optional. Up to 100, separated by spaces.",
                     "",
-                ))
+                )
+                .optional()
             },
             Field {
                 choices: vec![
@@ -107,7 +103,7 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
                     ("true", "Reprocess them; needs a second operator's approval"),
                 ],
                 read: |_| Value::Bool(true),
-                ..optional(field("anew", "Events that were already applied", "", ""))
+                ..field("anew", "Events that were already applied", "", "").optional()
             },
             number(
                 "rate",
@@ -117,6 +113,7 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
             ),
         ],
         command,
+        ..Action::default()
     }
 }
 

@@ -10,16 +10,18 @@ use axum::extract::Path;
 use axum::response::Response;
 use maud::{Markup, html};
 
+const LIST: &str = "/console/replays";
+
 pub(crate) async fn list(context: Context) -> Result<Response, ErrorPage> {
     let Replays { replays } = context.get("/replays").await?;
     let new = replay_preview(&context.who, &Params::default());
     let body = html! {
-        (buttons("/console/replays", "", &[new]))
+        (buttons(LIST, "", &[new]))
         @if replays.is_empty() { p.empty { "No replays yet. A replay makes a consumer read part of its topic again." } }
         @else {
             (table("Replays", &html! { th { "Replay" } th { "State" } th { "Progress" } }, &html! { @for one in &replays {
                 tr {
-                    td.name { a href={ "/console/replays/" (segment(&one.id)) } { (one.consumer) " replays " (one.topic) } }
+                    td.name { a href={ (LIST) "/" (segment(&one.id)) } { (one.consumer) " replays " (one.topic) } }
                     td { (badge(&one.state)) }
                     td.line.wrap { (line(one)) }
                 }
@@ -46,21 +48,8 @@ fn line(replay: &ReplayLine) -> Markup {
 /// The form that previews a new replay.
 pub(crate) async fn preview(context: Context, form: Form) -> Result<Response, ErrorPage> {
     let actions = vec![replay_preview(&context.who, &form.params)];
-    let done = format!(
-        "/console/replays/{}?{}",
-        segment(&form.key),
-        form.params.reasons()
-    );
-    handle(
-        &context,
-        actions,
-        "count",
-        form,
-        "/console/replays",
-        &done,
-        &html! {},
-    )
-    .await
+    let done = format!("{LIST}/{}?{}", segment(&form.key), form.params.reasons());
+    handle(&context, actions, "count", form, LIST, &done, &html! {}).await
 }
 
 pub(crate) async fn progress(
@@ -72,7 +61,7 @@ pub(crate) async fn progress(
     let actions = replay_steps(&context.who, &replay);
     let body = html! {
         (summary(&replay))
-        (buttons(&format!("/console/replays/{}", segment(&id)), &params.reasons(), &actions))
+        (buttons(&format!("{LIST}/{}", segment(&id)), &params.reasons(), &actions))
         (command(&format!("countersign replay show {id}")))
     };
     Ok(page(&context, "Replay", &body))
@@ -85,21 +74,9 @@ pub(crate) async fn step(
 ) -> Result<Response, ErrorPage> {
     let replay: ReplayDetails = context.get(&format!("/replays/{}", segment(&id))).await?;
     let actions = replay_steps(&context.who, &replay);
-    let back = format!(
-        "/console/replays/{}?{}",
-        segment(&id),
-        form.params.reasons()
-    );
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        &back,
-        &back,
-        &summary(&replay),
-    )
-    .await
+    let back = format!("{LIST}/{}?{}", segment(&id), form.params.reasons());
+    let subject = summary(&replay);
+    handle(&context, actions, &word, form, &back, &back, &subject).await
 }
 
 fn summary(replay: &ReplayLine) -> Markup {

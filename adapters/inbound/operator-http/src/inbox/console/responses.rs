@@ -11,7 +11,6 @@ use axum::response::Response;
 use domain_core::permission::Permission;
 use library_operator_api::attempts::RecordDetails;
 use maud::html;
-use serde_json::json;
 
 /// Whether a receiver has answered one of the record's failed attempts.
 pub(crate) fn exist(details: &RecordDetails) -> bool {
@@ -26,13 +25,9 @@ pub(crate) fn action(who: &Principal, record: &str) -> Action {
                  The read is recorded in the audit log."
             .to_owned(),
         unavailable: missing_or_limited(who, &[Permission::Payload]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: format!("/inbox/{}/attempts", segment(record)),
-        body: json!({}),
-        fields: Vec::new(),
         command: format!("countersign inbox attempts {}", quoted(record)),
+        ..Action::default()
     }
 }
 

@@ -61,10 +61,8 @@ pub(crate) async fn select_records(
     };
     let actions = actions_on_matching_records(&context.who, &form.params);
     let (id, params) = (form.key.clone(), form.params.clone());
-    let (list, done) = (
-        format!("/console/inbox?{}", filter.query()),
-        format!("/console/bulk/{id}?{}", params.reasons()),
-    );
+    let list = format!("/console/inbox?{}", filter.query());
+    let done = format!("/console/bulk/{id}?{}", params.reasons());
     let response = handle(&context, actions, &word, form, &list, &done, &subject).await?;
     if word == "retry" && response.status().is_redirection() {
         let start = json!({
@@ -148,16 +146,8 @@ pub(crate) async fn step(
     let progress: BulkDetails = context.get(&format!("/bulk/{}", segment(&id))).await?;
     let actions = bulk_steps(&context.who, &id, &progress);
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        &back,
-        &back,
-        &summary(&progress),
-    )
-    .await
+    let subject = summary(&progress);
+    handle(&context, actions, &word, form, &back, &back, &subject).await
 }
 
 fn summary(bulk: &BulkDetails) -> Markup {

@@ -81,8 +81,6 @@ pub(crate) fn actions_on_matching_events(
             false => missing(who, Permission::of(disposition)),
         },
         destructive: disposition.is_destructive(),
-        approval: false,
-        seen: String::new(),
         path: "/bulk".to_owned(),
         body: json!({ "disposition": disposition.as_str(), "events": events }),
         fields: pacing(),
@@ -90,6 +88,7 @@ pub(crate) fn actions_on_matching_events(
             "countersign events {word} --all{}",
             options(params, &FILTER)
         ),
+        ..Action::default()
     };
     let all = [
         (

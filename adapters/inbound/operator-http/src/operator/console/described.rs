@@ -2,15 +2,14 @@
 
 use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
 use crate::console::context::{Context, Form, Params, segment, url};
-use crate::console::form::{buttons, confirmation, label_errors};
+use crate::console::form::{buttons, confirmation, form_page, label_errors};
 use crate::console::page::{self, ErrorPage, page, prose};
 use application_core::operator::Principal;
 use application_core::operator::actions::{ActionKind, Descriptor, Format};
 use axum::extract::Path;
-use axum::http::StatusCode;
-use axum::response::{IntoResponse as _, Response};
+
+use axum::response::Response;
 use maud::{Markup, html};
-use serde_json::json;
 
 pub(crate) const URL: &str = "/console/actions";
 
@@ -62,16 +61,12 @@ pub(crate) async fn form(
                 };
                 return Ok(page(&context, descriptor.title, &body));
             }
-            Err(mut error) => {
-                label_errors(&mut error, &action.all_fields());
-                refused = Some(error);
-            }
+            Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-    let status = refused.as_ref().map_or(200, |error| error.0.status);
-    let status = StatusCode::from_u16(status).unwrap_or_default();
+
     let body = confirmation(&action, &form, refused.as_ref(), URL, &html! {});
-    Ok((status, page(&context, descriptor.title, &body)).into_response())
+    Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
 
 fn descriptors() -> impl Iterator<Item = &'static Descriptor> {
@@ -113,10 +108,9 @@ pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &
         unavailable: missing(who, descriptor.permissions).or(limited),
         destructive: descriptor.needs_approval,
         approval: descriptor.needs_approval,
-        seen: String::new(),
         path: descriptor.path(&segment(value.unwrap_or_default())),
-        body: json!({}),
         fields,
         command,
+        ..Action::default()
     }
 }

@@ -50,13 +50,9 @@ pub(crate) fn payload(
             "Shows the payload, which its contract classifies as {sensitivity}. The read is recorded in the audit log."
         ),
         unavailable: missing(who, &[Permission::Payload]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: format!("/{collection}/{id}/payload"),
-        body: json!({}),
-        fields: Vec::new(),
         command: format!("countersign {group} payload {id}"),
+        ..Action::default()
     }
 }
 
@@ -158,12 +154,9 @@ fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
         name,
         effect: effect.to_owned(),
         unavailable: missing(who, &[Permission::Control]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: format!("/outbox/{}/legal-hold", event.event_id),
         body: json!({ "held": held }),
-        fields: Vec::new(),
         command: format!("countersign events {word} {}", event.event_id),
+        ..Action::default()
     }
 }

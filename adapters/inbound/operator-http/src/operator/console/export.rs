@@ -2,16 +2,16 @@
 
 use crate::console::action::{Action, missing};
 use crate::console::context::{Context, Form, segment};
-use crate::console::form::{confirmation, label_errors};
+use crate::console::form::{confirmation, form_page, label_errors};
 use crate::console::page::{ErrorPage, command, page};
 use application_core::operator::Principal;
 use axum::extract::Path;
-use axum::http::StatusCode;
+
 use axum::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use domain_core::permission::Permission;
 use maud::html;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// The file is built in memory, so that a failure never yields a truncated one.
 const MAX_BYTES: usize = 8 << 20;
@@ -24,13 +24,9 @@ pub(crate) fn action(who: &Principal, id: &str) -> Action {
             "Downloads the selected events with their payloads. Each is recorded in the audit log."
                 .to_owned(),
         unavailable: missing(who, &[Permission::Payload]),
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: format!("/bulk/{}/export", segment(id)),
-        body: json!({}),
-        fields: Vec::new(),
         command: format!("countersign bulk export {id}"),
+        ..Action::default()
     }
 }
 
@@ -47,17 +43,13 @@ pub(crate) async fn form(
     if form.sent {
         match download(&context, &action, &form).await {
             Ok(response) => return Ok(response),
-            Err(mut error) => {
-                label_errors(&mut error, &action.all_fields());
-                refused = Some(error);
-            }
+            Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-    let status = refused.as_ref().map_or(200, |error| error.0.status);
-    let status = StatusCode::from_u16(status).unwrap_or_default();
+
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let body = confirmation(&action, &form, refused.as_ref(), &back, &html! {});
-    Ok((status, page(&context, action.name, &body)).into_response())
+    Ok(form_page(&context, &action, refused.as_ref(), &body))
 }
 
 async fn download(context: &Context, action: &Action, form: &Form) -> Result<Response, ErrorPage> {

@@ -82,10 +82,7 @@ fn set_paused(paused: bool, params: &Params) -> Action {
         ..field("kind", "Target", "", "")
     };
     let hint = "The destination's name, or the aggregate's ordering key. Leave blank for the whole outbox.";
-    let target_name = Field {
-        optional: true,
-        ..field("name", "Name", hint, "")
-    };
+    let target_name = field("name", "Name", hint, "").optional();
     Action {
         fields: vec![kind, target_name],
         command: target.command(paused),
@@ -163,13 +160,9 @@ fn action(word: &'static str, name: &'static str, effect: &str, path: &str, body
         word,
         name,
         effect: effect.to_owned(),
-        unavailable: None,
-        destructive: false,
-        approval: false,
-        seen: String::new(),
         path: path.to_owned(),
         body,
-        fields: Vec::new(),
         command: format!("countersign outbox {word}"),
+        ..Action::default()
     }
 }

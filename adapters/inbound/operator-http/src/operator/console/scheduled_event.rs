@@ -53,16 +53,8 @@ pub(crate) async fn action_form(
     } else {
         &back
     };
-    handle(
-        &context,
-        actions(&context.who, &event),
-        &word,
-        form,
-        &back,
-        done,
-        &subject,
-    )
-    .await
+    let actions = actions(&context.who, &event);
+    handle(&context, actions, &word, form, &back, done, &subject).await
 }
 
 async fn find(context: &Context, id: &str) -> Result<Option<ScheduledLine>, ErrorPage> {

@@ -10,14 +10,14 @@ use crate::console::action::{
     Action, FILTER, actions_on_selected_events, actions_on_selected_records, quoted,
 };
 use crate::console::context::{Context, Form, Params, segment};
-use crate::console::form::{confirmation, label_errors};
+use crate::console::form::{confirmation, form_page, label_errors};
 use crate::console::page::{ErrorPage, badge, missing, page, prose, quantity};
 use crate::console::table::{MAX_SELECTED, PREFIX, aggregate_link, event_link, table};
 use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
 use crate::inbox::console::filters::RECORD_FILTER;
 use axum::extract::Path;
-use axum::http::StatusCode;
+
 use axum::response::{IntoResponse as _, Redirect, Response};
 use domain_core::trouble::Disposition;
 use maud::{Markup, html};
@@ -192,10 +192,7 @@ async fn handle(
         };
         match response {
             Ok(response) => return Ok(response),
-            Err(mut error) => {
-                label_errors(&mut error, &action.all_fields());
-                refused = Some(error);
-            }
+            Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
     let subject = html! {
@@ -211,9 +208,8 @@ async fn handle(
         h2 { "Selection" }
         (table("Selection", &html! { (source.head) th { "Note" } }, &body))
     };
-    let status = refused.as_ref().map_or(200, |error| error.0.status);
-    let status = StatusCode::from_u16(status).unwrap_or_default();
-    Ok((status, page(context, action.name, &body)).into_response())
+
+    Ok(form_page(context, &action, refused.as_ref(), &body))
 }
 
 /// Turns a destructive action on single rows into the preview of a bulk action on `targets`.

@@ -49,11 +49,10 @@ pub(crate) fn actions_on_selected_events(
             unavailable: missing(who, Permission::of(disposition)),
             destructive: disposition.is_destructive(),
             approval: disposition.is_destructive(),
-            seen: String::new(),
             path: "/outbox".to_owned(),
             body: json!({ "disposition": disposition.as_str() }),
-            fields: Vec::new(),
             command: format!("countersign events {word}"),
+            ..Action::default()
         })
         .collect()
 }
@@ -81,11 +80,10 @@ pub(crate) fn actions_on_selected_records(who: &Principal) -> Vec<Action> {
         unavailable: missing(who, crate::inbox::console::record_actions::needed(how)),
         destructive: how == Resume::Skip,
         approval: how == Resume::Skip,
-        seen: String::new(),
         path: "/inbox".to_owned(),
         body: json!({ "disposition": how.as_str() }),
-        fields: Vec::new(),
         command: format!("countersign inbox {word}"),
+        ..Action::default()
     };
     all.map(action).into()
 }

@@ -53,16 +53,8 @@ impl DeadLetterTopic {
 
 /// A dead letter's id: unique per source record and consumer, and stable across resends.
 fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
-    let Consumer {
-        id,
-        effect_generation,
-    } = consumer;
-    let Record {
-        topic,
-        partition,
-        offset,
-        ..
-    } = record;
+    let (id, effect_generation) = (&consumer.id, consumer.effect_generation);
+    let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
     // No part contains a line break, so the encoding is unambiguous.
     let parts = format!("{cluster}\n{topic}\n{partition}\n{offset}\n{id}\n{effect_generation}");
     Sha256Digest::of(parts.as_bytes()).to_hex()

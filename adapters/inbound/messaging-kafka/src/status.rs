@@ -11,7 +11,7 @@ use application_core::inbox::consume::{Observation, Observer};
 use domain_core::inbox::Answer;
 use library_kafka::Throttle;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// A rejected client retries, and reports the rejection again, within this time.
@@ -333,7 +333,7 @@ impl ConsumerStatus {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

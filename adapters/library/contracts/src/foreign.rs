@@ -204,8 +204,14 @@ impl Mapping {
         payload: &str,
     ) -> (Option<String>, bool) {
         let header = header_id(captured).filter(|_| !self.ignores_id_header);
-        let unframed = self.framed_cloud_event(captured);
-        if let Some(id) = header.or_else(|| cloud_event_id(unframed.as_ref().unwrap_or(captured))) {
+        let attribute = || {
+            cloud_event_id(
+                self.framed_cloud_event(captured)
+                    .as_ref()
+                    .unwrap_or(captured),
+            )
+        };
+        if let Some(id) = header.or_else(attribute) {
             return (Some(id), false);
         }
         let apply = |rule: &IdRule| rule.id_of(record, captured, payload);

@@ -116,10 +116,7 @@ impl Location {
     /// Opens the same file once more, for reading.
     pub(crate) fn reopen(&self) -> Result<File, OpenError> {
         let file = OpenedFile::open(&self.path, Access::Read)?.file;
-        let metadata = file
-            .metadata()
-            .map_err(|source| open_error(&self.path, source))?;
-        self.require_same(&metadata)?;
+        self.require_same(&file)?;
         Ok(file)
     }
 
@@ -136,10 +133,7 @@ impl Location {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
             Err(source) => return Err(open_error(&self.path, source)),
         };
-        let metadata = file
-            .metadata()
-            .map_err(|source| open_error(&self.path, source))?;
-        self.require_same(&metadata)?;
+        self.require_same(&file)?;
         Ok(Some(file))
     }
 
@@ -149,8 +143,11 @@ impl Location {
         Ok(None)
     }
 
-    fn require_same(&self, metadata: &Metadata) -> Result<(), OpenError> {
-        if FileIdentity::of(metadata) == self.identity {
+    fn require_same(&self, file: &File) -> Result<(), OpenError> {
+        let metadata = file
+            .metadata()
+            .map_err(|source| open_error(&self.path, source))?;
+        if FileIdentity::of(&metadata) == self.identity {
             return Ok(());
         }
         let source = io::Error::new(

@@ -13,7 +13,7 @@ use domain_core::lane::Lane;
 use library_kafka::{Options, Throttle, Topic, TopicBinding, inspect};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
@@ -72,6 +72,10 @@ impl ClusterStatus {
         }
     }
 
+    fn view(&self) -> RwLockReadGuard<'_, View> {
+        self.view.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn routes(&self) -> Arc<Routes> {
         Arc::clone(&self.routes.read().unwrap_or_else(PoisonError::into_inner))
     }
@@ -84,40 +88,25 @@ impl ClusterStatus {
 
     /// Whether the brokers answered the last probe and accepted the credentials.
     pub(crate) fn reachable(&self) -> Result<(), Failure> {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        view.brokers.clone()
+        self.view().brokers.clone()
     }
 
     /// Whether the destination's topic was usable at the last probe.
     pub(crate) fn topic_ready(&self, destination: &LogicalDestinationId) -> Result<(), Failure> {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        view.brokers.clone()?;
-        let topic = view
-            .topics
-            .get(destination)
-            .ok_or_else(|| unbound(destination))?;
-        topic.as_ref().map(|_| ()).map_err(Clone::clone)
+        self.view().topic(destination).map(drop)
     }
 
     /// Whether the lane can be sent to.
     pub(crate) fn ready(&self, lane: &Lane) -> Result<(), Failure> {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        view.brokers.clone()?;
-        match view.topics.get(&lane.destination) {
-            Some(Ok(partitions)) => match partitions.get(&lane.partition) {
-                Some(partition) => partition.clone(),
-                None => {
-                    self.probe_soon.notify_one();
-                    let reason = format!(
-                        "partition {} does not exist in the topic of destination {}",
-                        lane.partition, lane.destination
-                    );
-                    Err(changed(reason))
-                }
-            },
-            Some(Err(failure)) => Err(failure.clone()),
-            None => Err(unbound(&lane.destination)),
+        if let Some(partition) = self.view().topic(&lane.destination)?.get(&lane.partition) {
+            return partition.clone();
         }
+        self.probe_soon.notify_one();
+        let reason = format!(
+            "partition {} does not exist in the topic of destination {}",
+            lane.partition, lane.destination
+        );
+        Err(changed(reason))
     }
 
     /// Triggers a probe. Given a failure, it also stops all lanes until a probe succeeds.
@@ -132,14 +121,14 @@ impl ClusterStatus {
 
     /// The first failed check.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = self.view();
         view.first_failure()
             .map_or(Ok(()), |failure| Err(failure.clone()))
     }
 
     /// The access that the current credentials have and those behind `next` lack.
     pub(crate) fn would_lose(&self, next: &View) -> Option<Failure> {
-        let now = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let now = self.view();
         let refused = |one: &&Failure| {
             use FailureClass::{AuthenticationFailed, TlsFailed, Unauthorized};
             matches!(one.class, AuthenticationFailed | TlsFailed | Unauthorized)
@@ -154,7 +143,7 @@ impl ClusterStatus {
 
     /// Partitions of every usable topic.
     pub(crate) fn partitions(&self) -> BTreeMap<LogicalDestinationId, i32> {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
+        let view = self.view();
         let count = |partitions: &Partitions| i32::try_from(partitions.len()).unwrap_or(i32::MAX);
         let usable = view
             .topics
@@ -165,8 +154,7 @@ impl ClusterStatus {
 
     /// The warnings of the last successful probe.
     pub(crate) fn warnings(&self) -> Warnings {
-        let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
-        view.warnings.clone()
+        self.view().warnings.clone()
     }
 
     /// The request timeout of the next probe, given the configured one.
@@ -222,14 +210,8 @@ impl ClusterStatus {
 
 impl View {
     /// Asks the brokers about every bound topic. Blocks.
-    pub(crate) fn probe(
-        producer: &Producer,
-        Setup {
-            configuration,
-            options,
-        }: &Setup,
-        timeout: Duration,
-    ) -> Self {
+    pub(crate) fn probe(producer: &Producer, setup: &Setup, timeout: Duration) -> Self {
+        let (configuration, options) = (&setup.configuration, &setup.options);
         let since = Instant::now();
         let topics: Vec<_> = configuration
             .destinations
@@ -287,11 +269,17 @@ impl View {
         }
     }
 
-    fn first_failure(&self) -> Option<&Failure> {
-        self.failures().next()
+    /// The partitions of a destination's topic, if the brokers and the topic are usable.
+    fn topic(&self, destination: &LogicalDestinationId) -> Result<&Partitions, Failure> {
+        self.brokers.clone()?;
+        let topic = self
+            .topics
+            .get(destination)
+            .ok_or_else(|| unbound(destination))?;
+        topic.as_ref().map_err(Clone::clone)
     }
 
-    fn failures(&self) -> impl Iterator<Item = &Failure> {
+    fn first_failure(&self) -> Option<&Failure> {
         let topics = self.topics.values();
         let partitions = topics.clone().filter_map(|topic| topic.as_ref().ok());
         let partitions = partitions
@@ -299,7 +287,7 @@ impl View {
             .filter_map(|one| one.as_ref().err());
         let topics = topics.filter_map(|topic| topic.as_ref().err());
         let brokers = self.brokers.as_ref().err().into_iter();
-        brokers.chain(topics).chain(partitions)
+        brokers.chain(topics).chain(partitions).next()
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: an event's inbox row is inserted before its effect, and both are committed together.
 
 use crate::SqliteStore;
+use crate::columns::Statement;
 use crate::errors::Fault;
 use crate::store::commit;
 use application_core::inbox::HANDLER_TIMEOUT;
@@ -13,9 +14,10 @@ use application_core::inbox::ports::{
 };
 use application_core::store::StoreError;
 use domain_core::inbox::{Answer, Trouble, TroubleClass};
-use sqlx::query::Query;
-use sqlx::sqlite::{SqliteArguments, SqliteRow};
-use sqlx::{Connection as _, Executor as _, Row as _, Sqlite, Transaction};
+use sqlx::sqlite::SqliteRow;
+use sqlx::{
+    AssertSqlSafe, Connection as _, Executor as _, Row as _, SqlSafeStr, Sqlite, Transaction,
+};
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -52,10 +54,6 @@ impl SqliteStore {
     }
 }
 
-fn sql(text: String) -> sqlx::AssertSqlSafe<String> {
-    sqlx::AssertSqlSafe(text)
-}
-
 impl SqliteInbox {
     /// Sets the handler's time limit.
     #[doc(hidden)]
@@ -63,6 +61,21 @@ impl SqliteInbox {
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
         self.handler_timeout = timeout;
         self
+    }
+
+    /// Binds the consumer as `$1` and `$2`.
+    fn query(&self, sql: impl SqlSafeStr) -> Statement<'_> {
+        sqlx::query(sql)
+            .bind(self.consumer.id.as_str())
+            .bind(self.consumer.effect_generation)
+    }
+
+    /// Binds the parameters of [`THIS_RECORD`].
+    fn record_query(&self, sql: String, record: &Record) -> Statement<'_> {
+        self.query(AssertSqlSafe(sql))
+            .bind(&*record.topic)
+            .bind(record.partition)
+            .bind(record.offset)
     }
 
     /// Calls the handler. Returns `None` if it rolled the transaction back, and its event is to be held. A commit is
@@ -138,7 +151,7 @@ impl SqliteInbox {
             "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_KEY} \
              ORDER BY rowid LIMIT 1"
         );
-        let first: Option<(i32, i64, bool)> = sqlx::query_as(sql(first))
+        let first: Option<(i32, i64, bool)> = sqlx::query_as(AssertSqlSafe(first))
             .bind(self.consumer.id.as_str())
             .bind(self.consumer.effect_generation)
             .bind(&*record.topic)
@@ -156,9 +169,8 @@ impl SqliteInbox {
         }
         let insert = "INSERT INTO inbox_consumption (consumer_id, effect_generation, tenant_scope, event_id, envelope_sha256) \
                     VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
-        let inserted = sqlx::query(insert)
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
+        let inserted = self
+            .query(insert)
             .bind(event.tenant_scope())
             .bind(event.event_id.as_str())
             .bind(&event.envelope_sha256[..])
@@ -185,12 +197,7 @@ impl SqliteInbox {
         };
         if released {
             let done = format!("DELETE FROM inbox_hold WHERE {THIS_RECORD}");
-            let done = sqlx::query(sql(done))
-                .bind(self.consumer.id.as_str())
-                .bind(self.consumer.effect_generation)
-                .bind(&*record.topic)
-                .bind(record.partition)
-                .bind(record.offset);
+            let done = self.record_query(done, record);
             done.execute(&mut *tx).await.map_err(store_error)?;
         }
         Ok(Some((tx, answer)))
@@ -202,13 +209,7 @@ impl SqliteInbox {
         let rekey = format!(
             "UPDATE inbox_hold SET record_offset = -rowid WHERE {THIS_RECORD} AND record_value <> $6"
         );
-        let rekey = sqlx::query(sql(rekey))
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
-            .bind(&*record.topic)
-            .bind(record.partition)
-            .bind(record.offset)
-            .bind(&record.value[..]);
+        let rekey = self.record_query(rekey, record).bind(&record.value[..]);
         rekey.execute(&mut **tx).await.map(drop)
     }
 
@@ -236,7 +237,7 @@ impl SqliteInbox {
         &'q self,
         record: &'q Record,
         failure: Option<&'q Trouble>,
-    ) -> Query<'q, Sqlite, SqliteArguments> {
+    ) -> Statement<'q> {
         let store = format!(
             "INSERT INTO inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_key, \
                 record_value, event_id, contract_id, payload_version, traceparent, tracestate, trouble, reason) \
@@ -249,12 +250,7 @@ impl SqliteInbox {
                 released = released AND excluded.trouble IS NULL, row_version = row_version + (excluded.trouble IS NOT NULL)"
         );
         let headers = &record.headers;
-        sqlx::query(sql(store))
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
-            .bind(&*record.topic)
-            .bind(record.partition)
-            .bind(record.offset)
+        self.record_query(store, record)
             .bind(record.scope())
             .bind(record.key.as_deref())
             .bind(&record.value[..])
@@ -321,9 +317,8 @@ impl Inbox for SqliteInbox {
                     AND t.topic = $3 AND t.scope = h.scope AND t.trouble IS NOT NULL AND NOT t.released \
                     AND t.rowid <= h.rowid) \
              ORDER BY row_number() OVER (PARTITION BY scope ORDER BY rowid), rowid LIMIT 200";
-        let rows = sqlx::query(released)
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
+        let rows = self
+            .query(released)
             .bind(topic)
             .bind(partition)
             .fetch_all(self.store.reads())
@@ -359,9 +354,8 @@ impl Inbox for SqliteInbox {
         let mut tx = self.store.begin().await?;
         let mut purged = u64::from(limit);
         for sql in [forget, save_horizon] {
-            let done = sqlx::query(sql)
-                .bind(self.consumer.id.as_str())
-                .bind(self.consumer.effect_generation)
+            let done = self
+                .query(sql)
                 .bind(i64::try_from(older_than.as_micros()).unwrap_or(i64::MAX))
                 .bind(i64::try_from(purged).unwrap_or(i64::MAX))
                 .execute(&mut *tx);

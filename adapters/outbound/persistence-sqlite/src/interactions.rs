@@ -38,7 +38,7 @@ impl SqliteInteractions {
     /// # Errors
     /// [`StoreError`].
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let file = SqliteStore::open_with(path.as_ref(), HISTORY, &MIGRATIONS).await?;
+        let file = SqliteStore::open_migrated(path.as_ref(), HISTORY, &MIGRATIONS, |_| ()).await?;
         Ok(Self {
             file,
             writer: Arc::default(),

@@ -58,15 +58,7 @@ impl SqliteStore {
     }
 
     /// Opens the file with these migrations, whose history is kept in `table`.
-    pub(crate) async fn open_with(
-        path: &Path,
-        table: &'static str,
-        migrations: &[(&'static str, &'static str)],
-    ) -> Result<Self, StoreError> {
-        Self::open_migrated(path, table, migrations, |_| ()).await
-    }
-
-    async fn open_migrated(
+    pub(crate) async fn open_migrated(
         path: &Path,
         table: &'static str,
         migrations: &[(&'static str, &'static str)],

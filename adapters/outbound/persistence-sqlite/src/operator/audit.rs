@@ -20,17 +20,13 @@ pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Resul
         .fetch_optional(&mut *tx)
         .await?;
     let before = before.as_ref().map(read_row).transpose()?;
-    let AuditRow {
-        number,
-        acted_at,
-        entry,
-        seal,
-    } = AuditRow::after(before.as_ref(), now, entry);
+    let row = AuditRow::after(before.as_ref(), now, entry);
+    let entry = row.entry;
     let write =
         "INSERT INTO outbox_audit VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
     let write = sqlx::query(write)
-        .bind(number)
-        .bind(acted_at.epoch_micros())
+        .bind(row.number)
+        .bind(row.acted_at.epoch_micros())
         .bind(entry.operator)
         .bind(entry.permission)
         .bind(entry.reason_code)
@@ -41,7 +37,7 @@ pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Resul
         .bind(entry.act)
         .bind(entry.subject)
         .bind(entry.details)
-        .bind(&seal.as_bytes()[..]);
+        .bind(&row.seal.as_bytes()[..]);
     write.execute(tx).await?;
     Ok(())
 }

@@ -12,9 +12,7 @@ impl Metrics {
         certificates: impl IntoIterator<Item = (&'a str, Range<u64>)>,
     ) {
         let _registry = lock(&self.registry);
-        for (name, _) in CERTIFICATE_GAUGES {
-            self.gauges[name].clear();
-        }
+        self.clear(&CERTIFICATE_GAUGES);
         for (key, Range { start, end }) in certificates {
             self.set(CERTIFICATE_EXPIRY, [(NAME, key)], end);
             self.set(

@@ -21,7 +21,7 @@ pub use producer::ProducerUsage;
 use application_core::health::HealthMonitor;
 use application_core::jobs;
 use application_core::jobs::ports::Depth;
-use application_core::relay::{Observation, Observer, Times};
+use application_core::relay::{Observation, Observer};
 use domain_core::failure::Certainty;
 use names::{
     APPENDS, BLOCKED, CODE, CONSUMED, DESTINATION, DURATION, ERROR, FAILED, FAILURES, HELD, LAG,
@@ -121,9 +121,7 @@ impl Metrics {
 
     fn set_backlog(&self, depth: Option<&Depth>, blocked: Option<u64>) {
         let _registry = lock(&self.registry);
-        for (name, _) in STORE_GAUGES {
-            self.gauges[name].clear();
-        }
+        self.clear(&STORE_GAUGES);
         if let Some(blocked) = blocked {
             self.set(BLOCKED, [], blocked);
         }
@@ -150,9 +148,7 @@ impl Metrics {
     }
 
     fn set_health(&self) {
-        for (name, _) in [LANES, STALLED_LANES, READY, REASON] {
-            self.gauges[name].clear();
-        }
+        self.clear(&[LANES, STALLED_LANES, READY, REASON]);
         let report = self.health.report();
         for (role, ready) in report.roles {
             self.set(READY, [(ROLE, role.as_str())], u64::from(ready));
@@ -167,6 +163,12 @@ impl Metrics {
             self.gauge(LANES, to).inc();
             self.gauge(STALLED_LANES, to)
                 .inc_by(f64::from(u8::from(lane.waits_for.is_some())));
+        }
+    }
+
+    fn clear(&self, metrics: &[Metric]) {
+        for (name, _) in metrics {
+            self.gauges[name].clear();
         }
     }
 
@@ -218,17 +220,11 @@ impl Observer for Metrics {
             } => {
                 self.count(lane, Certainty::Accepted, "", events);
                 let destination = self.destination(lane);
-                let Times {
-                    wait,
-                    send,
-                    acknowledge,
-                    record,
-                } = times;
                 let steps = [
-                    ("wait", wait),
-                    ("send", send),
-                    ("acknowledge", acknowledge),
-                    ("record", record),
+                    ("wait", times.wait),
+                    ("send", times.send),
+                    ("acknowledge", times.acknowledge),
+                    ("record", times.record),
                 ];
                 for (step, time) in steps {
                     let labels = owned_labels([(DESTINATION, &*destination), (STEP, step)]);

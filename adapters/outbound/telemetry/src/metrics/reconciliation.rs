@@ -11,9 +11,7 @@ impl Metrics {
     /// Replaces the gauges. An account that is not checked has none, because a zero would read as a result.
     pub(super) fn set_accounts(&self, accounts: &[Account]) {
         let _registry = lock(&self.registry);
-        for (name, _) in RECONCILIATION_GAUGES {
-            self.gauges[name].clear();
-        }
+        self.clear(&RECONCILIATION_GAUGES);
         for account in accounts {
             let (Some(destination), None) = (&account.destination, account.not_checked) else {
                 continue;

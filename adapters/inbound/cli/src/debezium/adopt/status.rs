@@ -61,19 +61,11 @@ pub async fn adopt_status(
 pub async fn retry_quarantined(
     store: &dyn Quarantine,
     table: &str,
-    action: ActionContext,
+    mut action: ActionContext,
     json: bool,
 ) -> anyhow::Result<Exit> {
-    let permission = Permission::Dispose.as_str();
-    let rows = store
-        .retry(
-            table,
-            &ActionContext {
-                permission,
-                ..action
-            },
-        )
-        .await?;
+    action.permission = Permission::Dispose.as_str();
+    let rows = store.retry(table, &action).await?;
     match json {
         true => print_line(json!({ "retried": rows }))?,
         false => print_line(format_args!(
@@ -91,24 +83,15 @@ pub async fn discard_quarantined(
     store: &dyn Quarantine,
     table: &str,
     ids: &[String],
-    action: ActionContext,
+    mut action: ActionContext,
     json: bool,
 ) -> anyhow::Result<Exit> {
     if action.approval.is_none() {
         print_stderr("a discarded row is never published, so this needs --approval");
         return Ok(Exit::Rejected);
     }
-    let permission = Permission::Destroy.as_str();
-    let discarded = store
-        .discard(
-            table,
-            ids,
-            &ActionContext {
-                permission,
-                ..action
-            },
-        )
-        .await?;
+    action.permission = Permission::Destroy.as_str();
+    let discarded = store.discard(table, ids, &action).await?;
     match json {
         true => print_line(json!({ "discarded": discarded }))?,
         false => print_line(format_args!("discarded {} rows", discarded.len()))?,

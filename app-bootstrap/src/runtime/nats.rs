@@ -235,10 +235,8 @@ pub(crate) async fn open_and_test(
     metrics: &NatsMetrics,
 ) -> anyhow::Result<(Operations, Policy)> {
     if let Some(url) = nats.find(keys::NATS_DATABASE) {
-        let (key, protected) = (
-            keys::NATS_DATABASE.name,
-            nats.environment() == Environment::Production,
-        );
+        let key = keys::NATS_DATABASE.name;
+        let protected = nats.environment() == Environment::Production;
         let login =
             PostgresStore::try_out(url.read().context(key)?.expose_secret(), protected).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;

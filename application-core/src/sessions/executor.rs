@@ -158,20 +158,12 @@ impl<Tx: Send + 'static> Executor<Tx> {
     /// [`StoreError`].
     #[doc(hidden)]
     pub async fn abandon(&self, claim: &ClaimedCommand) -> Result<Executed, StoreError> {
-        let (kind, error) = (
-            UpdateKind::Uncertain,
-            payload::error("uncertain", STILL_RUNNING, false),
-        );
-        Ok(
-            match self
-                .queue
-                .settle(None, claim, &only_outcome(kind, &error))
-                .await?
-            {
-                CommandSettled::Saved => Executed::Abandoned(kind, STILL_RUNNING.to_owned()),
-                _ => Executed::Superseded,
-            },
-        )
+        let kind = UpdateKind::Uncertain;
+        let settlement = only_outcome(kind, &payload::error("uncertain", STILL_RUNNING, false));
+        Ok(match self.queue.settle(None, claim, &settlement).await? {
+            CommandSettled::Saved => Executed::Abandoned(kind, STILL_RUNNING.to_owned()),
+            _ => Executed::Superseded,
+        })
     }
 
     /// Keeps the lease until the command's calls have returned. Returns `false` if one is still running at the limit.

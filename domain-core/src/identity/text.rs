@@ -82,14 +82,9 @@ pub(crate) fn ascii_token(
     rest: fn(u8) -> bool,
 ) -> Result<(), IdentityError> {
     bounded(what, text, maximum)?;
-    let refused = text.bytes().enumerate().find(|(offset, byte)| {
-        !if *offset == 0 {
-            first(*byte)
-        } else {
-            rest(*byte)
-        }
-    });
-    match refused {
+    let is_allowed = |offset, byte| if offset == 0 { first(byte) } else { rest(byte) };
+    let mut bytes = text.bytes().enumerate();
+    match bytes.find(|(offset, byte)| !is_allowed(*offset, *byte)) {
         Some((offset, _)) => Err(IdentityError::Character {
             what,
             grammar,

@@ -54,13 +54,17 @@ pub struct Domain(Set);
 enum Set {
     /// Shared, because every pattern that uses a token type holds its domain.
     Values(Arc<BTreeSet<String>>),
-    Rule {
-        prefix: String,
-        alphabet: Alphabet,
-        first: First,
-        min: usize,
-        max: usize,
-    },
+    Rule(Rule),
+}
+
+/// A [`Shape`] with the tightest length bounds.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Rule {
+    prefix: String,
+    alphabet: Alphabet,
+    first: First,
+    min: usize,
+    max: usize,
 }
 
 /// Why a domain is invalid.
@@ -135,17 +139,10 @@ impl Domain {
     pub fn contains(&self, token: &str) -> bool {
         match &self.0 {
             Set::Values(values) => values.contains(token),
-            Set::Rule {
-                prefix,
-                alphabet,
-                first,
-                min,
-                max,
-            } => {
-                (*min..=*max).contains(&token.len())
-                    && token
-                        .strip_prefix(prefix.as_str())
-                        .is_some_and(|rest| follows(rest, *alphabet, *first))
+            Set::Rule(rule) => {
+                let rest = token.strip_prefix(rule.prefix.as_str());
+                (rule.min..=rule.max).contains(&token.len())
+                    && rest.is_some_and(|rest| rule.allows_suffix(rest))
             }
         }
     }
@@ -161,37 +158,23 @@ impl Domain {
                     .collect(),
             ),
             (_, Set::Values(_)) => other.intersection(self),
-            (Set::Rule { prefix: p, .. }, Set::Rule { prefix: q, .. }) if p.len() > q.len() => {
+            (Set::Rule(long), Set::Rule(short)) if long.prefix.len() > short.prefix.len() => {
                 other.intersection(self)
             }
-            (
-                Set::Rule {
-                    prefix: short,
-                    alphabet,
-                    first,
-                    min,
-                    max,
-                },
-                Set::Rule {
-                    prefix: long,
-                    alphabet: inner,
-                    first: then,
-                    min: least,
-                    max: most,
-                },
-            ) => {
-                let between = long.strip_prefix(short.as_str())?;
+            (Set::Rule(short), Set::Rule(long)) => {
+                let between = long.prefix.strip_prefix(short.prefix.as_str())?;
                 // The shorter prefix's `first` constraint applies to the rest of the longer prefix or, if the prefixes
                 // are equal, to the character after both.
                 let first = if between.is_empty() {
-                    *first.max(then)
-                } else if follows(between, *alphabet, *first) {
-                    *then
+                    short.first.max(long.first)
+                } else if short.allows_suffix(between) {
+                    long.first
                 } else {
                     return None;
                 };
-                let alphabet = *alphabet.min(inner);
-                canonical(long, alphabet, first, *min.max(least), *max.min(most))
+                let alphabet = short.alphabet.min(long.alphabet);
+                let (min, max) = (short.min.max(long.min), short.max.min(long.max));
+                canonical(&long.prefix, alphabet, first, min, max)
             }
         }
     }
@@ -213,7 +196,7 @@ impl Domain {
     pub fn listed(&self) -> Option<&BTreeSet<String>> {
         match &self.0 {
             Set::Values(values) => Some(values),
-            Set::Rule { .. } => None,
+            Set::Rule(_) => None,
         }
     }
 
@@ -221,7 +204,7 @@ impl Domain {
     pub fn shortest(&self) -> usize {
         match &self.0 {
             Set::Values(values) => values.iter().map(String::len).min().unwrap_or(0),
-            Set::Rule { min, .. } => *min,
+            Set::Rule(rule) => rule.min,
         }
     }
 
@@ -229,7 +212,7 @@ impl Domain {
     pub fn longest(&self) -> usize {
         match &self.0 {
             Set::Values(values) => values.iter().map(String::len).max().unwrap_or(0),
-            Set::Rule { max, .. } => *max,
+            Set::Rule(rule) => rule.max,
         }
     }
 
@@ -252,13 +235,7 @@ impl Domain {
     fn candidates(&self, beyond: usize) -> Box<dyn Iterator<Item = String> + '_> {
         let (prefix, alphabet, first, min, max) = match &self.0 {
             Set::Values(values) => return Box::new(values.iter().cloned()),
-            Set::Rule {
-                prefix,
-                alphabet,
-                first,
-                min,
-                max,
-            } => (prefix, *alphabet, *first, *min, *max),
+            Set::Rule(rule) => (&rule.prefix, rule.alphabet, rule.first, rule.min, rule.max),
         };
         let lengths: BTreeSet<usize> = [min, min + 1, beyond + 1, max]
             .into_iter()
@@ -287,9 +264,13 @@ impl Domain {
     }
 }
 
-fn follows(rest: &str, alphabet: Alphabet, first: First) -> bool {
-    rest.bytes().all(|byte| alphabet.has(byte))
-        && (first == First::Any || rest.starts_with(|next: char| next.is_ascii_alphabetic()))
+impl Rule {
+    /// Whether the characters of `rest` may follow the prefix.
+    fn allows_suffix(&self, rest: &str) -> bool {
+        rest.bytes().all(|byte| self.alphabet.has(byte))
+            && (self.first == First::Any
+                || rest.starts_with(|next: char| next.is_ascii_alphabetic()))
+    }
 }
 
 /// The canonical form of a set; `None` if it is empty.
@@ -314,13 +295,13 @@ fn canonical(
         })
         .fold(0_u128, u128::saturating_add);
     if count > MAX_ENUMERATED {
-        return Some(Domain(Set::Rule {
+        return Some(Domain(Set::Rule(Rule {
             prefix: prefix.to_owned(),
             alphabet,
             first,
             min,
             max,
-        }));
+        })));
     }
     let mut values = BTreeSet::new();
     let mut grown = vec![prefix.to_owned()];
@@ -360,14 +341,9 @@ impl fmt::Display for Domain {
                 }
                 Ok(())
             }
-            Set::Rule {
-                prefix,
-                alphabet,
-                first,
-                min,
-                max,
-            } => {
-                let characters = match alphabet {
+            Set::Rule(rule) => {
+                let (prefix, min, max) = (&rule.prefix, rule.min, rule.max);
+                let characters = match rule.alphabet {
                     Alphabet::Hex => "0-9 a-f",
                     Alphabet::Lower => "a-z 0-9 _ -",
                     Alphabet::Ascii => "A-Z a-z 0-9 _ -",
@@ -376,7 +352,7 @@ impl fmt::Display for Domain {
                 if !prefix.is_empty() {
                     write!(f, " after `{prefix}`")?;
                 }
-                if *first == First::Letter {
+                if rule.first == First::Letter {
                     write!(f, ", starting with a letter")?;
                 }
                 Ok(())

@@ -78,10 +78,7 @@ fn record(
     }
     match result {
         Ok(Ok(())) => findings.pass(label, "exists, and the principal has access"),
-        Ok(Err(failure)) => findings.fail(
-            label,
-            format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
-        ),
+        Ok(Err(failure)) => findings.fail(label, with_advice(&failure)),
         Err(error) => findings.fail(label, format!("{error:#}")),
     }
 }
@@ -132,12 +129,7 @@ async fn destinations(
             .find(|one| one.name == destination.id.as_str() && one.topic == destination.topic);
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
-            (Err(failure), _, _) => {
-                findings.fail(
-                    label,
-                    format!("{failure}. {}", BrokerKind::Kafka.advice(&failure)),
-                );
-            }
+            (Err(failure), _, _) => findings.fail(label, with_advice(&failure)),
             (Ok(()), Some(known), Some(found)) if known.partitions != *found => {
                 let counts = format!(
                     "the topic has {found} partitions, but the outbox assigns events to {}",
@@ -221,6 +213,10 @@ async fn dead_letters(
         findings.warn(format!("durability of dead-letter topic {topic}"), warning);
     }
     Ok(kafka.ready(&first_lane(&id)))
+}
+
+fn with_advice(failure: &Failure) -> String {
+    format!("{failure}. {}", BrokerKind::Kafka.advice(failure))
 }
 
 fn first_lane(destination: &LogicalDestinationId) -> Lane {

@@ -165,6 +165,10 @@ impl FakeStore {
     ) -> WriteOutcome {
         let owned = tables.owned(entry.lane(), token, now);
         let current = owned.map(|row| row.revision);
+        // A late settlement is still recorded.
+        if current.is_none() && !matches!(entry, LaneWrite::Settle { .. }) {
+            return WriteOutcome::Fenced;
+        }
         match entry {
             LaneWrite::Open {
                 window,
@@ -172,9 +176,6 @@ impl FakeStore {
                 revision,
                 positions,
             } => {
-                if current.is_none() {
-                    return WriteOutcome::Fenced;
-                }
                 if !tables.batches.contains_key(window) {
                     if current != Some(revision.acts) {
                         return WriteOutcome::Stale;
@@ -235,9 +236,6 @@ impl FakeStore {
                 state,
                 failure,
             } => {
-                if current.is_none() {
-                    return WriteOutcome::Fenced;
-                }
                 if current != Some(revision.acts) {
                     return WriteOutcome::Stale;
                 }
@@ -248,9 +246,6 @@ impl FakeStore {
                 positions,
                 ..
             } => {
-                if current.is_none() {
-                    return WriteOutcome::Fenced;
-                }
                 if current != Some(revision.acts) && !self.has(StoreBug::ParksWithoutRevision) {
                     return WriteOutcome::Stale;
                 }

@@ -141,11 +141,8 @@ pub(super) fn unsubscribed() -> Trouble {
 
 /// An error and its causes on one line.
 pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut message = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        message = format!("{message}: {inner}");
-        cause = inner.source();
+    match error.source() {
+        Some(cause) => format!("{error}: {}", crate::error_chain(cause)),
+        None => error.to_string(),
     }
-    message
 }

@@ -58,13 +58,8 @@ impl Outbox {
         event: &E,
     ) -> Result<String, Error> {
         let event = self.event(aggregate_id, sequence, event);
-        match event.as_append() {
-            Ok(append) => transaction.append(&append).await?,
-            Err(findings) => {
-                transaction.refuse(&findings.to_string()).await;
-                return Err(Error::Refused(findings));
-            }
-        }
+        let append = accepted(transaction, event.as_append()).await?;
+        transaction.append(&append).await?;
         Ok(event.id)
     }
 
@@ -107,13 +102,8 @@ impl Outbox {
     ) -> Result<Vec<String>, Error> {
         let mut appends = Vec::with_capacity(events.len());
         for (index, event) in events.iter().enumerate() {
-            match event.as_append() {
-                Ok(append) => appends.push(append),
-                Err(findings) => {
-                    transaction.refuse(&findings.to_string()).await;
-                    return Err(Error::Refused(findings).at_index(index));
-                }
-            }
+            let append = accepted(transaction, event.as_append()).await;
+            appends.push(append.map_err(|error| error.at_index(index))?);
         }
         transaction.append_many(&appends).await?;
         Ok(events.iter().map(|event| event.id.clone()).collect())
@@ -185,6 +175,17 @@ impl Outbox {
         set(&mut outbox);
         outbox
     }
+}
+
+/// Keeps the transaction from committing if the event was rejected.
+pub(crate) async fn accepted<'a>(
+    transaction: &mut impl Writer,
+    event: Result<Append<'a>, Findings>,
+) -> Result<Append<'a>, Error> {
+    if let Err(findings) = &event {
+        transaction.refuse(&findings.to_string()).await;
+    }
+    event.map_err(Error::Refused)
 }
 
 /// Replaces NUL, which PostgreSQL cannot receive. The database then normalizes or rejects the id.

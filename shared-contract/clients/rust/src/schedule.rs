@@ -1,5 +1,6 @@
 //! Events that enter the outbox later. Only PostgreSQL supports them.
 
+use crate::outbox::accepted;
 use crate::postgres::{Handle as _, refusal, store};
 use crate::statement::epoch_micros;
 use crate::{Append, Error, Event, NewEvent, Outbox, Writer};
@@ -138,15 +139,4 @@ fn schedulable(event: &NewEvent) -> Result<Append<'_>, Findings> {
 
 fn finding(text: &str) -> Findings {
     Findings(vec![text.to_owned()])
-}
-
-/// Keeps the transaction from committing if the event was rejected.
-async fn accepted<'a>(
-    transaction: &mut impl Writer,
-    event: Result<Append<'a>, Findings>,
-) -> Result<Append<'a>, Error> {
-    if let Err(findings) = &event {
-        transaction.refuse(&findings.to_string()).await;
-    }
-    event.map_err(Error::Refused)
 }

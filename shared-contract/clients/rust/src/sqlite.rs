@@ -5,6 +5,7 @@
 //!
 //! A transaction that reads before it writes should begin with `BEGIN IMMEDIATE`.
 
+use crate::statement::epoch_micros;
 use crate::{Append, Error, Writer};
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{PartitionKey, envelope_sha256};
@@ -17,7 +18,6 @@ use shared_contract::findings::Findings;
 use shared_contract::json;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, Sqlite, SqliteConnection};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Allocates the event's position and reads the gate, which cannot change while this transaction holds the write lock.
 const ALLOCATE_POSITION: &str = "UPDATE outbox_gate SET position = position + 1 \
@@ -66,7 +66,9 @@ async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
 }
 
 async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result<(), Error> {
-    let occurred_at = event.occurred_at.map(epoch_millis);
+    let occurred_at = event
+        .occurred_at
+        .map(|at| epoch_micros(at).div_euclid(1000));
     let gate = sqlx::query(ALLOCATE_POSITION)
         .bind(occurred_at)
         .fetch_one(&mut *connection)
@@ -231,17 +233,6 @@ const SCHEMA: &str = "schema_sha256: does not match the published schema";
 
 fn field_error<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<String> {
     parsed.err().map(|error| format!("{field}: {error}"))
-}
-
-/// Rounds down. A time that overflows becomes one that the outbox rejects.
-fn epoch_millis(instant: SystemTime) -> i64 {
-    match instant.duration_since(UNIX_EPOCH) {
-        Ok(after) => i64::try_from(after.as_millis()).unwrap_or(i64::MAX),
-        Err(before) => {
-            let millis = before.duration().as_nanos().div_ceil(1_000_000);
-            i64::try_from(millis).map_or(i64::MIN, |millis| -millis)
-        }
-    }
 }
 
 impl From<sqlx::Error> for Error {

@@ -42,18 +42,7 @@ impl Run<'_> {
         now: Duration,
     ) -> Option<Duration> {
         let keyed = self.keyed;
-        let failed_at = keyed.shared().store_failed_at.get(&self.partition).copied();
-        let mut store_check = failed_at.map(|at| at + STORE_FAILS_WITHIN);
-        // A query is finished even if its stall has ended, because it may hold a connection.
-        if let Some(query) = &mut self.stall.query
-            && let Poll::Ready(answer) = query.poll_unpin(context)
-        {
-            (self.stall.outstanding, self.stall.query) = (answer.ok(), None);
-            if self.stall.outstanding.is_some() && store_check.take_if(|at| *at <= now).is_some() {
-                keyed.shared().store_failed_at.remove(&self.partition);
-                self.stall.is_reported = true;
-            }
-        }
+        let store_check = self.poll_store_recovery(context, now);
         let shared = keyed.shared();
         let pause = shared.scheduler.pause(self.assignment, now);
         let is_buffered = |origin| shared.scheduler.bytes(self.assignment, origin) > 0;
@@ -90,6 +79,29 @@ impl Run<'_> {
         store_check
             .filter(|_| self.stall.query.is_none())
             .map(|at| at.max(self.stall.next_query))
+    }
+
+    /// Polls the running query, and clears a store failure if the query succeeds [`STORE_FAILS_WITHIN`] or more after it.
+    /// Returns the time from which a remaining failure can be cleared.
+    fn poll_store_recovery(
+        &mut self,
+        context: &mut Context<'_>,
+        now: Duration,
+    ) -> Option<Duration> {
+        let keyed = self.keyed;
+        let failed_at = keyed.shared().store_failed_at.get(&self.partition).copied();
+        let mut store_check = failed_at.map(|at| at + STORE_FAILS_WITHIN);
+        // A query is finished even if its stall has ended, because it may hold a connection.
+        if let Some(query) = &mut self.stall.query
+            && let Poll::Ready(answer) = query.poll_unpin(context)
+        {
+            (self.stall.outstanding, self.stall.query) = (answer.ok(), None);
+            if self.stall.outstanding.is_some() && store_check.take_if(|at| *at <= now).is_some() {
+                keyed.shared().store_failed_at.remove(&self.partition);
+                self.stall.is_reported = true;
+            }
+        }
+        store_check
     }
 }
 

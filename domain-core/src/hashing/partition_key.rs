@@ -54,7 +54,7 @@ impl PartitionKey {
         self.0.as_bytes()
     }
 
-    /// The 32 bytes that the text is the hexadecimal form of.
+    /// The 32 bytes that the hexadecimal text encodes.
     pub fn digest(&self) -> Sha256Digest {
         Sha256Digest::from_hex(&self.0).expect("the text was checked at construction")
     }

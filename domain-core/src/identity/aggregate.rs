@@ -72,7 +72,7 @@ impl AggregateId {
     pub const MAXIMUM_BYTES: usize = 256;
 }
 
-/// One aggregate: its kind and its id.
+/// An aggregate's type and id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AggregateIdentity {
     aggregate_type: AggregateType,
@@ -90,7 +90,7 @@ impl AggregateIdentity {
         &self.aggregate_type
     }
 
-    /// The id within its kind.
+    /// The id, which is unique within the type.
     pub fn id(&self) -> &AggregateId {
         &self.id
     }
@@ -127,7 +127,7 @@ impl AggregateSequence {
     }
 }
 
-/// The event's place among those of one aggregate sequence: 0 to 2,147,483,647.
+/// The event's number among those that share an aggregate sequence: 0 to 2,147,483,647.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EventIndex(i32);
 
@@ -172,7 +172,7 @@ impl AggregateOrder {
         self.sequence
     }
 
-    /// The place within that version.
+    /// The event's index within that version.
     pub fn index(self) -> EventIndex {
         self.index
     }

@@ -1,7 +1,6 @@
 //! The stable semantic name of a contract and the version of its payload.
 //!
-//! Invariant: name and version are apart; neither carries a topic,
-//! a class name or a tenant.
+//! Invariant: the name and the version are separate values, and neither contains a topic, a class name or a tenant.
 
 use super::text::{IdentityError, ascii_token, text_identity};
 

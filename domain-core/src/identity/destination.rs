@@ -5,7 +5,7 @@
 use super::text::{ascii_token, text_identity};
 
 text_identity!(
-    /// A delivery class that contracts require: 1–96 bytes of `[a-z][a-z0-9-]*`, such as
+    /// The logical name of a contract's destination: 1–96 bytes of `[a-z][a-z0-9-]*`, such as
     /// `portfolio-domain-events`.
     LogicalDestinationId,
     |text| ascii_token(

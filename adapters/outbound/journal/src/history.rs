@@ -57,7 +57,7 @@ pub(crate) fn open(
         source,
     })?;
     let disk = location.reopen_direct()?;
-    // The length is taken once: bytes that appear later are not history.
+    // Read the length once, so that bytes which appear later are not treated as validated.
     let length = file.metadata().map(|metadata| metadata.len());
     length
         .map_err(|source| ReadError::Io { offset: 0, source })
@@ -107,7 +107,7 @@ pub(crate) fn compare(
     Err(not_on_disk(cached, length, offset + same as u64))
 }
 
-/// Bytes that two slices have in common from their start.
+/// The length of two slices' common prefix.
 pub(crate) fn common_prefix(one: &[u8], other: &[u8]) -> usize {
     const STRIDE: usize = 512;
     let strides = one.chunks(STRIDE).zip(other.chunks(STRIDE));

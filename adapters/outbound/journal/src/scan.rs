@@ -97,17 +97,17 @@ impl<S: Source> Scanner<S> {
         (self.start, self.end) = (0, 0);
     }
 
-    /// Head after the last record handed out.
+    /// The head after the last returned record.
     pub(crate) fn head(&self) -> ChainHead {
         self.head
     }
 
-    /// The stored bytes of the record that `next` handed out last.
+    /// The stored bytes of the record that `next` returned last.
     pub(crate) fn last_stored(&self) -> &[u8] {
         &self.buffer[self.last..self.start]
     }
 
-    /// Reads on through `limit` and returns the head reached.
+    /// Scans up to `limit`, and returns the head there.
     pub(crate) fn run(&mut self, limit: u64, watch: Watch<'_>) -> Result<ChainHead, ReadError> {
         while self.next(limit)?.is_some() {
             self.report_progress(limit, watch);

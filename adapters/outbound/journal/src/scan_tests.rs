@@ -14,7 +14,7 @@ use crate::schema::{self, Codec, Event, Fields, WritingCodec};
 impl Source for [u8] {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let rest = self.get(offset as usize..).unwrap_or_default();
-        // At most seven bytes a call, so that every refill meets a record in pieces.
+        // Reads at most seven bytes per call, so that records are split across refills.
         let count = rest.len().min(buffer.len()).min(7);
         buffer[..count].copy_from_slice(&rest[..count]);
         Ok(count)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The places of each note.
+/// The JSON pointers to which each note applies.
 #[derive(Default)]
 pub(super) struct Notes(BTreeMap<String, Vec<String>>);
 

@@ -21,11 +21,11 @@ pub(crate) const BYTES_NULL: u8 = 23;
 pub(crate) const ASCII_NULL: u8 = 48;
 pub(crate) const UTF8_NULL: u8 = 73;
 
-/// From a null code of bytes or text to the code of an empty body.
+/// The distance from the null code of bytes or text to the code of an empty body.
 pub(crate) const INLINE: u8 = 1;
 /// Largest body whose length is in the code itself.
 pub(crate) const INLINE_MAX: usize = 15;
-/// From a null code of bytes or text to the code with one length byte.
+/// The distance from the null code of bytes or text to the code with one length byte.
 pub(crate) const ONE_LENGTH_BYTE: u8 = 17;
 
 pub(crate) const UTC_NULL: u8 = 98;
@@ -38,7 +38,7 @@ pub(crate) const OBJECT: u8 = 144;
 /// Object with two length bytes: the header code of every record.
 pub(crate) const OBJECT_TWO_LENGTH_BYTES: u8 = 145;
 
-/// Bytes an unsigned number takes at its minimal width, 1 to 8.
+/// The minimal width of an unsigned number, from 1 to 8 bytes.
 pub(crate) const fn width(value: u64) -> usize {
     let significant = (u64::BITS - value.leading_zeros()) as usize;
     if significant == 0 {
@@ -48,7 +48,7 @@ pub(crate) const fn width(value: u64) -> usize {
     }
 }
 
-/// Bytes a body of bytes or text takes, type code and length bytes included.
+/// The encoded size of bytes or text, including the type code and the length.
 pub(crate) const fn sized_len(body: usize) -> usize {
     if body <= INLINE_MAX {
         1 + body
@@ -57,12 +57,12 @@ pub(crate) const fn sized_len(body: usize) -> usize {
     }
 }
 
-/// Bytes an object takes, type code and length bytes included.
+/// The encoded size of an object, including the type code and the length.
 pub(crate) const fn object_len(body: usize) -> usize {
     1 + width(body as u64) + body
 }
 
-/// Bytes an integer takes whose stored body is `body`.
+/// The encoded size of an integer whose stored body is `body`.
 pub(crate) const fn int_len(body: u64) -> usize {
     1 + width(body)
 }

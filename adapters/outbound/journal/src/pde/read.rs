@@ -187,7 +187,7 @@ impl<'a> Reader<'a> {
         if wider > 0 && bytes.last() == Some(&0) {
             return Err(ErrorKind::NotMinimal);
         }
-        // Most numbers take one or two bytes, so a walk beats a copy into eight.
+        // Most numbers have one or two bytes, so a loop is faster than copying into an eight-byte buffer.
         let number = |number, byte: &u8| number << 8 | u64::from(*byte);
         Ok(bytes.iter().rev().fold(0, number))
     }
@@ -211,10 +211,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Checks that a slice is canonical values throughout, objects inside objects included.
+/// Checks that a slice contains only canonical values, including those in nested objects.
 ///
 /// # Errors
-/// [`Error`] at the first value that is not.
+/// [`Error`] at the first invalid value.
 pub fn check(input: &[u8]) -> Result<(), Error> {
     check_nested(Reader::new(input))
 }

@@ -23,14 +23,14 @@ pub(crate) enum NotWritten {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Fit {
     pub(crate) sequence: Sequence,
-    /// Bytes the record will take, header included.
+    /// The record's size in bytes, including its header.
     pub(crate) size: usize,
 }
 
-/// Bytes each of the two checksum fields takes.
+/// The encoded size of each of the two checksum fields.
 const CHECKSUM_FIELD: usize = code::sized_len(Sha256Digest::LENGTH);
 
-/// Bytes a record takes at a given sequence, header included.
+/// A record's size at a given sequence, including its header.
 pub(crate) const fn encoded_len(
     sequence: Sequence,
     event_type_len: usize,
@@ -45,7 +45,7 @@ pub(crate) const fn encoded_len(
         + payload_len
 }
 
-/// Bytes a record takes at the widest sequence.
+/// A record's size at the largest sequence.
 pub(crate) const fn worst_encoded_len(
     event_type_len: usize,
     version: u32,
@@ -54,7 +54,7 @@ pub(crate) const fn worst_encoded_len(
     encoded_len(Sequence::LAST, event_type_len, version, payload_len)
 }
 
-/// The sequence and size of the record that would follow `head`, when it may.
+/// The sequence and size of the record that would follow `head`, or why it cannot be appended.
 pub(crate) fn fit(
     head: &ChainHead,
     event_type: &EventType,

@@ -127,7 +127,7 @@ fn framing_rejects_invalid_codes_and_lengths_early() {
             Err(FramingError::NotARecord(code))
         );
     }
-    // A body of 1,021 is the most; the bytes behind it do not matter.
+    // The largest body has 1,021 bytes. Any bytes after it are ignored.
     assert_eq!(framed_len(&[0x91, 0xfd, 0x03], false), Ok(None));
     assert_eq!(
         framed_len(&[0x91, 0xfe, 0x03], false),

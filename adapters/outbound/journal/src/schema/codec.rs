@@ -33,7 +33,7 @@ pub trait Codec: Send + Sync + 'static {
     }
 }
 
-/// A codec whose version is the one that new records are written in.
+/// The codec of the version in which new records are written.
 pub trait WritingCodec: Codec {
     /// Writes the payload's values in their order. An event that the schema does not allow may be
     /// written all the same: it is validated before it is appended.

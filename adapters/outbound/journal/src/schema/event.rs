@@ -8,7 +8,7 @@ use std::fmt;
 use domain_core::instant::OccurredAt;
 use uuid::Uuid;
 
-/// A fact of the domain, never a command.
+/// A domain event: a fact that has happened, as opposed to a command.
 ///
 /// Its `Debug` form is what `countersign journal dump` shows an operator. The journal itself logs no
 /// event.

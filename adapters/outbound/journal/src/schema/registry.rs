@@ -59,7 +59,7 @@ pub enum InvalidRegistry {
 }
 
 impl Entry {
-    /// A codec for history: records of its version are read and never written.
+    /// A read-only codec, for an earlier version.
     pub fn reading(codec: impl Codec) -> Entry {
         Entry::of(Arc::new(codec))
     }
@@ -175,7 +175,7 @@ impl Registry {
         })
     }
 
-    // A file knows a handful of events, so a walk beats hashing.
+    // A registry has few codecs, so a linear search is faster than hashing.
     pub(crate) fn find(&self, event_type: &str, version: u32) -> Result<&Entry, Error> {
         let mut entries = self.entries.iter();
         entries

@@ -50,11 +50,11 @@ impl Reader {
         self.scanner.next(limit)
     }
 
-    /// Blocks until a record is available, the writer ends, or `timeout` elapses. Returns whether a record is
+    /// Blocks until a record is available, the writer ends, or `patience` elapses. Returns whether a record is
     /// available. Do not call it from async tasks.
-    pub fn wait_for_next(&self, timeout: Duration) -> bool {
+    pub fn wait_for_next(&self, patience: Duration) -> bool {
         let read = self.position().records();
-        self.published.wait_beyond(read, timeout).records() > read
+        self.published.wait_beyond(read, patience).records() > read
     }
 
     /// Head after the last record read.

@@ -70,7 +70,6 @@ pub(crate) async fn handle(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-
     let body = html! {
         @if let Some(moved) = moved { p.subject { "Reassigned " (count(moved)) " events. More remain; submit the form again." } }
         (confirmation(&action, &form, refused.as_ref(), back, subject))

@@ -31,7 +31,6 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     for event in events.split_whitespace() {
         command = format!("{command} --event {}", quoted(event));
     }
-
     Action {
         word: "count",
         name: "Preview a replay",

@@ -7,7 +7,6 @@ use crate::console::page::{self, ErrorPage, page, prose};
 use application_core::operator::Principal;
 use application_core::operator::actions::{ActionKind, Descriptor, Format};
 use axum::extract::Path;
-
 use axum::response::Response;
 use maud::{Markup, html};
 
@@ -64,7 +63,6 @@ pub(crate) async fn form(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-
     let body = confirmation(&action, &form, refused.as_ref(), URL, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))
 }

@@ -6,7 +6,6 @@ use crate::console::form::{confirmation, form_page, label_errors};
 use crate::console::page::{ErrorPage, command, page};
 use application_core::operator::Principal;
 use axum::extract::Path;
-
 use axum::http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use domain_core::permission::Permission;
@@ -46,7 +45,6 @@ pub(crate) async fn form(
             Err(error) => refused = Some(label_errors(error, &action)),
         }
     }
-
     let back = format!("/console/bulk/{id}?{}", form.params.reasons());
     let body = confirmation(&action, &form, refused.as_ref(), &back, &html! {});
     Ok(form_page(&context, &action, refused.as_ref(), &body))

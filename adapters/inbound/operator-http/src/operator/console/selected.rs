@@ -17,7 +17,6 @@ use crate::console::words::label;
 use crate::inbox::api::records::HeldLine;
 use crate::inbox::console::filters::RECORD_FILTER;
 use axum::extract::Path;
-
 use axum::response::{IntoResponse as _, Redirect, Response};
 use domain_core::trouble::Disposition;
 use maud::{Markup, html};
@@ -208,7 +207,6 @@ async fn handle(
         h2 { "Selection" }
         (table("Selection", &html! { (source.head) th { "Note" } }, &body))
     };
-
     Ok(form_page(context, &action, refused.as_ref(), &body))
 }
 

@@ -57,19 +57,19 @@ impl ApiHarness {
             event: events[0].clone(),
             worker,
         };
-        harness.give_up(&events[0]).await;
+        harness.exhaust(&events[0]).await;
         harness
     }
 
-    /// What the relay does with an event that the broker refuses.
-    pub(crate) async fn give_up(&self, event: &str) {
-        let (lane, position) = self.place(event).await;
-        let ask = FetchRequest {
+    /// Marks an event EXHAUSTED, as the relay does when the broker rejects it.
+    pub(crate) async fn exhaust(&self, event: &str) {
+        let (lane, position) = self.lane_and_position(event).await;
+        let fetch = FetchRequest {
             lane,
             records: 100,
             ..FetchRequest::default()
         };
-        let read = self.store.read(&[ask]).await.unwrap().remove(0);
+        let read = self.store.read(&[fetch]).await.unwrap().remove(0);
         let entry = LaneWrite::Trouble {
             lane,
             revision: read.revision,
@@ -84,15 +84,15 @@ impl ApiHarness {
         self.store.write(self.worker, &[entry]).await.unwrap();
     }
 
-    /// Sends an event, and leaves the answer open.
+    /// Opens a batch with the event and never settles it, so the event stays in flight.
     pub(crate) async fn send(&self, event: &str) {
-        let (lane, position) = self.place(event).await;
-        let ask = FetchRequest {
+        let (lane, position) = self.lane_and_position(event).await;
+        let fetch = FetchRequest {
             lane,
             records: 100,
             ..FetchRequest::default()
         };
-        let revision = self.store.read(&[ask]).await.unwrap()[0].revision;
+        let revision = self.store.read(&[fetch]).await.unwrap()[0].revision;
         let entry = LaneWrite::Open {
             window: [9; 16],
             lane,
@@ -102,14 +102,14 @@ impl ApiHarness {
         self.store.write(self.worker, &[entry]).await.unwrap();
     }
 
-    async fn place(&self, event: &str) -> (i32, i64) {
-        let story = self
+    async fn lane_and_position(&self, event: &str) -> (i32, i64) {
+        let details = self
             .store
             .story(&EventId::parse(event).unwrap())
             .await
             .unwrap()
             .unwrap();
-        (story.lane, story.position)
+        (details.lane, details.position)
     }
 
     pub(crate) fn operators(&self) -> Operators {
@@ -119,20 +119,29 @@ impl ApiHarness {
         }
     }
 
-    /// As whoever has the token.
-    pub(crate) fn guarded(&self) -> Router {
-        self.guarded_for(Principal::owner(OperatorId::parse("ada").unwrap()))
+    /// The routes behind token authentication. [`TOKEN`] grants every permission.
+    pub(crate) fn authenticated(&self) -> Router {
+        self.authenticated_as(Principal::owner(OperatorId::parse("ada").unwrap()))
     }
 
-    /// The same where the token is somebody's.
-    pub(crate) fn guarded_for(&self, who: Principal) -> Router {
-        let acts = Host::new(self.store.clone(), [sessions::operators()]);
-        let door = Authenticator::for_one(TOKEN, who);
-        surface(self.operators(), acts, door, Arc::new(findings))
+    /// The routes behind token authentication. [`TOKEN`] authenticates `principal`.
+    pub(crate) fn authenticated_as(&self, principal: Principal) -> Router {
+        let session_host = Host::new(self.store.clone(), [sessions::operators()]);
+        let authenticator = Authenticator::for_one(TOKEN, principal);
+        surface(
+            self.operators(),
+            session_host,
+            authenticator,
+            Arc::new(findings),
+        )
     }
 
-    /// As somebody with these permissions, at one destination if it is named.
-    pub(crate) fn with(&self, permissions: &[Permission], destination: Option<&str>) -> Router {
+    /// The routes for an operator with these permissions, optionally limited to one destination.
+    pub(crate) fn with_permissions(
+        &self,
+        permissions: &[Permission],
+        destination: Option<&str>,
+    ) -> Router {
         let only = |name: &str| Reach::Only([LogicalDestinationId::parse(name).unwrap()].into());
         self.role(Role {
             permissions: permissions.iter().copied().collect(),
@@ -141,7 +150,7 @@ impl ApiHarness {
         })
     }
 
-    pub(crate) fn of_tenant(&self, tenant: &str) -> Router {
+    pub(crate) fn for_tenant(&self, tenant: &str) -> Router {
         let tenant = TenantScope::of(&TenantId::parse(tenant).unwrap());
         self.role(Role {
             permissions: Permission::ALL.iter().copied().collect(),
@@ -155,14 +164,14 @@ impl ApiHarness {
         local(self.operators(), Principal::with_roles(name, [&role]))
     }
 
-    /// As somebody who may do everything.
+    /// The routes for an operator with every permission.
     pub(crate) fn owner(&self, name: &str) -> Router {
         let name = OperatorId::parse(name).unwrap();
         local(self.operators(), Principal::owner(name))
     }
 }
 
-/// An outage as a process finds it: of everybody, of one destination, and of a subscription.
+/// One health finding of each extent: process-wide, one destination and one subscription.
 fn findings() -> Vec<(About, Finding)> {
     let found = [
         (About::Whole("brokers"), "BROKER_UNAVAILABLE"),
@@ -179,20 +188,19 @@ fn findings() -> Vec<(About, Finding)> {
     found.collect()
 }
 
-/// An act with everything that it needs.
-pub(crate) fn order(members: &Value) -> Value {
-    let mut order =
+/// An action's request body: the required audit fields plus `members`.
+pub(crate) fn action_body(members: &Value) -> Value {
+    let mut body =
         serde_json::json!({ "reasonCode": "TEST", "reason": "it is a test", "reference": "INC-1" });
-    order
-        .as_object_mut()
+    body.as_object_mut()
         .unwrap()
         .extend(members.as_object().unwrap().clone());
-    order
+    body
 }
 
-/// A decision about the event as it stands at first.
+/// A disposition request for the failed event's initial generation and row version.
 pub(crate) fn decision(disposition: &str) -> Value {
-    order(
+    action_body(
         &serde_json::json!({ "disposition": disposition, "deliveryGeneration": 1, "rowVersion": 1, "approval": "CHG-1" }),
     )
 }
@@ -213,13 +221,13 @@ pub(crate) fn post(path: &str, key: &str, body: &Value) -> Request<Body> {
         .unwrap()
 }
 
-/// The status and the document.
-pub(crate) async fn ask(router: &Router, request: Request<Body>) -> (StatusCode, Value) {
-    let answer = answer(router, request).await;
-    (answer.status(), answer.into_body())
+/// Sends a request, and returns the response's status and JSON body.
+pub(crate) async fn call(router: &Router, request: Request<Body>) -> (StatusCode, Value) {
+    let response = respond(router, request).await;
+    (response.status(), response.into_body())
 }
 
-pub(crate) async fn answer(router: &Router, request: Request<Body>) -> Response<Value> {
+pub(crate) async fn respond(router: &Router, request: Request<Body>) -> Response<Value> {
     let (head, body) = router.clone().oneshot(request).await.unwrap().into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
     Response::from_parts(head, serde_json::from_slice(&body).unwrap_or_default())

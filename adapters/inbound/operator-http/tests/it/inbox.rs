@@ -1,6 +1,6 @@
-//! Records that consumers hold, and who may decide about them.
+//! Listing and resolving held inbox records, and the permissions that this needs.
 
-use crate::harness::{ApiHarness, ask, get, order, post};
+use crate::harness::{ApiHarness, action_body, call, get, post};
 use application_core::inbox::ports::Inbox as _;
 use axum::http::StatusCode;
 use conformance::suite::inbox::{consumer, event};
@@ -14,21 +14,21 @@ const RECORD: &str = "revenue:shop.events:0:1";
 
 async fn hold(harness: &ApiHarness) {
     let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 100);
-    let trouble = Trouble::new(TroubleClass::HandlerFailed, "no stock");
+    let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
     let record = event("e-1", "k", 1).record;
-    inbox.hold(&record, &trouble).await.unwrap();
+    inbox.hold(&record, &failure).await.unwrap();
 }
 
 fn decision(disposition: &str, version: i64) -> Value {
-    order(&json!({ "disposition": disposition, "rowVersion": version }))
+    action_body(&json!({ "disposition": disposition, "rowVersion": version }))
 }
 
 #[tokio::test]
-async fn a_held_record_is_seen_and_let_go() {
+async fn lists_and_releases_a_held_record() {
     let harness = ApiHarness::new().await;
     hold(&harness).await;
-    let router = harness.guarded();
-    let (status, held) = ask(&router, get(INBOX)).await;
+    let router = harness.authenticated();
+    let (status, held) = call(&router, get(INBOX)).await;
     assert_eq!(status, StatusCode::OK, "{held}");
     let record = &held["records"][0];
     assert_eq!(
@@ -45,8 +45,8 @@ async fn a_held_record_is_seen_and_let_go() {
             &json!(1)
         )
     );
-    let (_, alone) = ask(&router, get(&format!("{INBOX}/{RECORD}"))).await;
-    assert_eq!(alone, *record);
+    let (_, single) = call(&router, get(&format!("{INBOX}/{RECORD}"))).await;
+    assert_eq!(single, *record);
 
     let decide = |record: &str, key: &str, decision: &Value| {
         let path = format!("{INBOX}/{record}/dispositions");
@@ -71,27 +71,27 @@ async fn a_held_record_is_seen_and_let_go() {
             Code::NOT_FOUND,
         ),
     ] {
-        let (status, problem) = ask(&router, request).await;
+        let (status, problem) = call(&router, request).await;
         let found = (status, problem["code"].as_str().unwrap_or_default());
         assert_eq!(found, (code.status(), code.as_str()), "{problem}");
     }
     let retry = || decide(RECORD, "a", &decision("RETRY", 1));
-    let (status, done) = ask(&router, retry()).await;
+    let (status, done) = call(&router, retry()).await;
     assert_eq!(
         (status, &done["how"]),
         (StatusCode::OK, &json!("RETRY")),
         "{done}"
     );
-    assert_eq!(ask(&router, retry()).await, (status, done));
-    let (_, held) = ask(&router, get(INBOX)).await;
+    assert_eq!(call(&router, retry()).await, (status, done));
+    let (_, held) = call(&router, get(INBOX)).await;
     let [held] = &held["records"].as_array().unwrap()[..] else {
         panic!("{held}")
     };
-    assert_eq!(held["released"], true, "nobody has tried it yet");
+    assert_eq!(held["released"], true, "no consumer has retried it yet");
 }
 
 #[tokio::test]
-async fn it_needs_the_same_permissions_as_an_event() {
+async fn skipping_a_record_needs_the_same_permissions_as_an_event() {
     let harness = ApiHarness::new().await;
     hold(&harness).await;
     let skip = || {
@@ -102,20 +102,26 @@ async fn it_needs_the_same_permissions_as_an_event() {
     let read = [Permission::Read];
     let dispose = [Permission::Read, Permission::Dispose];
     for (router, code) in [
-        (harness.with(&read, None), Code::MISSING_PERMISSION),
-        (harness.with(&dispose, None), Code::MISSING_PERMISSION),
         (
-            harness.with(Permission::ALL, Some("shop-events")),
+            harness.with_permissions(&read, None),
+            Code::MISSING_PERMISSION,
+        ),
+        (
+            harness.with_permissions(&dispose, None),
+            Code::MISSING_PERMISSION,
+        ),
+        (
+            harness.with_permissions(Permission::ALL, Some("shop-events")),
             Code::BEYOND_ROLE,
         ),
     ] {
-        let (_, problem) = ask(&router, skip()).await;
+        let (_, problem) = call(&router, skip()).await;
         assert_eq!(problem["code"], code.as_str(), "{problem}");
     }
-    // A topic's records belong to everybody who sends there.
-    let limited = harness.with(Permission::ALL, Some("shop-events"));
-    let (_, problem) = ask(&limited, get(INBOX)).await;
+    // Several destinations can share a topic, so a role limited to one may not list its records.
+    let limited = harness.with_permissions(Permission::ALL, Some("shop-events"));
+    let (_, problem) = call(&limited, get(INBOX)).await;
     assert_eq!(problem["code"], Code::BEYOND_ROLE.as_str());
-    let (status, _) = ask(&harness.with(Permission::ALL, None), skip()).await;
+    let (status, _) = call(&harness.with_permissions(Permission::ALL, None), skip()).await;
     assert_eq!(status, StatusCode::OK);
 }

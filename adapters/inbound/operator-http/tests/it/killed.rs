@@ -1,7 +1,7 @@
-//! A service in a process of its own that is killed at each of its writes, and another that goes on with what is left.
+//! Crash recovery of sessions: a service process is killed at each store write, and a new process takes over.
 
-use crate::sessions::client::{Events, ask, begin, message, open, print};
-use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both};
+use crate::sessions::client::{Events, call, message, open, print, start_request};
+use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};
 use inbound_operator_http::{SESSIONS, work};
 use serde_json::{Value, json};
 use std::future::pending;
@@ -11,53 +11,55 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Makes of the test below the service that it kills: the place, and the step where it stands still.
-const APART: &str = "COUNTERSIGN_TEST_SESSIONS_APART";
-/// After so long, what a killed service was at is taken over.
+/// If set, `run_admission` runs as the service. The value holds the database, the folder and the step to block at.
+const CHILD_SETTINGS: &str = "COUNTERSIGN_TEST_SESSIONS_CHILD";
+/// The lease after which a killed service's command is taken over.
 const LEASE: Duration = Duration::from_secs(6);
 
-struct Apart {
+struct ServiceProcess {
     process: Child,
-    said: Lines<BufReader<ChildStdout>>,
+    stdout: Lines<BufReader<ChildStdout>>,
     address: SocketAddr,
 }
 
-impl Apart {
+impl ServiceProcess {
     fn start(storage: &ServiceStorage, step: &str) -> Self {
-        let apart = format!("{} {} {step}", storage.database, storage.folder.display());
+        let settings = format!("{} {} {step}", storage.database, storage.folder.display());
         let mut process = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "killed::run_admission", "--nocapture"])
-            .env(APART, apart)
+            .env(CHILD_SETTINGS, settings)
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(process.stdout.take().unwrap()).lines();
-        let address = hear(&mut said, "it listens at ").parse().unwrap();
+        let mut stdout = BufReader::new(process.stdout.take().unwrap()).lines();
+        let address = read_after(&mut stdout, "listening on ").parse().unwrap();
         Self {
             process,
-            said,
+            stdout,
             address,
         }
     }
 }
 
-/// SIGKILL.
-impl Drop for Apart {
+/// Sends SIGKILL.
+impl Drop for ServiceProcess {
     fn drop(&mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();
     }
 }
 
-/// The rest of the next line that has this.
-fn hear(said: &mut Lines<BufReader<ChildStdout>>, what: &str) -> String {
-    let mut rests = said.map(|line| Some(line.unwrap().split_once(what)?.1.to_owned()));
-    rests.find_map(|rest| rest).expect("it runs")
+/// Reads up to the next line that contains `marker`, and returns the text after it.
+fn read_after(stdout: &mut Lines<BufReader<ChildStdout>>, marker: &str) -> String {
+    let mut rests = stdout.map(|line| Some(line.unwrap().split_once(marker)?.1.to_owned()));
+    rests
+        .find_map(|rest| rest)
+        .expect("the service is still running")
 }
 
-async fn serve(apart: &str) {
-    let [database, folder, step] = apart.split(' ').collect::<Vec<_>>()[..] else {
-        panic!("{apart}")
+async fn serve(settings: &str) {
+    let [database, folder, step] = settings.split(' ').collect::<Vec<_>>()[..] else {
+        panic!("{settings}")
     };
     let storage = ServiceStorage {
         folder: folder.into(),
@@ -65,20 +67,20 @@ async fn serve(apart: &str) {
     };
     let service = Service::start(&storage).await;
     service.gate.close(step);
-    // Where it stands still before anything is dispatched, nobody else may do that.
+    // When blocking during admission, start no worker: it would dispatch the command before the kill.
     if !["admission", "admitted"].contains(&step) {
         let lease = if step.is_empty() { LIMIT } else { LEASE };
         tokio::spawn(work(service.host.clone(), lease));
     }
-    println!("it listens at {}", service.address());
+    println!("listening on {}", service.address());
     service.gate.reached(1).await;
-    println!("it stands still");
+    println!("blocked at the step");
     drop(timeout(LIMIT, pending::<()>()).await);
 }
 
-/// Everything in the session up to this command's outcome.
-async fn history(at: SocketAddr, command: &str) -> Vec<Value> {
-    let mut events = Events::of(at, "printing", 0).await;
+/// The session's updates, up to and including this command's outcome.
+async fn history(address: SocketAddr, command: &str) -> Vec<Value> {
+    let mut events = Events::of(address, "printing", 0).await;
     let mut history = Vec::new();
     loop {
         let event = events.next().await.unwrap();
@@ -93,10 +95,10 @@ async fn history(at: SocketAddr, command: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn run_admission() {
-    if let Ok(apart) = std::env::var(APART) {
-        return serve(&apart).await;
+    if let Ok(settings) = std::env::var(CHILD_SETTINGS) {
+        return serve(&settings).await;
     }
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let mut before = Vec::new();
         for (step, ended, printed) in [
             ("admission", "completed", 1),
@@ -105,26 +107,23 @@ async fn run_admission() {
             ("printed", "uncertain", 1),
             ("ended", "completed", 1),
         ] {
-            let mut killed = Apart::start(storage, step);
-            ask(killed.address, "session.open", open("printing")).await;
+            let mut killed = ServiceProcess::start(storage, step);
+            call(killed.address, "session.open", open("printing")).await;
             let command = message("command", "r1", &print(step, 1)).to_string();
-            let lost = begin(killed.address, "POST", SESSIONS, "accept: */*", &command).await;
-            hear(&mut killed.said, "it stands still");
+            let lost =
+                start_request(killed.address, "POST", SESSIONS, "accept: */*", &command).await;
+            read_after(&mut killed.stdout, "blocked at the step");
             drop((killed, lost));
 
-            let next = Apart::start(storage, "");
-            let (_, receipt) = ask(next.address, "command", print(step, 1)).await;
+            let next = ServiceProcess::start(storage, "");
+            let (_, receipt) = call(next.address, "command", print(step, 1)).await;
             let new = step == "admission";
             assert_eq!(
                 receipt["disposition"],
                 if new { "accepted" } else { "duplicate" }
             );
             let now = history(next.address, step).await;
-            assert_eq!(
-                now[..before.len()],
-                before,
-                "what was saved stays as it was"
-            );
+            assert_eq!(now[..before.len()], before, "earlier updates are unchanged");
             assert_eq!(
                 now.len(),
                 before.len() + 2,

@@ -1,6 +1,6 @@
-//! Pages over a real socket, and everything that operators ask for.
+//! Tests of the operator API, the console and sessions. This file tests the health pages on the local Unix socket.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod harness;
 mod inbox;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[tokio::test]
-async fn a_page_tells_how_things_stand_now() {
+async fn serves_the_current_status_on_a_private_socket() {
     let folder = tempfile::tempdir().unwrap();
     let run = folder.path().join("run");
     assert!(sockets(&run).unwrap().is_empty());
@@ -35,8 +35,8 @@ async fn a_page_tells_how_things_stand_now() {
     assert_eq!((mode(&run), mode(&path)), (0o700, 0o600));
 
     let status = async |path: &Path, page| {
-        let answer = fetch(path, page).await.unwrap();
-        answer.map(|answer| answer.status().as_u16())
+        let response = fetch(path, page).await.unwrap();
+        response.map(|response| response.status().as_u16())
     };
     assert_eq!(status(&path, "/readyz").await, Some(503));
     ready.store(true, Ordering::Relaxed);
@@ -49,30 +49,30 @@ async fn a_page_tells_how_things_stand_now() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_cut_short_is_none_to_believe() {
+async fn a_truncated_response_is_an_error() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("1.sock");
     let listener = tokio::net::UnixListener::bind(&path).unwrap();
     for (body, whole) in [("{}", true), ("{", false)] {
-        let answer = async {
+        let response = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             assert_ne!(stream.read(&mut [0; 1_024]).await.unwrap(), 0);
-            let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{body}");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.unwrap();
         };
-        let (fetched, ()) = tokio::join!(fetch(&path, "/readyz"), answer);
+        let (fetched, ()) = tokio::join!(fetch(&path, "/readyz"), response);
         assert_eq!(fetched.is_ok(), whole, "{body}");
     }
 }
 
 #[tokio::test]
-async fn what_a_dead_process_left_is_replaced() {
+async fn replaces_a_stale_socket_file() {
     let folder = tempfile::tempdir().unwrap();
-    let left = folder.path().join(format!("{}.sock", std::process::id()));
-    drop(std::os::unix::net::UnixListener::bind(&left).unwrap());
-    assert!(fetch(&left, "/").await.unwrap().is_none());
+    let stale = folder.path().join(format!("{}.sock", std::process::id()));
+    drop(std::os::unix::net::UnixListener::bind(&stale).unwrap());
+    assert!(fetch(&stale, "/").await.unwrap().is_none());
     let server = LocalServer::start(folder.path(), Vec::new()).unwrap();
-    let answer = fetch(server.path(), "/").await.unwrap().unwrap();
-    assert_eq!(answer.status(), 404);
+    let response = fetch(server.path(), "/").await.unwrap().unwrap();
+    assert_eq!(response.status(), 404);
 }

@@ -1,8 +1,8 @@
-//! Every kind of request has its status and its code.
+//! The operator API's responses, HTTP statuses and error codes.
 
 mod access;
 
-use crate::harness::{ApiHarness, BASE, OUTBOX, TOKEN, answer, ask, decision, get, post};
+use crate::harness::{ApiHarness, BASE, OUTBOX, TOKEN, call, decision, get, post, respond};
 use application_core::operator::{Principal, Reach, Role};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -13,25 +13,25 @@ use domain_core::permission::Permission;
 use inbound_operator_http::api::{Code, description};
 use serde_json::{Value, json};
 
-fn path(event: &str, below: &str) -> String {
-    format!("{OUTBOX}/{event}{below}")
+fn path(event: &str, suffix: &str) -> String {
+    format!("{OUTBOX}/{event}{suffix}")
 }
 
 #[tokio::test]
 async fn bad_requests_have_their_code_and_change_nothing() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let dispositions = path(&harness.event, "/dispositions");
-    let acts = harness.store.acts();
+    let action_count = harness.store.acts();
     let without = |name: &str| {
-        let mut order = decision("HOLD");
-        order.as_object_mut().unwrap().remove(name);
-        order
+        let mut fields = decision("HOLD");
+        fields.as_object_mut().unwrap().remove(name);
+        fields
     };
     let with = |name: &str, value: Value| {
-        let mut order = decision("HOLD");
-        order[name] = value;
-        order
+        let mut fields = decision("HOLD");
+        fields[name] = value;
+        fields
     };
     let act = |body: &Value| post(&dispositions, "k", body);
     let raw = |kind: &str, body: String| {
@@ -212,7 +212,7 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         (post(OUTBOX, "k", &json!({})), Code::NO_SUCH_METHOD, ""),
     ] {
         let asked = format!("{} {}", request.method(), request.uri());
-        let (status, problem) = ask(&router, request).await;
+        let (status, problem) = call(&router, request).await;
         let found = (status, problem["code"].as_str().unwrap_or_default());
         assert_eq!(
             found,
@@ -225,24 +225,24 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         );
         assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
     }
-    assert_eq!(harness.store.acts(), acts);
-    // Everything that is wrong, at once.
+    assert_eq!(harness.store.acts(), action_count);
+    // One response lists every validation error.
     let wrong = json!({ "disposition": "x", "rowVersion": -1, "reason": "", "more": 1 });
-    let (_, problem) = ask(&router, act(&wrong)).await;
+    let (_, problem) = call(&router, act(&wrong)).await;
     assert_eq!(problem["errors"].as_array().unwrap().len(), 7, "{problem}");
 }
 
 #[tokio::test]
-async fn what_the_outbox_does_not_allow_says_how_it_stands() {
+async fn rejects_stale_invalid_and_conflicting_dispositions() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let dispositions = path(&harness.event, "/dispositions");
     let with = |disposition: &str, name: &str, value: Value| {
-        let mut order = decision(disposition);
-        order[name] = value;
-        order
+        let mut body = decision(disposition);
+        body[name] = value;
+        body
     };
-    for (order, code, at, value) in [
+    for (body, code, at, value) in [
         (
             with("HOLD", "rowVersion", json!(7)),
             Code::CHANGED,
@@ -280,7 +280,7 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
             Value::Null,
         ),
     ] {
-        let (status, problem) = ask(&router, post(&dispositions, "k", &order)).await;
+        let (status, problem) = call(&router, post(&dispositions, "k", &body)).await;
         assert_eq!(
             (status, &problem["code"]),
             (code.status(), &json!(code.as_str())),
@@ -292,14 +292,15 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
             "{problem}"
         );
     }
-    // A refused act leaves its key free; an equal one later gets the saved answer, another one a conflict.
-    let (status, first) = ask(
+    // A rejected request does not use up its idempotency key. After a success, the same request gets the stored response,
+    // and a different one is rejected.
+    let (status, first) = call(
         &router,
         post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
     )
     .await;
     assert_eq!((status, &first["state"]), (StatusCode::OK, &json!("READY")));
-    let again = answer(
+    let again = respond(
         &router,
         post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
     )
@@ -308,46 +309,51 @@ async fn what_the_outbox_does_not_allow_says_how_it_stands() {
         (again.body(), &again.headers()["idempotency-replayed"]),
         (&first, &"true".parse().unwrap())
     );
-    let (status, _) = ask(
+    let (status, _) = call(
         &router,
         post(&dispositions, "k", &decision("SKIP_WITH_GAP")),
     )
     .await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
-    // What is being sent says until when.
+    // An action on an in-flight event conflicts, and the response has the time to retry.
     harness.send(&harness.event).await;
-    let order = with("HOLD", "deliveryGeneration", json!(2));
-    let answer = answer(&router, post(&dispositions, "k2", &order)).await;
-    assert_eq!(answer.status(), StatusCode::CONFLICT, "{}", answer.body());
-    assert!(answer.headers().contains_key("retry-after"));
-    assert!(answer.body()["current"]["inFlightUntil"].is_string());
+    let body = with("HOLD", "deliveryGeneration", json!(2));
+    let response = respond(&router, post(&dispositions, "k2", &body)).await;
+    assert_eq!(
+        response.status(),
+        StatusCode::CONFLICT,
+        "{}",
+        response.body()
+    );
+    assert!(response.headers().contains_key("retry-after"));
+    assert!(response.body()["current"]["inFlightUntil"].is_string());
 }
 
 #[tokio::test]
-async fn fifty_equal_decisions_at_once_act_once_and_get_one_answer() {
+async fn concurrent_identical_requests_apply_once_and_get_the_same_response() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
-    let (path, order) = (
+    let router = harness.authenticated();
+    let (path, body) = (
         path(&harness.event, "/dispositions"),
         decision("SKIP_WITH_GAP"),
     );
-    let acts = harness.store.acts();
+    let action_count = harness.store.acts();
     let asked = (0..50).map(|_| {
-        let (router, request) = (router.clone(), post(&path, "once", &order));
-        tokio::spawn(async move { ask(&router, request).await })
+        let (router, request) = (router.clone(), post(&path, "once", &body));
+        tokio::spawn(async move { call(&router, request).await })
     });
     let asked: Vec<_> = asked.collect();
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for one in asked {
-        answers.push(one.await.unwrap());
+        responses.push(one.await.unwrap());
     }
-    assert_eq!(answers[0].0, StatusCode::OK, "{}", answers[0].1);
-    assert!(answers.iter().all(|one| *one == answers[0]));
-    assert_eq!(harness.store.acts(), acts + 1);
+    assert_eq!(responses[0].0, StatusCode::OK, "{}", responses[0].1);
+    assert!(responses.iter().all(|one| *one == responses[0]));
+    assert_eq!(harness.store.acts(), action_count + 1);
 }
 
 #[tokio::test]
-async fn a_compensated_event_names_the_one_in_its_place() {
+async fn a_compensated_event_names_its_replacement() {
     let harness = ApiHarness::new().await;
     let owner = harness.owner("ada");
     let mut transaction = harness.store.begin();
@@ -355,13 +361,13 @@ async fn a_compensated_event_names_the_one_in_its_place() {
     append.causation_id = Some(harness.event.clone());
     let other = transaction.append(&append).unwrap();
     transaction.commit().unwrap();
-    let mut order = decision("COMPENSATE");
-    order["compensatingEventId"] = json!(other);
-    let act = post(&path(&harness.event, "/dispositions"), "k", &order);
-    assert_eq!(ask(&owner, act).await.0, StatusCode::OK);
-    let (_, story) = ask(&owner, get(&path(&harness.event, ""))).await;
-    assert_eq!(story["compensatingEventId"], json!(other));
-    assert_eq!(story["appendedBy"], LOGIN);
+    let mut body = decision("COMPENSATE");
+    body["compensatingEventId"] = json!(other);
+    let act = post(&path(&harness.event, "/dispositions"), "k", &body);
+    assert_eq!(call(&owner, act).await.0, StatusCode::OK);
+    let (_, details) = call(&owner, get(&path(&harness.event, ""))).await;
+    assert_eq!(details["compensatingEventId"], json!(other));
+    assert_eq!(details["appendedBy"], LOGIN);
 }
 
 #[tokio::test]
@@ -370,67 +376,67 @@ async fn events_are_found_by_the_id_of_their_aggregate() {
     let owner = harness.owner("ada");
     for (aggregate, found) in [("a", 1), ("b", 0)] {
         let list = get(&format!("{OUTBOX}?aggregate={aggregate}"));
-        let (_, page) = ask(&owner, list).await;
+        let (_, page) = call(&owner, list).await;
         assert_eq!(page["events"].as_array().unwrap().len(), found);
     }
 }
 
 #[tokio::test]
-async fn how_the_outbox_stands_is_counted_no_further_than_needed() {
+async fn status_caps_the_count_of_unresolved_events() {
     let harness = ApiHarness::new().await;
     let mut transaction = harness.store.begin();
     for _ in 0..10_000 {
         transaction.append(&Append::order("b")).unwrap();
     }
     transaction.commit().unwrap();
-    let (_, standing) = ask(&harness.owner("ada"), get(&format!("{BASE}/standing"))).await;
-    assert_eq!(standing["unresolved"], 10_000);
+    let (_, summary) = call(&harness.owner("ada"), get(&format!("{BASE}/standing"))).await;
+    assert_eq!(summary["unresolved"], 10_000);
 }
 
-/// An outage is told first to everybody whom it concerns, also where no event is in trouble yet.
+/// Each role sees the health findings that affect it.
 #[tokio::test]
-async fn what_the_process_finds_is_told_with_how_the_outbox_stands() {
+async fn status_includes_the_findings_visible_to_the_role() {
     let harness = ApiHarness::new().await;
     let path = format!("{BASE}/standing");
-    let ada = harness.guarded();
-    let (_, standing) = ask(&ada, get(&path)).await;
+    let ada = harness.authenticated();
+    let (_, summary) = call(&ada, get(&path)).await;
     assert_eq!(
-        standing["findings"][0],
+        summary["findings"][0],
         json!({
             "code": "BROKER_UNAVAILABLE", "about": "brokers", "text": "brokers is unavailable", "seconds": 190,
             "runbook": "runbooks/BROKER_UNAVAILABLE.md",
         })
     );
-    assert_eq!(standing["findings"].as_array().unwrap().len(), 3);
-    assert_eq!(standing["recordsHeld"], 0);
-    // Whoever is limited hears of what is theirs.
+    assert_eq!(summary["findings"].as_array().unwrap().len(), 3);
+    assert_eq!(summary["recordsHeld"], 0);
+    // A limited role does not see findings about other destinations or subscriptions.
     let role = Role {
         permissions: [Permission::Read].into(),
         destinations: Reach::Only([LogicalDestinationId::parse("shop-events").unwrap()].into()),
         tenants: Reach::All,
     };
     let grace = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
-    let (_, standing) = ask(&harness.guarded_for(grace), get(&path)).await;
-    let findings = standing["findings"].as_array().unwrap();
-    assert_eq!(findings.len(), 1, "{standing}");
+    let (_, summary) = call(&harness.authenticated_as(grace), get(&path)).await;
+    let findings = summary["findings"].as_array().unwrap();
+    assert_eq!(findings.len(), 1, "{summary}");
     assert_eq!(findings[0]["about"], "brokers");
-    assert_eq!(standing.get("recordsHeld"), None);
-    // A command that works on the store itself knows of no process.
-    let (_, standing) = ask(&harness.owner("ada"), get(&path)).await;
-    assert_eq!(standing["findings"], json!([]));
+    assert_eq!(summary.get("recordsHeld"), None);
+    // A CLI command that connects directly to the store has no process findings.
+    let (_, summary) = call(&harness.owner("ada"), get(&path)).await;
+    assert_eq!(summary["findings"], json!([]));
 }
 
-/// Fails when a path appears, goes, or asks for another permission.
+/// Fails when a route is added or removed, or its permissions change.
 #[test]
 fn every_path_declares_its_permission() {
     let description = serde_json::to_value(description()).unwrap();
     let mut declared = Vec::new();
     for (path, item) in description["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
-            let ways = operation["security"]
+            let requirements = operation["security"]
                 .as_array()
                 .unwrap_or_else(|| panic!("{path} declares none"));
-            let scopes = ways.last().unwrap()["token"].as_array().unwrap();
+            let scopes = requirements.last().unwrap()["token"].as_array().unwrap();
             let scopes: Vec<_> = scopes.iter().map(|scope| scope.as_str().unwrap()).collect();
             assert!(
                 scopes
@@ -520,12 +526,12 @@ fn every_path_declares_its_permission() {
 }
 
 #[test]
-fn the_page_lists_the_codes_as_they_are() {
+fn error_code_reference_is_up_to_date() {
     let page = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../../../docs/reference/operator-codes.md"
     );
-    let mut now = "# Operator error codes\n\n\
+    let mut expected = "# Operator error codes\n\n\
         The operator API, the CLI and the console report these codes. \
         A code never changes its meaning, but the message\n\
         (`detail`) can be more specific than the one below. \
@@ -541,7 +547,7 @@ fn the_page_lists_the_codes_as_they_are() {
         | Code | HTTP status | Message |\n|---|---|---|\n"
         .to_owned();
     for code in Code::ALL {
-        now += &format!(
+        expected += &format!(
             "| `{}` | {} | {} |\n",
             code.as_str(),
             code.status().as_u16(),
@@ -549,10 +555,10 @@ fn the_page_lists_the_codes_as_they_are() {
         );
     }
     if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
-        return std::fs::write(page, &now).unwrap();
+        return std::fs::write(page, &expected).unwrap();
     }
     assert!(
-        std::fs::read_to_string(page).unwrap_or_default() == now,
+        std::fs::read_to_string(page).unwrap_or_default() == expected,
         "docs/reference/operator-codes.md is out of date: COUNTERSIGN_UPDATE=1 cargo test -p inbound-operator-http writes it"
     );
 }
@@ -560,7 +566,7 @@ fn the_page_lists_the_codes_as_they_are() {
 #[tokio::test]
 async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     for list in ["inbox", "inbox/retries"] {
         for query in [
             "_=1",
@@ -570,10 +576,10 @@ async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
             "limit=-1",
             "limit=99999999999",
         ] {
-            let (status, body) = ask(&router, get(&format!("{BASE}/{list}?{query}"))).await;
+            let (status, body) = call(&router, get(&format!("{BASE}/{list}?{query}"))).await;
             assert_eq!(status, StatusCode::OK, "{list}?{query}: {body}");
         }
-        let (status, _) = ask(&router, get(&format!("{BASE}/{list}?failure=MISTYPED"))).await;
+        let (status, _) = call(&router, get(&format!("{BASE}/{list}?failure=MISTYPED"))).await;
         assert_eq!(status, StatusCode::BAD_REQUEST);
     }
 }

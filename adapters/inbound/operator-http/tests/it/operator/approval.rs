@@ -1,8 +1,8 @@
 //! The two-person rule: one person cannot both approve and carry out a destructive action, whatever the interface.
 
-use super::console::{FORM, answer, see, signed_in};
+use super::console::{FORM, get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
-use crate::harness::{BASE, ask, order, post};
+use crate::harness::{BASE, action_body, call, post};
 use application_core::debezium::cutover::{
     Context, Error, Event, Observer, Outcome, Procedure, Runner, Step, StepError,
 };
@@ -16,7 +16,11 @@ use std::sync::Arc;
 
 /// Posts a request, and returns its error code or `OK`.
 async fn code(router: &Router, path: &str, key: &str, members: &Value) -> String {
-    let (_, body) = ask(router, post(&format!("{BASE}{path}"), key, &order(members))).await;
+    let (_, body) = call(
+        router,
+        post(&format!("{BASE}{path}"), key, &action_body(members)),
+    )
+    .await;
     body["code"].as_str().unwrap_or("OK").to_owned()
 }
 
@@ -49,7 +53,7 @@ fn self_approval(operator: &str, subject: &str, action: &str, earlier: &str) -> 
 async fn submit_selection(router: &Router, form: &str) {
     for _ in 0..2 {
         let body = format!("{FORM}&approval=me");
-        let response = answer(router, signed_in(Request::post(form)), &body).await;
+        let response = respond(router, signed_in(Request::post(form)), &body).await;
         assert_eq!(response.status(), StatusCode::SEE_OTHER, "{response:?}");
         let location = response.headers()["location"].to_str().unwrap();
         assert!(location.starts_with("/console/bulk/k?"), "{location}");
@@ -65,7 +69,7 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         let ada = database.operator("ada");
         let form =
             "/console/selected/events/skip?row.e-1=1.1&row.e-2=1.1&row.stale=1.7&row.gone=1.1";
-        let page = see(&ada, form).await;
+        let page = get_page(&ada, form).await;
         assert!(page.contains("the action applies to 2"), "{page}");
         assert!(!page.contains("name=\"approval\""), "{page}");
         submit_selection(&ada, form).await;
@@ -76,7 +80,7 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         database.finish_bulk_actions().await;
         assert_eq!(state(database, "e-1").await, "HOLD");
 
-        let review = see(&database.operator("bob"), "/console/bulk/k").await;
+        let review = get_page(&database.operator("bob"), "/console/bulk/k").await;
         for part in ["by ada", "/console/events/e-1\"", "/console/events/e-2\""] {
             assert!(review.contains(part), "{part}\n{review}");
         }
@@ -193,7 +197,7 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
         let denials = same.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
         assert_eq!(database.audited("denied").await, denials);
         for (operator, offered) in [(approver, false), (same[1], false), ("bob", true)] {
-            let page = see(&database.operator(operator), "/console/bulk/b").await;
+            let page = get_page(&database.operator(operator), "/console/bulk/b").await;
             assert_eq!(
                 page.contains("/console/bulk/b/apply"),
                 offered,
@@ -232,7 +236,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
             .await
             .unwrap();
         for (operator, offered) in [("Ada@example.com", false), ("bob", true)] {
-            let page = see(&database.operator(operator), "/console/erasures/x").await;
+            let page = get_page(&database.operator(operator), "/console/erasures/x").await;
             assert_eq!(
                 page.contains("/console/erasures/x/approve"),
                 offered,
@@ -273,7 +277,7 @@ async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them(
         let count = "UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
         database.execute(count).await.unwrap();
         let offers = async |operator: &str, word: &str| {
-            let page = see(&database.operator(operator), "/console/replays/r").await;
+            let page = get_page(&database.operator(operator), "/console/replays/r").await;
             page.contains(&format!("/console/replays/r/{word}"))
         };
         assert!(!offers("Ada", "approve").await && offers("bob", "approve").await);

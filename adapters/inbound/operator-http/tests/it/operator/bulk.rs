@@ -1,6 +1,6 @@
-//! What concerns many events at once: causes, selections, the audit.
+//! Failure causes, bulk actions and the audit log.
 
-use crate::harness::{ApiHarness, BASE, ask, get, order, post};
+use crate::harness::{ApiHarness, BASE, action_body, call, get, post};
 use application_core::operator::ports::OperatorStore as _;
 use axum::Router;
 use axum::http::StatusCode;
@@ -9,26 +9,34 @@ use domain_core::permission::Permission;
 use inbound_operator_http::api::audit::AuditPage;
 use serde_json::{Value, json};
 
-/// Selects; returns the status and the answer.
+/// Previews a bulk action.
 async fn select(router: &Router, id: &str, members: &Value) -> (StatusCode, Value) {
-    ask(router, post(&format!("{BASE}/bulk"), id, &order(members))).await
+    call(
+        router,
+        post(&format!("{BASE}/bulk"), id, &action_body(members)),
+    )
+    .await
 }
 
 async fn step(router: &Router, id: &str, step: &str, key: &str) -> (StatusCode, Value) {
     let path = format!("{BASE}/bulk/{id}/steps");
-    ask(router, post(&path, key, &order(&json!({ "step": step })))).await
+    call(
+        router,
+        post(&path, key, &action_body(&json!({ "step": step }))),
+    )
+    .await
 }
 
-async fn see(router: &Router, path: &str) -> Value {
-    let (status, seen) = ask(router, get(&format!("{BASE}{path}"))).await;
+async fn get_json(router: &Router, path: &str) -> Value {
+    let (status, seen) = call(router, get(&format!("{BASE}{path}"))).await;
     assert_eq!(status, StatusCode::OK, "{path}: {seen}");
     seen
 }
 
 #[tokio::test]
-async fn causes_name_what_to_do_and_a_filter_that_finds_them() {
+async fn a_cause_has_a_runbook_and_a_filter_for_its_events() {
     let harness = ApiHarness::new().await;
-    let causes = see(&harness.owner("ada"), "/causes").await;
+    let causes = get_json(&harness.owner("ada"), "/causes").await;
     let cause = &causes["causes"][0];
     assert_eq!(causes["more"], false);
     assert_eq!(causes["causes"].as_array().unwrap().len(), 1);
@@ -37,34 +45,34 @@ async fn causes_name_what_to_do_and_a_filter_that_finds_them() {
     let text = |name: &str| cause[name].as_str().unwrap();
     let (failure, destination, contract) = (text("failure"), text("destination"), text("contract"));
     let found = format!("/outbox?failure={failure}&destination={destination}&contract={contract}");
-    let found = see(&harness.owner("ada"), &found).await;
+    let found = get_json(&harness.owner("ada"), &found).await;
     assert_eq!(found["events"][0]["eventId"], json!(harness.event));
-    let elsewhere = harness.with(Permission::ALL, Some("mail"));
-    assert_eq!(see(&elsewhere, "/causes").await["causes"], json!([]));
+    let elsewhere = harness.with_permissions(Permission::ALL, Some("mail"));
+    assert_eq!(get_json(&elsewhere, "/causes").await["causes"], json!([]));
 }
 
 #[tokio::test]
-async fn many_events_are_looked_at_and_then_decided_about() {
+async fn previews_and_applies_a_bulk_requeue() {
     let harness = ApiHarness::new().await;
-    let on_call = harness.with(
+    let on_call = harness.with_permissions(
         &[Permission::Read, Permission::Dispose],
         Some("shop-events"),
     );
     let requeue = json!({ "disposition": "REMEDIATE_AND_REQUEUE", "events": { "failure": "RECORD_TOO_LARGE" } });
     let (status, selected) = select(&on_call, "one", &requeue).await;
     assert_eq!((status, &selected["matched"]), (StatusCode::OK, &json!(1)));
-    let progress = see(&on_call, "/bulk/one").await;
+    let progress = get_json(&on_call, "/bulk/one").await;
     assert_eq!(progress["state"], "PREVIEWED");
     assert_eq!(
-        see(&on_call, "/bulk").await["selections"],
+        get_json(&on_call, "/bulk").await["selections"],
         json!([progress])
     );
-    // What was asked for is narrowed to what they may see.
+    // The filter is narrowed to the role's destinations.
     assert_eq!(progress["events"]["destinations"], json!(["shop-events"]));
 
-    // Others see a selection only when all of it is within their reach.
-    let elsewhere = harness.with(Permission::ALL, Some("mail"));
-    assert_eq!(see(&elsewhere, "/bulk").await["selections"], json!([]));
+    // Another operator sees a bulk action only if their role covers its whole filter.
+    let elsewhere = harness.with_permissions(Permission::ALL, Some("mail"));
+    assert_eq!(get_json(&elsewhere, "/bulk").await["selections"], json!([]));
     assert_eq!(
         step(&elsewhere, "one", "APPLY", "k").await.0,
         StatusCode::NOT_FOUND
@@ -73,7 +81,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
         select(&elsewhere, "none", &requeue).await.0,
         StatusCode::NOT_FOUND
     );
-    let reader = harness.with(&[Permission::Read], None);
+    let reader = harness.with_permissions(&[Permission::Read], None);
     let (status, problem) = step(&reader, "one", "APPLY", "k").await;
     assert_eq!(
         (status, &problem["permission"]),
@@ -87,7 +95,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
     assert_eq!(
         step(&on_call, "one", "APPLY", "two").await.0,
         StatusCode::OK,
-        "the same again"
+        "a repeated request is idempotent"
     );
     let (status, problem) = step(&on_call, "one", "APPLY", "three").await;
     assert_eq!(
@@ -95,7 +103,7 @@ async fn many_events_are_looked_at_and_then_decided_about() {
         (StatusCode::CONFLICT, &json!("RUNNING"))
     );
     while harness.store.advance(10).await.unwrap() > 0 {}
-    let progress = see(&on_call, "/bulk/one").await;
+    let progress = get_json(&on_call, "/bulk/one").await;
     assert_eq!(
         (&progress["state"], &progress["applied"]),
         (&json!("DONE"), &json!(1))
@@ -103,13 +111,13 @@ async fn many_events_are_looked_at_and_then_decided_about() {
 }
 
 #[tokio::test]
-async fn two_people_give_up_many_events() {
+async fn a_bulk_skip_needs_a_second_operators_approval() {
     let harness = ApiHarness::new().await;
     let (ada, eve) = (harness.owner("ada"), harness.owner("eve"));
     let skip = json!({ "disposition": "SKIP_WITH_GAP" });
     assert_eq!(select(&ada, "one", &skip).await.0, StatusCode::OK);
-    let on_call = harness.with(&[Permission::Read, Permission::Dispose], None);
-    for (router, what, code) in [
+    let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
+    for (router, step_name, code) in [
         (&ada, "APPLY", "NO_APPROVAL"),
         (&on_call, "APPROVE", "MISSING_PERMISSION"),
         (&ada, "APPROVE", ""),
@@ -117,29 +125,29 @@ async fn two_people_give_up_many_events() {
         (&eve, "APPROVE", ""),
         (&ada, "APPLY", ""),
     ] {
-        let key = format!("{}{}", what, harness.store.acts());
-        let (_, answer) = step(router, "one", what, &key).await;
+        let key = format!("{}{}", step_name, harness.store.acts());
+        let (_, response) = step(router, "one", step_name, &key).await;
         assert_eq!(
-            answer["code"].as_str().unwrap_or_default(),
+            response["code"].as_str().unwrap_or_default(),
             code,
-            "{answer}"
+            "{response}"
         );
     }
     while harness.store.advance(10).await.unwrap() > 0 {}
-    let story = see(&ada, &format!("/outbox/{}", harness.event)).await;
-    assert_eq!(story["state"], "SKIPPED");
+    let details = get_json(&ada, &format!("/outbox/{}", harness.event)).await;
+    assert_eq!(details["state"], "SKIPPED");
     assert!(
-        story["history"].to_string().contains("approved by eve"),
-        "{story}"
+        details["history"].to_string().contains("approved by eve"),
+        "{details}"
     );
-    let skips = see(&ada, "/audit?action=skip&reference=INC-1").await;
+    let skips = get_json(&ada, "/audit?action=skip&reference=INC-1").await;
     let number = &skips["rows"][0]["number"];
     assert_eq!(
         skips["approvals"],
         json!([{ "number": number, "approvedBy": "eve" }])
     );
     for other in ["reference=INC-2", "since=2999-01-01T00:00:00Z"] {
-        let none = see(&ada, &format!("/audit?action=skip&{other}")).await;
+        let none = get_json(&ada, &format!("/audit?action=skip&{other}")).await;
         assert_eq!(none["rows"], json!([]), "{other}");
     }
 }
@@ -148,32 +156,32 @@ async fn two_people_give_up_many_events() {
 async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     let harness = ApiHarness::new().await;
     let ada = harness.owner("ada");
-    let reader = harness.with(&[Permission::Read], None);
-    let freeze = |frozen: bool| order(&json!({ "frozen": frozen }));
+    let reader = harness.with_permissions(&[Permission::Read], None);
+    let freeze = |frozen: bool| action_body(&json!({ "frozen": frozen }));
     for number in 0..5 {
         let (path, key) = (format!("{BASE}/admission"), format!("k{number}"));
         assert_eq!(
-            ask(&ada, post(&path, &key, &freeze(number % 2 == 0)))
+            call(&ada, post(&path, &key, &freeze(number % 2 == 0)))
                 .await
                 .0,
             StatusCode::OK
         );
         assert_eq!(
-            ask(&reader, post(&path, &key, &freeze(true))).await.0,
+            call(&reader, post(&path, &key, &freeze(true))).await.0,
             StatusCode::FORBIDDEN
         );
     }
     let (mut check, mut next) = (AuditCheck::default(), Some("0".to_owned()));
     while let Some(cursor) = next {
-        let page = see(&ada, &format!("/audit?limit=3&cursor={cursor}")).await;
+        let page = get_json(&ada, &format!("/audit?limit=3&cursor={cursor}")).await;
         let page: AuditPage = serde_json::from_value(page).unwrap();
         for line in page.rows {
             check.next(&line.row().unwrap(), None).unwrap();
         }
         next = page.next_cursor;
     }
-    assert_eq!(check.end(None), Ok(10), "denials too");
-    let last = see(
+    assert_eq!(check.end(None), Ok(10), "denials are audited too");
+    let last = get_json(
         &ada,
         "/audit?first=newest&operator=ada&subject=outbox&limit=1",
     )
@@ -182,11 +190,11 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     for (router, code) in [
         (&reader, "MISSING_PERMISSION"),
         (
-            &harness.with(Permission::ALL, Some("shop-events")),
+            &harness.with_permissions(Permission::ALL, Some("shop-events")),
             "BEYOND_ROLE",
         ),
     ] {
-        let (_, problem) = ask(router, get(&format!("{BASE}/audit"))).await;
+        let (_, problem) = call(router, get(&format!("{BASE}/audit"))).await;
         assert_eq!(problem["code"], code);
     }
 }

@@ -1,8 +1,8 @@
 //! Recovery from invalid payloads on PostgreSQL, as the operator role and without a relay.
 
-use super::console::{answer, see, signed_in};
+use super::console::{get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
-use crate::harness::{BASE, ask, order, post};
+use crate::harness::{BASE, action_body, call, post};
 use application_core::operator::Principal;
 use application_core::operator::ports::OperatorView as _;
 use axum::http::Request;
@@ -56,8 +56,8 @@ async fn act(
     key: &str,
     members: Value,
 ) -> Value {
-    let request = post(&format!("{BASE}{path}"), key, &order(&members));
-    ask(&database.operator(operator), request).await.1
+    let request = post(&format!("{BASE}{path}"), key, &action_body(&members));
+    call(&database.operator(operator), request).await.1
 }
 
 async fn start(database: &OperatorDatabase, bulk: &str) {
@@ -93,7 +93,7 @@ fn detail(problem: &Value) -> &str {
 async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
     with_database(async |database| {
         publish(database).await;
-        for (id, payload, place) in [
+        for (id, payload, sequence) in [
             ("a-failed", COUPON, "1"),
             ("a-valid", "{}", "1, event_index => 1"),
             ("a-parked", COUPON, "2"),
@@ -103,7 +103,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         ] {
             let more = format!(
                 ", tenant_id => 'acme', causation_id => NULL, \
-                                correlation_id => 'c', sequence => {place}"
+                                correlation_id => 'c', sequence => {sequence}"
             );
             append(database, id, r#"a"\é"#, payload, &more).await;
         }
@@ -170,7 +170,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         )
         .await;
         assert_eq!(alone["code"], "NO_APPROVAL");
-        let page = see(&database.operator("bob"), "/console/bulk/fix").await;
+        let page = get_page(&database.operator("bob"), "/console/bulk/fix").await;
         assert!(
             page.contains("re-appended as version 2") && page.contains("Approves replacing"),
             "{page}"
@@ -374,22 +374,26 @@ async fn exports_every_selected_event_with_an_audit_row() {
 
         let mut reader = Principal::owner("eve".parse().unwrap());
         reader.permissions.remove(&Permission::Payload);
-        let request = post(&format!("{BASE}/bulk/skip/export"), "k", &order(&json!({})));
+        let request = post(
+            &format!("{BASE}/bulk/skip/export"),
+            "k",
+            &action_body(&json!({})),
+        );
         assert_eq!(
-            ask(&database.principal(reader), request).await.1["code"],
+            call(&database.principal(reader), request).await.1["code"],
             "MISSING_PERMISSION"
         );
         assert_eq!(database.audited("denied").await.len(), 1);
 
         let console = database.operator("ada");
         let url = "/console/bulk/skip/export";
-        assert!(see(&console, "/console/bulk/skip").await.contains(url));
+        assert!(get_page(&console, "/console/bulk/skip").await.contains(url));
         assert!(
-            see(&console, url)
+            get_page(&console, url)
                 .await
                 .contains("countersign bulk export skip")
         );
-        let file = answer(
+        let file = respond(
             &console,
             signed_in(Request::post(url)),
             "key=k&reference=INC-1&reason=copy",

@@ -1,4 +1,4 @@
-//! The console's pages, over the whole router: who gets in, what is shown, and that acts go the API's own way.
+//! The console through the full router: sign-in, page content and action forms.
 
 mod lists;
 
@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 
 pub(super) const FORM: &str = "key=k&seen=1.1&reference=INC-1&reason=it+is+a+test";
 
-pub(super) async fn answer(
+pub(super) async fn respond(
     router: &Router,
     request: request::Builder,
     body: &str,
@@ -30,16 +30,21 @@ pub(super) fn signed_in(request: request::Builder) -> request::Builder {
         .header("sec-fetch-site", "same-origin")
 }
 
-pub(super) async fn see(router: &Router, path: &str) -> String {
-    let answer = answer(router, signed_in(Request::get(path)), "").await;
-    assert_eq!(answer.status(), StatusCode::OK, "{path}: {}", answer.body());
-    answer.into_body()
+pub(super) async fn get_page(router: &Router, path: &str) -> String {
+    let response = respond(router, signed_in(Request::get(path)), "").await;
+    assert_eq!(
+        response.status(),
+        StatusCode::OK,
+        "{path}: {}",
+        response.body()
+    );
+    response.into_body()
 }
 
 #[tokio::test]
-async fn every_page_shows_what_the_api_says() {
+async fn pages_render_their_expected_content() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let event = &harness.event;
     for (path, parts) in [
         (
@@ -142,17 +147,17 @@ async fn every_page_shows_what_the_api_says() {
             vec!["No audit rows match."],
         ),
     ] {
-        let page = see(&router, &path).await;
+        let page = get_page(&router, &path).await;
         for part in parts {
             assert!(page.contains(part), "{path} lacks {part}\n{page}");
         }
-        // The policy would keep the browser from minding any.
+        // The Content Security Policy would block inline styles and scripts.
         assert!(
             !page.contains(" style=") && !page.contains("<script>"),
             "{path}\n{page}"
         );
     }
-    let overview = see(&router, "/console").await;
+    let overview = get_page(&router, "/console").await;
     assert!(!overview.contains("Freeze appends") && !overview.contains("Switch authority"));
     for path in [
         "/console/nothing",
@@ -167,18 +172,18 @@ async fn every_page_shows_what_the_api_says() {
         "/console/bulk/%3Cb%3E/approve",
         "/console/outbox/delete",
     ] {
-        let answer = answer(&router, signed_in(Request::get(path)), "").await;
-        assert_eq!(answer.status(), StatusCode::NOT_FOUND, "{path}");
-        assert!(answer.body().contains("<h1>"), "{path}");
+        let response = respond(&router, signed_in(Request::get(path)), "").await;
+        assert_eq!(response.status(), StatusCode::NOT_FOUND, "{path}");
+        assert!(response.body().contains("<h1>"), "{path}");
     }
 }
 
 #[tokio::test]
-async fn a_token_opens_a_session_and_is_asked_for_without_one() {
+async fn requires_sign_in_and_returns_to_the_requested_page() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let wanted = "/console/events?state=HOLD";
-    let asked = answer(&router, Request::get(wanted), "").await;
+    let asked = respond(&router, Request::get(wanted), "").await;
     assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
     assert!(
         asked
@@ -193,45 +198,46 @@ async fn a_token_opens_a_session_and_is_asked_for_without_one() {
         let form = format!("token={token}&to={to}");
         let request = Request::post("/console/sign-in").header("sec-fetch-site", "same-origin");
         let router = router.clone();
-        async move { answer(&router, request, &form).await }
+        async move { respond(&router, request, &form).await }
     };
     assert_eq!(
         sign_in("other", wanted).await.status(),
         StatusCode::UNAUTHORIZED
     );
-    for (to, place) in [
+    for (to, location) in [
         ("/console/events?state=HOLD", wanted),
         ("https://elsewhere.example/console", "/console"),
         ("//elsewhere.example/console", "/console"),
         ("/console%0d%0aSet-Cookie:a=b", "/console"),
         ("", "/console"),
     ] {
-        let answer = sign_in(TOKEN, to).await;
-        assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{to}");
-        assert_eq!(answer.headers()["location"], place, "{to}");
-        let cookie = answer.headers()["set-cookie"].to_str().unwrap();
+        let response = sign_in(TOKEN, to).await;
+        assert_eq!(response.status(), StatusCode::SEE_OTHER, "{to}");
+        assert_eq!(response.headers()["location"], location, "{to}");
+        let cookie = response.headers()["set-cookie"].to_str().unwrap();
         assert!(cookie.contains("HttpOnly; SameSite=Strict"), "{cookie}");
     }
-    // What was typed before the session ended is not lost.
-    let late = Request::post("/console/outbox/freeze").header("sec-fetch-site", "same-origin");
-    let late = answer(&router, late, FORM).await;
+    // Form input survives an expired session.
+    let signed_out =
+        Request::post("/console/outbox/freeze").header("sec-fetch-site", "same-origin");
+    let signed_out = respond(&router, signed_out, FORM).await;
     assert!(
-        late.body().contains("reason=it+is+a+test"),
+        signed_out.body().contains("reason=it+is+a+test"),
         "{}",
-        late.body()
+        signed_out.body()
     );
-    let few = "/console/select/requeue?failure=RECORD_TOO_LARGE";
-    let late = Request::post(few).header("sec-fetch-site", "same-origin");
-    let late = answer(&router, late, FORM).await;
+    let filtered = "/console/select/requeue?failure=RECORD_TOO_LARGE";
+    let signed_out = Request::post(filtered).header("sec-fetch-site", "same-origin");
+    let signed_out = respond(&router, signed_out, FORM).await;
     assert!(
-        late.body().contains("failure=RECORD_TOO_LARGE"),
+        signed_out.body().contains("failure=RECORD_TOO_LARGE"),
         "{}",
-        late.body()
+        signed_out.body()
     );
-    // A link from elsewhere arrives without the cookie: the page asks for itself once more.
+    // A cross-site link arrives without the `SameSite` cookie, so the page reloads itself.
     let link = Request::get(wanted).header("sec-fetch-site", "cross-site");
     assert!(
-        answer(&router, link, "")
+        respond(&router, link, "")
             .await
             .body()
             .contains("http-equiv=\"refresh\"")
@@ -239,15 +245,15 @@ async fn a_token_opens_a_session_and_is_asked_for_without_one() {
     // The API takes no cookie.
     let api = signed_in(Request::get("/internal/operations/messaging/outbox"));
     assert_eq!(
-        answer(&router, api, "").await.status(),
+        respond(&router, api, "").await.status(),
         StatusCode::UNAUTHORIZED
     );
 }
 
 #[tokio::test]
-async fn an_act_is_done_once_and_on_what_was_seen() {
+async fn a_form_applies_once_and_only_to_the_displayed_version() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let event = EventId::parse(&harness.event).unwrap();
     let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
     let state = async || {
@@ -260,7 +266,7 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
             .standing
             .state
     };
-    // From another site, or from nobody knows where, nothing is done.
+    // A form from another site or of unknown origin is rejected.
     for (name, value) in [
         ("sec-fetch-site", "same-site"),
         ("origin", "http://other.example"),
@@ -271,11 +277,11 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
             .header("host", "here.example")
             .header(name, value);
         assert_eq!(
-            answer(&router, other, FORM).await.status(),
+            respond(&router, other, FORM).await.status(),
             StatusCode::FORBIDDEN
         );
     }
-    let refused = answer(&router, act("skip"), FORM).await;
+    let refused = respond(&router, act("skip"), FORM).await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
     for kept in [
         "NO_APPROVAL",
@@ -285,12 +291,12 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
     ] {
         assert!(refused.body().contains(kept), "{kept}\n{}", refused.body());
     }
-    let unheard = answer(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
-    assert_eq!(unheard.status(), StatusCode::BAD_REQUEST);
+    let invalid_key = respond(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
+    assert_eq!(invalid_key.status(), StatusCode::BAD_REQUEST);
     assert_eq!(state().await, State::Exhausted);
-    let acts = harness.store.acts();
+    let action_count = harness.store.acts();
     for _ in 0..2 {
-        let done = answer(&router, act("hold"), FORM).await;
+        let done = respond(&router, act("hold"), FORM).await;
         assert_eq!(done.status(), StatusCode::SEE_OTHER, "{}", done.body());
         assert_eq!(
             done.headers()["location"],
@@ -299,37 +305,37 @@ async fn an_act_is_done_once_and_on_what_was_seen() {
     }
     assert_eq!(
         (state().await, harness.store.acts()),
-        (State::Hold, acts + 1)
+        (State::Hold, action_count + 1)
     );
-    // Somebody who still looks at the page of before is told what changed.
-    let stale = answer(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
+    // A form with a stale version is rejected, and the page shows the current version.
+    let stale = respond(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
     assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
     assert!(
         stale.body().contains("generation 1, version 2"),
         "{}",
         stale.body()
     );
-    let page = see(&router, &format!("/console/events/{event}")).await;
+    let page = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(
         page.contains("it is a test (INC-1)") && page.contains("id=\"latest\""),
         "{page}"
     );
 }
 
-/// Whoever narrowed a decision to a few events sees and keeps that on every page until it is done.
+/// The filter survives a validation error, and the preview shows it.
 #[tokio::test]
-async fn a_decision_about_many_stays_about_those_that_were_chosen() {
+async fn a_bulk_form_keeps_its_filter() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
-    let few = "/console/select/requeue?failure=RECORD_TOO_LARGE";
+    let router = harness.authenticated();
+    let filtered = "/console/select/requeue?failure=RECORD_TOO_LARGE";
     let refused = format!("{FORM}&canary=ten");
-    let refused = answer(&router, signed_in(Request::post(few)), &refused).await;
+    let refused = respond(&router, signed_in(Request::post(filtered)), &refused).await;
     assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
     let again = "href=\"?failure=RECORD_TOO_LARGE\"";
     assert!(refused.body().contains(again), "{}", refused.body());
-    let selected = answer(&router, signed_in(Request::post(few)), FORM).await;
+    let selected = respond(&router, signed_in(Request::post(filtered)), FORM).await;
     let selection = selected.headers()["location"].to_str().unwrap();
-    let page = see(&router, selection).await;
+    let page = get_page(&router, selection).await;
     assert!(
         page.contains("1 aggregate: failure RECORD_TOO_LARGE"),
         "{page}"
@@ -337,41 +343,41 @@ async fn a_decision_about_many_stays_about_those_that_were_chosen() {
 }
 
 #[tokio::test]
-async fn a_payload_is_shown_once_its_reader_says_why() {
+async fn shows_a_payload_only_after_a_reason_is_given() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let event = &harness.event;
-    let story = see(&router, &format!("/console/events/{event}")).await;
+    let details = get_page(&router, &format!("/console/events/{event}")).await;
     assert!(
-        story.contains("Read payload") && !story.contains("<pre"),
-        "{story}"
+        details.contains("Read payload") && !details.contains("<pre"),
+        "{details}"
     );
     assert!(
-        story.contains("appended by <strong>shop</strong>"),
-        "{story}"
+        details.contains("appended by <strong>shop</strong>"),
+        "{details}"
     );
-    let place = format!("/console/events/{event}/payload");
-    let form = see(&router, &place).await;
+    let location = format!("/console/events/{event}/payload");
+    let form = get_page(&router, &location).await;
     assert!(
         form.contains("classifies as internal") && !form.contains("<pre"),
         "{form}"
     );
-    let unsaid = answer(&router, signed_in(Request::post(&place)), "key=k").await;
-    assert_eq!(unsaid.status(), StatusCode::BAD_REQUEST);
-    let shown = answer(&router, signed_in(Request::post(&place)), FORM).await;
+    let without_reason = respond(&router, signed_in(Request::post(&location)), "key=k").await;
+    assert_eq!(without_reason.status(), StatusCode::BAD_REQUEST);
+    let shown = respond(&router, signed_in(Request::post(&location)), FORM).await;
     assert_eq!(shown.status(), StatusCode::OK);
     assert_eq!(shown.headers()["cache-control"], "no-store");
     assert!(shown.body().contains("<pre>{}</pre>"), "{}", shown.body());
-    let story = see(&router, &format!("/console/events/{event}")).await;
-    assert!(story.contains("read_payload"), "{story}");
+    let details = get_page(&router, &format!("/console/events/{event}")).await;
+    assert!(details.contains("read_payload"), "{details}");
 }
 
 #[tokio::test]
 async fn a_form_error_names_and_marks_its_field() {
     let harness = ApiHarness::new().await;
     let form = signed_in(Request::post("/console/select/requeue"));
-    let response = answer(
-        &harness.guarded(),
+    let response = respond(
+        &harness.authenticated(),
         form,
         "key=k&reference=INC+1&reason=test&canary=ten",
     )
@@ -389,14 +395,14 @@ async fn a_form_error_names_and_marks_its_field() {
 
 #[tokio::test]
 async fn serves_every_runbook_with_working_links() {
-    let router = ApiHarness::new().await.guarded();
-    let index = see(&router, "/console/runbooks").await;
+    let router = ApiHarness::new().await.authenticated();
+    let index = get_page(&router, "/console/runbooks").await;
     assert!(index.contains("Sign out"), "{index}");
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../runbooks");
     for file in std::fs::read_dir(folder).unwrap() {
-        // The API's `runbook` field has this form. No cookie is sent: signing in may be what is broken.
+        // The API's `runbook` field has this form. No cookie is sent: sign-in itself may be broken.
         let path = format!("/console/runbooks/{}", file.unwrap().file_name().display());
-        let response = answer(&router, Request::get(&path), "").await;
+        let response = respond(&router, Request::get(&path), "").await;
         assert_eq!(response.status(), StatusCode::OK, "{path}");
         let policy = response.headers()["content-security-policy"]
             .to_str()
@@ -415,7 +421,7 @@ async fn serves_every_runbook_with_working_links() {
                 continue;
             }
             let (target, anchor) = link.split_once('#').unwrap_or((link, "main"));
-            let target = see(&router, if target.is_empty() { &path } else { target }).await;
+            let target = get_page(&router, if target.is_empty() { &path } else { target }).await;
             assert!(
                 target.contains(&format!("id=\"{anchor}\"")),
                 "{path} links to {link}"

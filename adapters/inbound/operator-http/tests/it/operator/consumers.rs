@@ -1,8 +1,8 @@
 //! Held records and receive-only consumers, on PostgreSQL.
 
-use super::console::{FORM, answer, see, signed_in};
+use super::console::{FORM, get_page, respond, signed_in};
 use super::database::with_database;
-use crate::harness::{BASE, ask, get, order, post};
+use crate::harness::{BASE, action_body, call, get, post};
 use axum::http::{Request, StatusCode};
 use domain_core::permission::Permission;
 use serde_json::json;
@@ -26,7 +26,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
             database.role(&[Permission::Read], None),
         );
         for (router, allowed) in [(&owner, true), (&reader, false)] {
-            let shown = see(router, &page).await;
+            let shown = get_page(router, &page).await;
             assert_eq!(
                 shown.contains(&format!("href=\"{form}\"")),
                 allowed,
@@ -36,7 +36,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
                 shown.contains("answered 422") && !shown.contains("hunter2"),
                 "{shown}"
             );
-            let read = answer(router, signed_in(Request::post(&form)), FORM).await;
+            let read = respond(router, signed_in(Request::post(&form)), FORM).await;
             assert_eq!(
                 read.status() == StatusCode::FORBIDDEN,
                 !allowed,
@@ -74,7 +74,7 @@ async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the
         let details = async || database.read("/inbox").await["records"][0]["details"].take();
         let latest = json!([{ "at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": null }]);
         assert_eq!(details().await, json!({ "aggregate": null, "contract": null, "inOutbox": false, "failures": latest }));
-        let page = see(&database.operator("ada"), "/console/inbox").await;
+        let page = get_page(&database.operator("ada"), "/console/inbox").await;
         assert!(!page.contains("/console/events/e-1"), "{page}");
 
         let append = "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id => 'e-1')";
@@ -93,9 +93,9 @@ async fn does_not_offer_to_retry_a_record_that_is_being_retried() {
         database.hold_record(1).await;
         let (router, page) = (database.operator("ada"), format!("/console/inbox/{RECORD}"));
         let retry = format!("href=\"{page}/retry\"");
-        assert!(see(&router, &page).await.contains(&retry));
-        let request = order(&json!({ "disposition": "RETRY", "rowVersion": 1 }));
-        let (status, outcome) = ask(
+        assert!(get_page(&router, &page).await.contains(&retry));
+        let request = action_body(&json!({ "disposition": "RETRY", "rowVersion": 1 }));
+        let (status, outcome) = call(
             &router,
             post(
                 &format!("{BASE}/inbox/{RECORD}/dispositions"),
@@ -105,7 +105,7 @@ async fn does_not_offer_to_retry_a_record_that_is_being_retried() {
         )
         .await;
         assert!(status.is_success(), "{outcome}");
-        assert!(!see(&router, &page).await.contains(&retry));
+        assert!(!get_page(&router, &page).await.contains(&retry));
     })
     .await;
 }
@@ -127,7 +127,7 @@ async fn lists_consumers_without_a_subscription_by_their_latest_receipt() {
             ])
         );
         let limited = database.role(Permission::ALL, Some("acme"));
-        assert_eq!(ask(&limited, get(&format!("{BASE}/subscriptions"))).await.1["code"], "BEYOND_ROLE");
+        assert_eq!(call(&limited, get(&format!("{BASE}/subscriptions"))).await.1["code"], "BEYOND_ROLE");
     })
     .await;
 }

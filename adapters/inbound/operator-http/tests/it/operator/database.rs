@@ -1,6 +1,6 @@
 //! The API and the console on a PostgreSQL database of one test, with the operator role's privileges.
 
-use crate::harness::{BASE, TOKEN, ask, get, order, post};
+use crate::harness::{BASE, TOKEN, action_body, call, get, post};
 use application_core::inbox::ports::{Handler, Inbox as _};
 use application_core::operator::ports::OperatorStore as _;
 use application_core::operator::{Operators, Principal, Reach};
@@ -71,8 +71,8 @@ impl OperatorDatabase {
         self.principal(Principal::owner(name.parse().unwrap()))
     }
 
-    pub(super) fn principal(&self, who: Principal) -> Router {
-        self.behind(Authenticator::for_one(TOKEN, who))
+    pub(super) fn principal(&self, principal: Principal) -> Router {
+        self.with_authenticator(Authenticator::for_one(TOKEN, principal))
     }
 
     /// The routes, for an operator with these permissions, who is limited to a tenant if one is given.
@@ -85,7 +85,7 @@ impl OperatorDatabase {
         })
     }
 
-    pub(super) fn behind(&self, authenticator: Authenticator) -> Router {
+    pub(super) fn with_authenticator(&self, authenticator: Authenticator) -> Router {
         let operators = Operators {
             store: self.store.clone(),
             view: self.store.clone(),
@@ -115,8 +115,8 @@ impl OperatorDatabase {
         self.execute(&append).await.unwrap();
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
         let path = format!("{BASE}/outbox/{id}/dispositions");
-        let request = post(&path, &format!("hold-{id}"), &order(&hold));
-        let (status, outcome) = ask(&self.operator("setup"), request).await;
+        let request = post(&path, &format!("hold-{id}"), &action_body(&hold));
+        let (status, outcome) = call(&self.operator("setup"), request).await;
         assert!(status.is_success(), "{outcome}");
     }
 
@@ -135,7 +135,7 @@ impl OperatorDatabase {
     }
 
     pub(super) async fn read(&self, path: &str) -> Value {
-        let (status, body) = ask(&self.operator("reader"), get(&format!("{BASE}{path}"))).await;
+        let (status, body) = call(&self.operator("reader"), get(&format!("{BASE}{path}"))).await;
         assert!(status.is_success(), "{path}: {body}");
         body
     }

@@ -1,8 +1,8 @@
 //! Actions that have a descriptor, through the API and the console.
 
-use super::console::{answer, see, signed_in};
+use super::console::{get_page, respond, signed_in};
 use super::database::with_database;
-use crate::harness::{ApiHarness, BASE, ask, order, post};
+use crate::harness::{ApiHarness, BASE, action_body, call, post};
 use application_core::operator::actions::ActionKind;
 use application_core::operator::ports::SubscriptionAction;
 use application_core::operator::{Justification, Operators, Principal};
@@ -12,12 +12,12 @@ use serde_json::json;
 
 #[tokio::test]
 async fn the_console_has_a_form_for_every_descriptor() {
-    let router = ApiHarness::new().await.guarded();
-    let list = see(&router, "/console/actions").await;
+    let router = ApiHarness::new().await.authenticated();
+    let list = get_page(&router, "/console/actions").await;
     for descriptor in ActionKind::ALL.iter().map(|kind| kind.descriptor()) {
         let url = format!("/console/actions/{}", descriptor.name);
         assert!(list.contains(&format!("href=\"{url}\"")), "{url}\n{list}");
-        let form = see(&router, &url).await;
+        let form = get_page(&router, &url).await;
         for parameter in descriptor.subject.iter().chain(descriptor.options) {
             assert!(
                 form.contains(&format!("name=\"{}\"", parameter.name)),
@@ -30,10 +30,10 @@ async fn the_console_has_a_form_for_every_descriptor() {
 #[tokio::test]
 async fn checks_the_descriptors_permission_and_the_subjects_destination() {
     let harness = ApiHarness::new().await;
-    let limited = harness.with(&[Permission::Control], Some("mail"));
+    let limited = harness.with_permissions(&[Permission::Control], Some("mail"));
     for (router, path, code) in [
         (
-            &harness.with(&[Permission::Read], None),
+            &harness.with_permissions(&[Permission::Read], None),
             "/handovers/mail/force",
             "MISSING_PERMISSION",
         ),
@@ -42,9 +42,9 @@ async fn checks_the_descriptors_permission_and_the_subjects_destination() {
         // Authorized, but the in-memory store has no handovers.
         (&limited, "/handovers/mail/force", "NOT_FOUND"),
     ] {
-        let (_, problem) = ask(
+        let (_, problem) = call(
             router,
-            post(&format!("{BASE}{path}"), "k", &order(&json!({}))),
+            post(&format!("{BASE}{path}"), "k", &action_body(&json!({}))),
         )
         .await;
         assert_eq!(problem["code"], code, "{path}: {problem}");
@@ -85,7 +85,7 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
         for (key, expected) in [("k", "no longer waits for consumers"), ("new", "UNCHANGED")] {
             let form = format!("key={key}&destination=shop-events&reference=INC-1&reason=retired");
             let request = signed_in(Request::post("/console/actions/force_handover"));
-            let page = answer(&router, request, &form).await.into_body();
+            let page = respond(&router, request, &form).await.into_body();
             assert!(page.contains(expected), "{key}: {page}");
         }
         assert_eq!(database.audited("force_handover").await.len(), 1);

@@ -1,8 +1,8 @@
 //! A list applies its filters before its limit.
 
-use super::console::see;
+use super::console::get_page;
 use super::database::with_database;
-use crate::harness::{BASE, ask, get};
+use crate::harness::{BASE, call, get};
 use domain_core::permission::Permission;
 
 /// The oldest of each kind awaits approval, and the next is acme's. The latest 100 are globex's.
@@ -26,11 +26,11 @@ async fn later_actions_hide_neither_a_tenants_own_nor_those_that_await_approval(
             ("bulk", "selections", "bulkId"),
             ("erasures", "erasures", "erasureId"),
         ] {
-            let (_, found) = ask(&acme, get(&format!("{BASE}/{path}"))).await;
+            let (_, found) = call(&acme, get(&format!("{BASE}/{path}"))).await;
             assert_eq!(found[list][0][id], "action-1", "{found}");
             assert!(found[list][1].is_null(), "{found}");
         }
-        let overview = see(&database.operator("grace"), "/console").await;
+        let overview = get_page(&database.operator("grace"), "/console").await;
         for kind in ["bulk", "erasures", "replays"] {
             assert!(
                 overview.contains(&format!("/console/{kind}/action-0")),

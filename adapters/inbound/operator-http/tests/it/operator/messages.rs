@@ -1,12 +1,13 @@
-//! Error messages name the offending field or object, and say what is accepted.
+//! Error messages name the offending field or object, and the accepted values.
 
-use crate::harness::{ApiHarness, BASE, OUTBOX, ask, decision, get, order, post};
+use crate::harness::{ApiHarness, BASE, OUTBOX, action_body, call, decision, get, post};
 use serde_json::{Value, json};
 
 #[tokio::test]
 async fn a_validation_error_names_the_field_and_its_limit() {
-    let router = ApiHarness::new().await.guarded();
-    let action = |path: &str, fields: Value| post(&format!("{BASE}/{path}"), "k", &order(&fields));
+    let router = ApiHarness::new().await.authenticated();
+    let action =
+        |path: &str, fields: Value| post(&format!("{BASE}/{path}"), "k", &action_body(&fields));
     let list = |query: &str| get(&format!("{OUTBOX}?{query}"));
     let bulk = |events: Value| action("bulk", json!({ "disposition": "HOLD", "events": events }));
     let replay = |name: &str, value: Value| {
@@ -112,7 +113,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
             "/payloadVersion: out of range",
         ),
     ] {
-        let (_, problem) = ask(&router, request).await;
+        let (_, problem) = call(&router, request).await;
         assert_eq!(problem["code"], "INVALID_REQUEST", "{expected}: {problem}");
         let errors = problem["errors"].as_array().unwrap();
         assert!(
@@ -126,7 +127,7 @@ async fn a_validation_error_names_the_field_and_its_limit() {
 #[tokio::test]
 async fn an_error_names_its_object_or_header() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let dispositions = format!("{OUTBOX}/{}/dispositions", harness.event);
     for (request, expected) in [
         (get(&format!("{OUTBOX}/nobody")), "The event does not exist"),
@@ -152,7 +153,7 @@ async fn an_error_names_its_object_or_header() {
             "The action is not allowed for an event in EXHAUSTED. This state allows: REMEDIATE_AND_REQUEUE,",
         ),
     ] {
-        let (_, problem) = ask(&router, request).await;
+        let (_, problem) = call(&router, request).await;
         assert!(
             problem["detail"].as_str().unwrap().starts_with(expected),
             "{expected}: {problem}"

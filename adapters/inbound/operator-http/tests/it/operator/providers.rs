@@ -1,8 +1,8 @@
 //! Sign-in and two-person approval with a mock provider whose tokens are shaped like Entra ID's, Okta's and Cognito's.
 
-use super::console::{FORM, answer};
+use super::console::{FORM, respond};
 use super::database::{OperatorDatabase, with_database};
-use crate::harness::{BASE, ask, get, order, post};
+use crate::harness::{BASE, action_body, call, get, post};
 use application_core::operator::{Reach, Role};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
@@ -97,7 +97,7 @@ impl Provider {
 async fn send(router: &Router, token: &str, mut request: Request<Body>) -> Value {
     let bearer = format!("Bearer {token}").parse().unwrap();
     request.headers_mut().insert("authorization", bearer);
-    ask(router, request).await.1
+    call(router, request).await.1
 }
 
 /// Returns the error's code and detail, or `OK`.
@@ -105,7 +105,7 @@ async fn act(router: &Router, token: &str, path: &str, key: &str, members: Value
     let body = send(
         router,
         token,
-        post(&format!("{BASE}{path}"), key, &order(&members)),
+        post(&format!("{BASE}{path}"), key, &action_body(&members)),
     )
     .await;
     body["code"]
@@ -139,7 +139,7 @@ async fn skip(
     let approve = Request::post(format!("/console/bulk/{id}/approve"))
         .header("cookie", format!("countersign={approver}"))
         .header("sec-fetch-site", "same-origin");
-    let approved = answer(router, approve, &format!("{FORM}&key=approve-{id}")).await;
+    let approved = respond(router, approve, &format!("{FORM}&key=approve-{id}")).await;
     assert_eq!(approved.status(), StatusCode::SEE_OTHER, "{approved:?}");
     step(router, starter, &format!("/bulk/{id}"), "APPLY").await
 }
@@ -149,7 +149,7 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
     let entra = Provider::start("pairwise").await;
     let okta = Provider::start("public").await;
     with_database(async |database| {
-        let router = &database.behind(entra.authenticator(None));
+        let router = &database.with_authenticator(entra.authenticator(None));
         let console = &entra.token(json!({ "aud": "console", "sub": "s1", "oid": "ada" }));
         let cli = &entra.token(json!({ "aud": "cli", "sub": "s2", "oid": "ada" }));
         let bob = &entra.token(json!({ "aud": "cli", "sub": "s3", "oid": "bob" }));
@@ -189,7 +189,7 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
             }
         }
 
-        let router = &database.behind(okta.authenticator(None));
+        let router = &database.with_authenticator(okta.authenticator(None));
         let id_token = &okta.token(json!({ "aud": "console", "sub": "00u1" }));
         let access = |login: &str, uid: &str| {
             okta.token(json!({ "aud": "cli", "cid": "c", "sub": login, "uid": uid }))
@@ -226,7 +226,10 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
     with_database(async |database| {
         let authenticator = provider.authenticator(None);
         assert!(authenticator.approval_warning().await.is_some());
-        let (router, ada) = (&database.behind(authenticator), &token("console", "ada"));
+        let (router, ada) = (
+            &database.with_authenticator(authenticator),
+            &token("console", "ada"),
+        );
         let refused = skip(database, router, ada, &token("cli", "bob")).await;
         assert!(
             refused.starts_with("NO_APPROVAL") && refused.contains("person-claim"),
@@ -240,7 +243,7 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
 
         let authenticator = provider.authenticator(Some("staff"));
         assert_eq!(authenticator.approval_warning().await, None);
-        let router = &database.behind(authenticator);
+        let router = &database.with_authenticator(authenticator);
         assert_eq!(
             skip(database, router, ada, &token("cli", "bob")).await,
             "OK"
@@ -262,7 +265,7 @@ async fn correcting_the_person_claim_separates_colleagues() {
     };
     with_database(async |database| {
         let (ada, bob) = (&token("console", "ada"), &token("cli", "bob"));
-        let router = &database.behind(provider.authenticator(None));
+        let router = &database.with_authenticator(provider.authenticator(None));
         assert!(
             skip(database, router, ada, bob)
                 .await
@@ -274,7 +277,7 @@ async fn correcting_the_person_claim_separates_colleagues() {
         database.execute(counted).await.unwrap();
 
         // Values of two different claims do not prove that there are two people.
-        let router = &database.behind(provider.authenticator(Some("staff")));
+        let router = &database.with_authenticator(provider.authenticator(Some("staff")));
         let ada_again = &token("cli", "ada");
         let own = step(router, ada_again, "/erasures/e", "APPROVE").await;
         assert_eq!(skip(database, router, ada, bob).await, "OK");
@@ -316,7 +319,7 @@ async fn accepts_client_id_only_in_an_access_token_without_an_audience() {
 async fn names_the_role_that_limits_an_operator() {
     let provider = Provider::start("public").await;
     with_database(async |database| {
-        let router = database.behind(provider.authenticator(None));
+        let router = database.with_authenticator(provider.authenticator(None));
         let token =
             provider.token(json!({ "aud": "cli", "sub": "ada", "roles": ["admin", "shop"] }));
         let problem = send(&router, &token, get(&format!("{BASE}/inbox"))).await;
@@ -334,10 +337,10 @@ async fn names_the_role_that_limits_an_operator() {
 async fn signs_in_when_expires_in_is_a_string() {
     let entra = Provider::start("pairwise").await;
     with_database(async |database| {
-        let router = database.behind(entra.authenticator(None));
+        let router = database.with_authenticator(entra.authenticator(None));
         let token = entra.token(json!({ "aud": "console", "sub": "ada", "nonce": "s" }));
         let callback = Request::get(format!("/console/callback?state=s&code={token}"));
-        let response = answer(
+        let response = respond(
             &router,
             callback.header("cookie", "countersign-sso.s=verifier=v"),
             "",

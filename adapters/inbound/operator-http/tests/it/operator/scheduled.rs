@@ -1,8 +1,8 @@
 //! Finding, reading and sending scheduled events, on PostgreSQL and without a relay.
 
-use super::console::see;
+use super::console::get_page;
 use super::database::{OperatorDatabase, with_database};
-use crate::harness::{BASE, ask, get, order, post};
+use crate::harness::{BASE, action_body, call, get, post};
 use axum::Router;
 use domain_core::permission::Permission;
 use serde_json::{Value, json};
@@ -24,7 +24,9 @@ async fn act(router: &Router, id: &str, action: &str) -> Value {
         format!("{BASE}/scheduled/{id}/{action}"),
         uuid::Uuid::new_v4().to_string(),
     );
-    ask(router, post(&path, &key, &order(&json!({})))).await.1
+    call(router, post(&path, &key, &action_body(&json!({}))))
+        .await
+        .1
 }
 
 #[tokio::test]
@@ -35,10 +37,10 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         let by_key = "/scheduled?scheduleKey=remind+ada%40example.org";
         assert_eq!(database.read(by_key).await["count"], 2);
         assert_eq!(database.read("/scheduled?scheduleKey=remind").await["count"], 0);
-        let (_, found) = ask(&acme, get(&format!("{BASE}{by_key}"))).await;
+        let (_, found) = call(&acme, get(&format!("{BASE}{by_key}"))).await;
         assert_eq!(found["events"], json!([database.read(&format!("/scheduled/{own}")).await]));
 
-        assert_eq!(ask(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"], "NOT_FOUND");
+        assert_eq!(call(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"], "NOT_FOUND");
         assert_eq!(act(&acme, &other, "payload").await["code"], "NOT_FOUND");
         assert_eq!(act(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
         let reader = database.role(&[Permission::Read], None);
@@ -72,7 +74,7 @@ async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_
             let read = format!("SELECT event_id || envelope_bytes::text FROM countersign.{table} ORDER BY event_id <> '{sent}'");
             database.texts(&read).await
         };
-        let offered = async |id| see(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"");
+        let offered = async |id| get_page(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"");
         let before = envelopes("outbox_scheduled").await;
         assert!(offered(&sent).await);
         assert_eq!(act(&router, &sent, "send-now").await["contract"], "shop.order.placed.v1");

@@ -1,8 +1,8 @@
 //! An event's failures and its legal hold, on PostgreSQL.
 
-use super::console::see;
+use super::console::get_page;
 use super::database::{OperatorDatabase, with_database};
-use crate::harness::{BASE, ask, order, post};
+use crate::harness::{BASE, action_body, call, post};
 use serde_json::{Value, json};
 
 const APPEND: &str =
@@ -24,13 +24,13 @@ async fn fail(database: &OperatorDatabase, reason: &str) {
 
 async fn dispose(database: &OperatorDatabase, disposition: &str) {
     let event = database.read("/outbox/e").await;
-    let request = order(&json!({
+    let request = action_body(&json!({
         "disposition": disposition, "approval": "CHG-1",
         "deliveryGeneration": event["deliveryGeneration"], "rowVersion": event["rowVersion"],
     }));
     let key = event["rowVersion"].to_string();
     let request = post(&format!("{BASE}/outbox/e/dispositions"), &key, &request);
-    let (status, outcome) = ask(&database.operator("ada"), request).await;
+    let (status, outcome) = call(&database.operator("ada"), request).await;
     assert!(status.is_success(), "{outcome}");
 }
 
@@ -88,15 +88,15 @@ async fn offers_only_the_change_of_a_legal_hold_that_can_succeed() {
         database.execute(APPEND).await.unwrap();
         let router = database.operator("ada");
         for held in [false, true] {
-            let page = see(&router, "/console/events/e").await;
+            let page = get_page(&router, "/console/events/e").await;
             let offers = |word| page.contains(&format!("href=\"/console/events/e/{word}\""));
             assert_eq!((offers("keep"), offers("release")), (!held, held), "{page}");
             assert_eq!(database.read("/outbox/e").await["legalHold"], held);
             let (path, change) = (
                 format!("{BASE}/outbox/e/legal-hold"),
-                order(&json!({ "held": !held })),
+                action_body(&json!({ "held": !held })),
             );
-            let (status, outcome) = ask(&router, post(&path, &held.to_string(), &change)).await;
+            let (status, outcome) = call(&router, post(&path, &held.to_string(), &change)).await;
             assert!(status.is_success(), "{outcome}");
         }
     })

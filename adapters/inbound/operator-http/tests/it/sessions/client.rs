@@ -1,4 +1,4 @@
-//! Who speaks to a service's sessions.
+//! HTTP, Server-Sent Events and WebSocket clients for the session protocol.
 
 use crate::harness::TOKEN;
 use crate::sessions::printing::LIMIT;
@@ -34,11 +34,11 @@ pub(crate) fn message(kind: &str, request: &str, data: &Value) -> Value {
     })
 }
 
-/// Asks by `POST`; returns the reply's kind and data.
-pub(crate) async fn ask(address: SocketAddr, kind: &str, data: Value) -> (String, Value) {
+/// Sends a message by `POST`, and returns the reply's kind and data.
+pub(crate) async fn call(address: SocketAddr, kind: &str, data: Value) -> (String, Value) {
     let message = message(kind, "r1", &data);
-    let answer = caller(address).act(SESSIONS, "unused", &message).await;
-    let mut reply = answer.unwrap();
+    let response = caller(address).act(SESSIONS, "unused", &message).await;
+    let mut reply = response.unwrap();
     assert_eq!(reply["requestid"], "r1");
     REPLY.check(&reply).unwrap();
     let kind = reply["type"].as_str().unwrap().to_owned();
@@ -58,36 +58,36 @@ pub(crate) fn page(after: usize, limit: usize) -> Value {
     json!({ "session_id": "printing", "after": after, "limit": limit })
 }
 
-/// How a command was received: the disposition, and the place of its admission or the reason.
-pub(crate) async fn give(at: SocketAddr, command: Value) -> (String, Value) {
-    let (kind, mut data) = ask(at, "command", command).await;
+/// Submits a command. Returns its disposition, with the admission sequence or the error code.
+pub(crate) async fn submit(address: SocketAddr, command: Value) -> (String, Value) {
+    let (kind, mut data) = call(address, "command", command).await;
     assert_eq!(kind, "receipt", "{data}");
-    let why = match data["error"].is_null() {
+    let detail = match data["error"].is_null() {
         true => data["admission_sequence"].take(),
         false => data["error"]["code"].take(),
     };
-    (data["disposition"].as_str().unwrap().to_owned(), why)
+    (data["disposition"].as_str().unwrap().to_owned(), detail)
 }
 
-pub(crate) async fn failure(at: SocketAddr, kind: &str, data: Value) -> Value {
-    let (kind, mut data) = ask(at, kind, data).await;
+pub(crate) async fn failure(address: SocketAddr, kind: &str, data: Value) -> Value {
+    let (kind, mut data) = call(address, kind, data).await;
     assert_eq!(kind, "failure", "{data}");
     data["error"]["code"].take()
 }
 
-pub(crate) async fn outcome(at: SocketAddr, session: &str, command: &str) -> Value {
+pub(crate) async fn outcome(address: SocketAddr, session: &str, command: &str) -> Value {
     let of = json!({ "session_id": session, "command_id": command });
-    ask(at, "outcome.read", of).await.1
+    call(address, "outcome.read", of).await.1
 }
 
-/// The same command with something else in it.
-pub(crate) fn but(mut command: Value, member: &str, value: Value) -> Value {
+/// Returns the message data with one member set.
+pub(crate) fn with_member(mut command: Value, member: &str, value: Value) -> Value {
     command[member] = value;
     command
 }
 
-/// A request whose answer is read as it comes.
-pub(crate) async fn begin(
+/// Sends a request, and returns the connection with the response unread.
+pub(crate) async fn start_request(
     address: SocketAddr,
     method: &str,
     path: &str,
@@ -104,10 +104,10 @@ pub(crate) async fn begin(
     BufReader::new(stream)
 }
 
-pub(crate) async fn status(at: SocketAddr, path: &str, header: &str) -> u16 {
-    let mut answer = begin(at, "GET", path, header, "").await;
+pub(crate) async fn status(address: SocketAddr, path: &str, header: &str) -> u16 {
+    let mut response = start_request(address, "GET", path, header, "").await;
     let mut head = [0; 12];
-    answer.read_exact(&mut head).await.unwrap();
+    response.read_exact(&mut head).await.unwrap();
     std::str::from_utf8(&head[9..]).unwrap().parse().unwrap()
 }
 
@@ -117,10 +117,10 @@ pub(crate) struct Events(BufReader<TcpStream>);
 impl Events {
     pub(crate) async fn of(address: SocketAddr, session: &str, after: u32) -> Self {
         let after = format!("last-event-id: {after}");
-        Self(begin(address, "GET", &format!("{SESSIONS}/{session}"), &after, "").await)
+        Self(start_request(address, "GET", &format!("{SESSIONS}/{session}"), &after, "").await)
     }
 
-    /// The next one; `None` once the stream has ended.
+    /// The next event, or `None` once the stream has ended.
     pub(crate) async fn next(&mut self) -> Option<Value> {
         let read = async {
             let mut line = String::new();
@@ -140,14 +140,14 @@ impl Events {
     }
 }
 
-/// A WebSocket's client, which keeps what was not asked for.
-pub(crate) struct Line {
+/// A WebSocket client that buffers pushed messages while it waits for a reply.
+pub(crate) struct WebSocketClient {
     socket: WebSocketStream<TcpStream>,
     pushed: VecDeque<Value>,
-    asked: u32,
+    requests_sent: u32,
 }
 
-impl Line {
+impl WebSocketClient {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
         let mut request = format!("ws://{address}{SESSIONS}")
             .into_client_request()
@@ -159,21 +159,21 @@ impl Line {
         Self {
             socket,
             pushed: VecDeque::new(),
-            asked: 0,
+            requests_sent: 0,
         }
     }
 
-    pub(crate) async fn ask(&mut self, kind: &str, data: Value) -> Value {
-        self.asked += 1;
-        let request = self.asked.to_string();
-        let said = message(kind, &request, &data).to_string();
-        self.socket.send(Message::text(said)).await.unwrap();
+    pub(crate) async fn call(&mut self, kind: &str, data: Value) -> Value {
+        self.requests_sent += 1;
+        let request = self.requests_sent.to_string();
+        let text = message(kind, &request, &data).to_string();
+        self.socket.send(Message::text(text)).await.unwrap();
         loop {
-            let mut heard = self.hear().await.unwrap();
-            if heard["requestid"] == *request {
-                return heard["data"].take();
+            let mut received = self.receive().await.unwrap();
+            if received["requestid"] == *request {
+                return received["data"].take();
             }
-            self.pushed.push_back(heard);
+            self.pushed.push_back(received);
         }
     }
 
@@ -186,15 +186,15 @@ impl Line {
             .expect("the server closes the connection");
     }
 
-    /// The next message that nobody asked for; `None` once the connection was closed.
+    /// The next pushed message, or `None` once the connection is closed.
     pub(crate) async fn pushed(&mut self) -> Option<Value> {
         match self.pushed.pop_front() {
             Some(message) => Some(message),
-            None => self.hear().await,
+            None => self.receive().await,
         }
     }
 
-    async fn hear(&mut self) -> Option<Value> {
+    async fn receive(&mut self) -> Option<Value> {
         let message = timeout(LIMIT, self.socket.next()).await.unwrap();
         match message.unwrap().unwrap() {
             Message::Text(text) => Some(serde_json::from_str(&text).unwrap()),

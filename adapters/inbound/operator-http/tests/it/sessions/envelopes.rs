@@ -1,9 +1,9 @@
 //! The host's identity, views and payload rules of declared sessions, on both stores.
 
 use crate::sessions::client::{
-    Events, ask, but, caller, give, message, open, outcome, page, print,
+    Events, call, caller, message, open, outcome, page, print, submit, with_member,
 };
-use crate::sessions::printing::{LIMIT, Service, on_both};
+use crate::sessions::printing::{LIMIT, Service, on_both_stores};
 use application_core::operator::ports::{CommandStore as _, Report};
 use domain_core::command::UpdateKind;
 use domain_core::identity::ClaimToken;
@@ -15,7 +15,7 @@ use std::sync::Mutex;
 #[tokio::test]
 async fn replies_and_updates_share_the_source_of_their_store() {
     let sources = Mutex::new(BTreeSet::new());
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let (first, second) = (Service::start(storage).await, Service::start(storage).await);
         let opening = message("session.open", "r1", &open("printing"));
         let reply = caller(first.address())
@@ -25,11 +25,15 @@ async fn replies_and_updates_share_the_source_of_their_store() {
         let source = reply["source"].as_str().unwrap();
         assert!(source.starts_with("urn:countersign:host:"), "{source}");
 
-        let at = second.address();
-        ask(at, "session.open", open("copies")).await;
+        let address = second.address();
+        call(address, "session.open", open("copies")).await;
         for session in ["printing", "copies"] {
-            give(at, but(print(session, 1), "session_id", json!(session))).await;
-            let event = Events::of(at, session, 0).await.next().await.unwrap();
+            submit(
+                address,
+                with_member(print(session, 1), "session_id", json!(session)),
+            )
+            .await;
+            let event = Events::of(address, session, 0).await.next().await.unwrap();
             assert_eq!(event["source"], source);
             assert_eq!(event["id"], format!("{session}:1"));
         }
@@ -41,14 +45,14 @@ async fn replies_and_updates_share_the_source_of_their_store() {
 
 #[tokio::test]
 async fn a_view_has_the_session_and_its_cursor() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
-        give(at, print("c1", 1)).await;
-        let (kind, view) = ask(at, "view.read", json!({ "session_id": "printing" })).await;
-        let expected = but(
-            but(open("printing"), "cursor", json!(1)),
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
+        submit(address, print("c1", 1)).await;
+        let (kind, view) = call(address, "view.read", json!({ "session_id": "printing" })).await;
+        let expected = with_member(
+            with_member(open("printing"), "cursor", json!(1)),
             "state",
             json!({}),
         );
@@ -59,18 +63,18 @@ async fn a_view_has_the_session_and_its_cursor() {
 
 #[tokio::test]
 async fn outputs_are_made_portable_before_they_are_saved() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         for (id, pages) in [("fraction", 15), ("array", 16)] {
-            give(at, print(id, pages)).await;
+            submit(address, print(id, pages)).await;
             service.work().await;
         }
         let (session, command) = ("printing".parse().unwrap(), "fraction".parse().unwrap());
         let saved = service.gate.standing(&session, &command).await.unwrap();
         assert_eq!(saved.unwrap().outcome.unwrap().data, r#"{"price":"1.50"}"#);
-        let array = outcome(at, "printing", "array").await["outcome"].take();
+        let array = outcome(address, "printing", "array").await["outcome"].take();
         assert_eq!(array["status"], "uncertain");
         assert_eq!(array["error"]["code"], "invalid_output");
     })
@@ -80,10 +84,10 @@ async fn outputs_are_made_portable_before_they_are_saved() {
 /// The first release saved whatever a profile returned.
 #[tokio::test]
 async fn pages_with_unportable_saved_outcomes_are_readable() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         let long =
             json!({ "code": "PAPER JAM", "message": "x".repeat(70_000), "retryable": false });
         let (session, worker) = (
@@ -95,7 +99,7 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
             ("c2", UpdateKind::Completed, "done".to_owned()),
             ("c3", UpdateKind::Failed, long.to_string()),
         ] {
-            give(at, print(id, 1)).await;
+            submit(address, print(id, 1)).await;
             service
                 .gate
                 .dispatch(&session, worker, LIMIT)
@@ -112,15 +116,22 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
                 .await
                 .unwrap();
         }
-        let events = ask(at, "updates.read", page(0, 100)).await.1["events"].take();
+        let events = call(address, "updates.read", page(0, 100)).await.1["events"].take();
         let payload = |index: usize| &events[index]["data"]["payload"];
         assert_eq!(payload(1)["output"], json!({ "price": "1.5" }));
         assert_eq!(payload(3)["output"], json!({ "unportable_json": "done" }));
         assert_eq!(payload(5)["error"]["code"], "paper_jam");
         assert!(events[5].to_string().len() <= 65_536);
-        assert_eq!(outcome(at, "printing", "c1").await["outcome"], *payload(1));
         assert_eq!(
-            Events::of(at, "printing", 1).await.next().await.unwrap(),
+            outcome(address, "printing", "c1").await["outcome"],
+            *payload(1)
+        );
+        assert_eq!(
+            Events::of(address, "printing", 1)
+                .await
+                .next()
+                .await
+                .unwrap(),
             events[1]
         );
     })

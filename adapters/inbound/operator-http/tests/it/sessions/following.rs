@@ -1,10 +1,10 @@
-//! Following a service's sessions, on both stores. The cases have the names that the draft of DASP gives to its own.
+//! Following a session's updates, on both stores. The `run_*` tests are named after the DASP draft's conformance cases.
 
-use crate::harness::order;
+use crate::harness::action_body;
 use crate::sessions::client::{
-    Events, Line, ask, but, caller, failure, give, open, page, print, status,
+    Events, WebSocketClient, call, caller, failure, open, page, print, status, submit, with_member,
 };
-use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both};
+use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};
 use application_core::operator::ports::{CommandStore as _, Report};
 use domain_core::command::UpdateKind;
 use domain_core::identity::ClaimToken;
@@ -15,45 +15,45 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Commands are admitted while somebody reads what was and follows what comes: nothing is missing between the two.
+/// A client that replays history and then follows live updates misses none of the commands admitted meanwhile.
 #[tokio::test]
 async fn run_replay() {
     const COMMANDS: usize = 60;
     const AFTERWARDS: usize = 20;
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         let (opened, mut opening) = oneshot::channel();
         let write = async {
             for number in 0..COMMANDS {
                 if number == COMMANDS - AFTERWARDS {
                     (&mut opening).await.unwrap();
                 }
-                give(at, print(&format!("c{number}"), 1)).await;
+                submit(address, print(&format!("c{number}"), 1)).await;
             }
         };
         let follow = async {
-            let mut line = Line::connect(at).await;
-            let mut polled = Events::of(at, "printing", 0).await;
+            let mut client = WebSocketClient::connect(address).await;
+            let mut polled = Events::of(address, "printing", 0).await;
             for _ in 0..10 {
                 polled.next().await;
             }
-            let session = line.ask("session.open", open("printing")).await;
+            let session = client.call("session.open", open("printing")).await;
             opened.send(()).unwrap();
             let boundary = usize::try_from(session["cursor"].as_u64().unwrap()).unwrap();
             assert!(
                 (10..COMMANDS).contains(&boundary),
-                "something is on both sides of {boundary}"
+                "expected updates before and after {boundary}"
             );
             let mut seen = Vec::new();
             while seen.len() < boundary {
                 let next = page(seen.len(), 7.min(boundary - seen.len()));
-                let next = line.ask("updates.read", next).await;
+                let next = client.call("updates.read", next).await;
                 seen.extend(next["events"].as_array().unwrap().clone());
             }
             while seen.len() < COMMANDS {
-                seen.push(line.pushed().await.unwrap());
+                seen.push(client.pushed().await.unwrap());
             }
             seen
         };
@@ -62,11 +62,11 @@ async fn run_replay() {
             .iter()
             .map(|event| event["data"]["sequence"].as_u64().unwrap());
         assert!(sequences.eq(1..=COMMANDS as u64));
-        let all = ask(at, "updates.read", page(0, 100)).await.1;
+        let all = call(address, "updates.read", page(0, 100)).await.1;
         assert_eq!(
             all["events"],
             json!(seen),
-            "live and read again they are the same"
+            "live and replayed updates are equal"
         );
     })
     .await;
@@ -74,26 +74,26 @@ async fn run_replay() {
 
 #[tokio::test]
 async fn run_cursor() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
-        give(at, print("c1", 1)).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
+        submit(address, print("c1", 1)).await;
         service.work().await;
         for (after, next) in [(0, 1), (1, 2), (2, 2)] {
-            let (_, page) = ask(at, "updates.read", page(after, 1)).await;
-            let places = (&page["after"], &page["next"], &page["head"]);
-            assert_eq!(places, (&json!(after), &json!(next), &json!(2)));
+            let (_, page) = call(address, "updates.read", page(after, 1)).await;
+            let cursors = (&page["after"], &page["next"], &page["head"]);
+            assert_eq!(cursors, (&json!(after), &json!(next), &json!(2)));
             assert_eq!(page["events"].as_array().unwrap().len(), next - after);
         }
         assert_eq!(
-            failure(at, "updates.read", page(3, 1)).await,
+            failure(address, "updates.read", page(3, 1)).await,
             "invalid_cursor"
         );
         let path = format!("{SESSIONS}/printing");
         for id in ["3", "-1", "x"] {
             assert_eq!(
-                status(at, &path, &format!("last-event-id: {id}")).await,
+                status(address, &path, &format!("last-event-id: {id}")).await,
                 400
             );
         }
@@ -101,56 +101,59 @@ async fn run_cursor() {
     .await;
 }
 
-/// An opening says where it begins before anything comes; the same again changes nothing.
+/// Opening a session returns its cursor, and opening it again neither repeats nor skips an update.
 #[tokio::test]
 async fn run_live_open() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let mut line = Line::connect(service.address()).await;
+        let mut client = WebSocketClient::connect(service.address()).await;
         assert_eq!(
-            line.ask("session.open", open("printing")).await["cursor"],
+            client.call("session.open", open("printing")).await["cursor"],
             0
         );
-        line.ask("command", print("c1", 1)).await;
+        client.call("command", print("c1", 1)).await;
         service.work().await;
         assert_eq!(
-            line.ask("session.open", open("printing")).await["cursor"],
+            client.call("session.open", open("printing")).await["cursor"],
             2
         );
-        let other = but(open("printing"), "actor_id", json!("scanner"));
+        let other = with_member(open("printing"), "actor_id", json!("scanner"));
         assert_eq!(
-            line.ask("session.open", other).await["error"]["code"],
+            client.call("session.open", other).await["error"]["code"],
             "conflict"
         );
-        line.ask("command", print("c2", 1)).await;
+        client.call("command", print("c2", 1)).await;
         for sequence in 1..=3 {
-            assert_eq!(line.pushed().await.unwrap()["data"]["sequence"], sequence);
+            assert_eq!(client.pushed().await.unwrap()["data"]["sequence"], sequence);
         }
     })
     .await;
 }
 
-/// Several sessions on one connection, and somebody who is slower than the others.
+/// A fast and a slow client each follow two sessions on one connection, and get every update in order.
 #[tokio::test]
 async fn run_live_scope() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        let [mut quick, mut slow] = [Line::connect(at).await, Line::connect(at).await];
-        for line in [&mut quick, &mut slow] {
+        let address = service.address();
+        let [mut quick, mut slow] = [
+            WebSocketClient::connect(address).await,
+            WebSocketClient::connect(address).await,
+        ];
+        for client in [&mut quick, &mut slow] {
             for session in ["printing", "copies"] {
-                line.ask("session.open", open(session)).await;
+                client.call("session.open", open(session)).await;
             }
         }
         for number in 0..30 {
-            quick.ask("command", print(&format!("c{number}"), 1)).await;
+            quick.call("command", print(&format!("c{number}"), 1)).await;
         }
-        let copy = but(print("copy", 1), "session_id", json!("copies"));
-        quick.ask("command", copy).await;
-        for line in [quick, slow].iter_mut() {
+        let copy = with_member(print("copy", 1), "session_id", json!("copies"));
+        quick.call("command", copy).await;
+        for client in [quick, slow].iter_mut() {
             let mut next = json!({ "printing": 1, "copies": 1 });
             while next != json!({ "printing": 31, "copies": 2 }) {
-                let event = line.pushed().await.unwrap();
+                let event = client.pushed().await.unwrap();
                 let session = event["data"]["session_id"].as_str().unwrap();
                 assert_eq!(event["data"]["sequence"], next[session]);
                 next[session] = json!(next[session].as_u64().unwrap() + 1);
@@ -160,21 +163,24 @@ async fn run_live_scope() {
     .await;
 }
 
-/// Without a WebSocket: what operators do, live, and again from where one was.
+/// Server-Sent Events stream operator actions, and resume from `Last-Event-ID`.
 #[tokio::test]
 async fn run_live_polling() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
+        let address = service.address();
         // The actor and the profile that the guide documents.
         let profile = json!({ "id": "urn:countersign:operators", "version": "1" });
         let open = json!({ "session_id": "operators", "actor_id": "outbox", "profile": profile });
-        assert_eq!(ask(at, "session.open", open).await.0, "session.opened");
-        let mut events = Events::of(at, "operators", 0).await;
+        assert_eq!(
+            call(address, "session.open", open).await.0,
+            "session.opened"
+        );
+        let mut events = Events::of(address, "operators", 0).await;
         for (key, raised) in [("k1", true), ("k2", false)] {
-            let fence = order(&json!({ "kind": "EVERYTHING", "raised": raised }));
+            let fence = action_body(&json!({ "kind": "EVERYTHING", "raised": raised }));
             let path = format!("{BASE}/fences");
-            caller(at).act(&path, key, &fence).await.unwrap();
+            caller(address).act(&path, key, &fence).await.unwrap();
         }
         let mut live = Vec::new();
         for (sequence, kind) in [
@@ -190,7 +196,7 @@ async fn run_live_polling() {
             live.push(event);
         }
         assert_eq!(live[1]["data"]["payload"]["status"], "completed");
-        let mut again = Events::of(at, "operators", 2).await;
+        let mut again = Events::of(address, "operators", 2).await;
         assert_eq!(again.next().await.as_ref(), live.last());
     })
     .await;
@@ -205,9 +211,9 @@ async fn closes_a_connection_that_stops_reading() {
         database: String::new(),
     };
     let service = Service::start(&storage).await;
-    let at = service.address();
-    ask(at, "session.open", open("printing")).await;
-    give(at, print("c1", 1)).await;
+    let address = service.address();
+    call(address, "session.open", open("printing")).await;
+    submit(address, print("c1", 1)).await;
     // Replies with this outcome soon fill the socket buffers.
     let large = Report {
         kind: UpdateKind::Completed,
@@ -223,7 +229,10 @@ async fn closes_a_connection_that_stops_reading() {
         .unwrap();
     service.gate.report(worker, &command, &large).await.unwrap();
 
-    let [mut stalled, mut other] = [Line::connect(at).await, Line::connect(at).await];
+    let [mut stalled, mut other] = [
+        WebSocketClient::connect(address).await,
+        WebSocketClient::connect(address).await,
+    ];
     let outcome = json!({ "session_id": "printing", "command_id": "c1" });
     let started = Instant::now();
     stalled.stall("outcome.read", &outcome).await;
@@ -231,5 +240,8 @@ async fn closes_a_connection_that_stops_reading() {
         started.elapsed() >= Duration::from_secs(10),
         "closed before the send timeout"
     );
-    assert_eq!(other.ask("outcome.read", outcome).await["state"], "settled");
+    assert_eq!(
+        other.call("outcome.read", outcome).await["state"],
+        "settled"
+    );
 }

@@ -1,5 +1,4 @@
-//! Giving commands to a service's sessions, on both stores. The cases have the names that the draft of DASP gives to its
-//! own.
+//! Submitting commands to sessions, on both stores. The `run_*` tests are named after the DASP draft's conformance cases.
 
 pub(crate) mod client;
 mod envelopes;
@@ -7,9 +6,10 @@ mod following;
 pub(crate) mod printing;
 
 use crate::sessions::client::{
-    Events, Line, ask, begin, but, failure, give, message, open, outcome, page, print, status,
+    Events, WebSocketClient, call, failure, message, open, outcome, page, print, start_request,
+    status, submit, with_member,
 };
-use crate::sessions::printing::{Service, on_both};
+use crate::sessions::printing::{Service, on_both_stores};
 use domain_core::permission::Permission;
 use futures_util::future::{join, join_all};
 use inbound_operator_http::{SESSIONS, work};
@@ -19,17 +19,17 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn run_retry() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
+        let address = service.address();
         for session in ["printing", "copies"] {
-            ask(at, "session.open", open(session)).await;
+            call(address, "session.open", open(session)).await;
         }
-        // Everybody is let to the store at once.
+        // Blocks the commands before admission, and then releases them together.
         let race = async |commands: Vec<Value>| {
             service.gate.close("admission");
             let all = commands.len();
-            let race = join_all(commands.into_iter().map(|command| give(at, command)));
+            let race = join_all(commands.into_iter().map(|command| submit(address, command)));
             let start = async {
                 service.gate.reached(all).await;
                 service.gate.open();
@@ -38,7 +38,9 @@ async fn run_retry() {
         };
         let receipts = race(vec![print("c1", 1); 50]).await;
         assert!(receipts.iter().all(|(_, sequence)| *sequence == 1));
-        let accepted = receipts.iter().filter(|(how, _)| how == "accepted");
+        let accepted = receipts
+            .iter()
+            .filter(|(disposition, _)| disposition == "accepted");
         assert_eq!(accepted.count(), 1);
 
         for (member, value) in [
@@ -47,19 +49,24 @@ async fn run_retry() {
             ("session_id", json!("copies")),
         ] {
             let command = print(member, 1);
-            let intents = [command.clone(), but(command, member, value)];
+            let intents = [command.clone(), with_member(command, member, value)];
             let first = race(intents.iter().cycle().take(10).cloned().collect()).await;
-            let winner = first.iter().position(|(how, _)| how == "accepted").unwrap();
-            for (number, (how, why)) in first.iter().enumerate() {
+            let winner = first
+                .iter()
+                .position(|(disposition, _)| disposition == "accepted")
+                .unwrap();
+            for (number, (disposition, detail)) in first.iter().enumerate() {
                 let equal = number % 2 == winner % 2;
                 let expected = if equal {
                     &first[winner].1
                 } else {
                     &json!("conflict")
                 };
-                assert_eq!(why, expected, "{member} {how}");
+                assert_eq!(detail, expected, "{member} {disposition}");
             }
-            let accepted = first.iter().filter(|(how, _)| how == "accepted");
+            let accepted = first
+                .iter()
+                .filter(|(disposition, _)| disposition == "accepted");
             assert_eq!(accepted.count(), 1);
         }
         service.work().await;
@@ -70,13 +77,13 @@ async fn run_retry() {
 
 #[tokio::test]
 async fn run_conflict() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
+        let address = service.address();
         assert_eq!(
-            failure(at, "command", print("c1", 1)).await,
+            failure(address, "command", print("c1", 1)).await,
             "not_found",
-            "it is not open"
+            "the session is not open"
         );
         for (member, value, code) in [
             ("actor_id", json!("scanner"), "conflict"),
@@ -86,28 +93,28 @@ async fn run_conflict() {
                 "unsupported_profile",
             ),
         ] {
-            let other = but(open("printing"), member, value);
-            assert_eq!(failure(at, "session.open", other).await, code);
+            let other = with_member(open("printing"), member, value);
+            assert_eq!(failure(address, "session.open", other).await, code);
         }
         for session in ["printing", "copies"] {
-            let (kind, data) = ask(at, "session.open", open(session)).await;
+            let (kind, data) = call(address, "session.open", open(session)).await;
             assert_eq!((&*kind, &data["cursor"]), ("session.opened", &json!(0)));
         }
-        // What is refused leaves its id to others.
+        // A rejected command does not use up its id.
         for (command, code) in [
             (
-                but(print("c1", 1), "name", json!("scan")),
+                with_member(print("c1", 1), "name", json!("scan")),
                 "unsupported_command",
             ),
-            (but(print("c1", 1), "input", json!({})), "no_pages"),
+            (with_member(print("c1", 1), "input", json!({})), "no_pages"),
         ] {
             assert_eq!(
-                give(at, command).await,
+                submit(address, command).await,
                 ("rejected".to_owned(), json!(code))
             );
         }
         assert_eq!(
-            give(at, print("c1", 1)).await,
+            submit(address, print("c1", 1)).await,
             ("accepted".to_owned(), json!(1))
         );
         for (member, value) in [
@@ -116,36 +123,41 @@ async fn run_conflict() {
             ("name", json!("copy")),
             ("session_id", json!("copies")),
         ] {
-            let (how, why) = give(at, but(print("c1", 1), member, value)).await;
-            assert_eq!((&*how, &why), ("rejected", &json!("conflict")), "{member}");
+            let (disposition, detail) =
+                submit(address, with_member(print("c1", 1), member, value)).await;
+            assert_eq!(
+                (&*disposition, &detail),
+                ("rejected", &json!("conflict")),
+                "{member}"
+            );
         }
-        assert_eq!(ask(at, "updates.read", page(0, 9)).await.1["head"], 1);
+        assert_eq!(call(address, "updates.read", page(0, 9)).await.1["head"], 1);
     })
     .await;
 }
 
 #[tokio::test]
 async fn run_disconnect() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         service.gate.close("admitted");
         let command = message("command", "r1", &print("c1", 1)).to_string();
-        let lost = begin(at, "POST", SESSIONS, "accept: */*", &command).await;
+        let lost = start_request(address, "POST", SESSIONS, "accept: */*", &command).await;
         service.gate.reached(1).await;
         drop(lost);
         service.gate.open();
         service.work().await;
-        // The printer would not take it now, but it did.
+        // The printer now rejects new commands, but a retry of the admitted one is still a duplicate.
         std::fs::write(storage.folder.join("empty"), "").unwrap();
         assert_eq!(
-            give(at, print("c1", 1)).await,
+            submit(address, print("c1", 1)).await,
             ("duplicate".to_owned(), json!(1))
         );
         for (command, code) in [(print("c1", 2), "conflict"), (print("c2", 1), "no_paper")] {
             assert_eq!(
-                give(at, command).await,
+                submit(address, command).await,
                 ("rejected".to_owned(), json!(code))
             );
         }
@@ -156,26 +168,26 @@ async fn run_disconnect() {
 
 #[tokio::test]
 async fn run_outcome() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         for (id, pages, status) in [("c1", 1, "completed"), ("c2", 0, "failed")] {
-            give(at, print(id, pages)).await;
-            let pending = outcome(at, "printing", id).await;
+            submit(address, print(id, pages)).await;
+            let pending = outcome(address, "printing", id).await;
             assert_eq!(
                 (&pending["state"], &pending["outcome"]),
                 (&json!("pending"), &Value::Null)
             );
             service.work().await;
-            let settled = outcome(at, "printing", id).await;
+            let settled = outcome(address, "printing", id).await;
             assert_eq!(
                 (&settled["state"], &settled["outcome"]["status"]),
                 (&json!("settled"), &json!(status))
             );
             let before = settled["sequence"].as_u64().unwrap() - 1;
-            let (_, saved) = ask(
-                at,
+            let (_, saved) = call(
+                address,
                 "updates.read",
                 page(usize::try_from(before).unwrap(), 1),
             )
@@ -185,11 +197,11 @@ async fn run_outcome() {
         let error =
             json!({ "code": "jammed", "message": "the paper is jammed", "retryable": false });
         assert_eq!(
-            outcome(at, "printing", "c2").await["outcome"]["error"],
+            outcome(address, "printing", "c2").await["outcome"]["error"],
             error
         );
         assert_eq!(
-            outcome(at, "printing", "c3").await["error"]["code"],
+            outcome(address, "printing", "c3").await["error"]["code"],
             "not_found",
             "never pending"
         );
@@ -197,22 +209,26 @@ async fn run_outcome() {
     .await;
 }
 
-/// A command that never ends is given up, and keeps no other session back.
+/// It times out without blocking other sessions.
 #[tokio::test]
-async fn what_hangs_is_uncertain() {
-    on_both(async |storage| {
+async fn a_hung_command_ends_as_uncertain() {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
+        let address = service.address();
         for session in ["printing", "copies"] {
-            ask(at, "session.open", open(session)).await;
+            call(address, "session.open", open(session)).await;
         }
-        give(at, print("c1", 14)).await;
-        give(at, but(print("c2", 1), "session_id", json!("copies"))).await;
+        submit(address, print("c1", 14)).await;
+        submit(
+            address,
+            with_member(print("c2", 1), "session_id", json!("copies")),
+        )
+        .await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(1)));
         for (session, admitted, status) in
             [("copies", 1, "completed"), ("printing", 1, "uncertain")]
         {
-            let ended = Events::of(at, session, admitted)
+            let ended = Events::of(address, session, admitted)
                 .await
                 .next()
                 .await
@@ -224,18 +240,18 @@ async fn what_hangs_is_uncertain() {
     .await;
 }
 
-/// A command that panics takes no other with it.
+/// A command that panics ends as uncertain, and the next command still completes.
 #[tokio::test]
 async fn run_uncertain() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("printing")).await;
+        let address = service.address();
+        call(address, "session.open", open("printing")).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(10)));
         for (id, pages) in [("c1", 13), ("c2", 1)] {
-            give(at, print(id, pages)).await;
+            submit(address, print(id, pages)).await;
         }
-        let mut events = Events::of(at, "printing", 2).await;
+        let mut events = Events::of(address, "printing", 2).await;
         for (id, status) in [("c2", "completed"), ("c1", "uncertain")] {
             let ended = events.next().await.unwrap();
             let ended = (
@@ -251,20 +267,20 @@ async fn run_uncertain() {
 
 #[tokio::test]
 async fn run_auth() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let reader = service.seen_with(Permission::Read).await;
-        let auditor = service.seen_with(Permission::Audit).await;
+        let reader = service.listener_with(Permission::Read).await;
+        let auditor = service.listener_with(Permission::Audit).await;
         let here = service.address();
-        let hidden = async |at, session: &str| {
-            let command = but(print("c1", 1), "session_id", json!(session));
+        let hidden = async |address, session: &str| {
+            let command = with_member(print("c1", 1), "session_id", json!(session));
             for (kind, data) in [
                 ("session.open", open(session)),
                 ("command", command),
                 ("view.read", json!({ "session_id": session })),
                 (
                     "updates.read",
-                    but(page(0, 1), "session_id", json!(session)),
+                    with_member(page(0, 1), "session_id", json!(session)),
                 ),
                 (
                     "outcome.read",
@@ -272,29 +288,32 @@ async fn run_auth() {
                 ),
             ] {
                 assert_eq!(
-                    failure(at, kind, data).await,
+                    failure(address, kind, data).await,
                     "not_found",
                     "{kind} {session}"
                 );
             }
             let path = format!("{SESSIONS}/{session}");
-            assert_eq!(status(at, &path, "accept: text/event-stream").await, 404);
+            assert_eq!(
+                status(address, &path, "accept: text/event-stream").await,
+                404
+            );
         };
-        ask(here, "session.open", open("printing")).await;
-        give(here, print("c1", 1)).await;
+        call(here, "session.open", open("printing")).await;
+        submit(here, print("c1", 1)).await;
         hidden(reader.address(), "operators").await;
         hidden(auditor.address(), "printing").await;
         hidden(here, "other").await;
-        let nobody = status(here, SESSIONS, "authorization: Bearer other").await;
-        assert_eq!(nobody, 401, "two tokens are none");
+        let two_tokens = status(here, SESSIONS, "authorization: Bearer other").await;
+        assert_eq!(two_tokens, 401, "a request with two tokens is rejected");
 
-        // Whoever is let in no more hears nothing more, and learns nothing of what was saved.
-        let mut line = Line::connect(here).await;
-        line.ask("session.open", open("printing")).await;
+        // Revoking access closes the open streams and hides the stored updates.
+        let mut client = WebSocketClient::connect(here).await;
+        client.call("session.open", open("printing")).await;
         let mut events = Events::of(here, "printing", 0).await;
         assert!(events.next().await.is_some());
         service.closed.store(true, Ordering::Relaxed);
-        assert_eq!((line.pushed().await, events.next().await), (None, None));
+        assert_eq!((client.pushed().await, events.next().await), (None, None));
         hidden(here, "printing").await;
     })
     .await;
@@ -302,25 +321,28 @@ async fn run_auth() {
 
 #[tokio::test]
 async fn run_capacity() {
-    on_both(async |storage| {
+    on_both_stores(async |storage| {
         let service = Service::start(storage).await;
-        let at = service.address();
-        ask(at, "session.open", open("copies")).await;
-        let copy = |id: &str| but(print(id, 1), "session_id", json!("copies"));
-        for (id, how, why) in [
+        let address = service.address();
+        call(address, "session.open", open("copies")).await;
+        let copy = |id: &str| with_member(print(id, 1), "session_id", json!("copies"));
+        for (id, disposition, detail) in [
             ("c1", "accepted", json!(1)),
             ("c2", "accepted", json!(2)),
             ("c3", "rejected", json!("limit_exceeded")),
             ("c1", "duplicate", json!(1)),
         ] {
-            assert_eq!(give(at, copy(id)).await, (how.to_owned(), why));
+            assert_eq!(
+                submit(address, copy(id)).await,
+                (disposition.to_owned(), detail)
+            );
         }
         for id in ["c1", "c2"] {
             service.work().await;
-            assert_eq!(outcome(at, "copies", id).await["state"], "settled");
+            assert_eq!(outcome(address, "copies", id).await["state"], "settled");
         }
-        assert_eq!(give(at, copy("c3")).await.1, "limit_exceeded");
-        let mut events = Events::of(at, "copies", 3).await;
+        assert_eq!(submit(address, copy("c3")).await.1, "limit_exceeded");
+        let mut events = Events::of(address, "copies", 3).await;
         assert_eq!(events.next().await.unwrap()["data"]["command_id"], "c2");
     })
     .await;

@@ -24,7 +24,7 @@ use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -39,10 +39,8 @@ pub(crate) struct ServiceStorage {
 }
 
 /// Runs a case on PostgreSQL and on SQLite.
-pub(crate) async fn on_both(case: impl AsyncFn(&ServiceStorage)) {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    let database = format!("sessions_{}_{number}", std::process::id());
+pub(crate) async fn on_both_stores(case: impl AsyncFn(&ServiceStorage)) {
+    let database = testkit::unique_name("sessions");
     testkit::postgres::create_empty(&database).await;
     for database in [database.clone(), String::new()] {
         let folder = tempfile::tempdir().unwrap();
@@ -78,7 +76,7 @@ impl ServiceStorage {
             let file = self.folder.join("sessions.db");
             return parts(SqliteStore::open(file).await.unwrap());
         }
-        // Fifty at once share the connections, however slow the machine.
+        // A long deadline, because fifty concurrent commands share eight connections.
         let options = server().database(&self.database);
         let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
         store.migrate().await.unwrap();
@@ -99,8 +97,8 @@ struct Printer {
 
 #[async_trait::async_trait]
 impl Profile for Printer {
-    fn lets_in(&self, who: &Principal) -> bool {
-        who.may(Permission::Read) && !self.closed.load(Ordering::Relaxed)
+    fn lets_in(&self, principal: &Principal) -> bool {
+        principal.may(Permission::Read) && !self.closed.load(Ordering::Relaxed)
     }
 
     fn judge(&self, _: &Principal, command: &Command) -> Result<(), Refusal> {
@@ -137,7 +135,7 @@ impl Profile for Printer {
     }
 }
 
-/// The store, where whoever comes to a step that is closed waits.
+/// A store wrapper that blocks every call that reaches the closed step.
 pub(crate) struct Gate {
     store: Arc<dyn CommandStore>,
     closed: watch::Sender<String>,
@@ -149,10 +147,10 @@ impl Gate {
         self.closed.send_replace(step.to_owned());
     }
 
-    /// Once so many wait.
-    pub(crate) async fn reached(&self, by: usize) {
+    /// Waits until `count` calls are blocked.
+    pub(crate) async fn reached(&self, count: usize) {
         let mut waiting = self.waiting.subscribe();
-        let reached = waiting.wait_for(|waiting| *waiting >= by);
+        let reached = waiting.wait_for(|waiting| *waiting >= count);
         timeout(LIMIT, reached).await.unwrap().unwrap();
     }
 
@@ -230,19 +228,19 @@ impl CommandStore for Gate {
     }
 }
 
-struct Never;
+struct UnusedTimer;
 
 #[async_trait::async_trait]
-impl Timer for Never {
+impl Timer for UnusedTimer {
     async fn sleep(&self, _: Duration) {
-        panic!("the store answers");
+        panic!("unexpected retry of a store call");
     }
 }
 
 pub(crate) struct Service {
     pub(crate) gate: Arc<Gate>,
     pub(crate) host: Host,
-    /// Lets nobody into its own sessions any more.
+    /// When set, every principal is denied access to the printer's sessions.
     pub(crate) closed: Arc<AtomicBool>,
     operators: Operators,
     server: OperatorServer,
@@ -283,8 +281,8 @@ impl Service {
         }
     }
 
-    /// The same for somebody who may do this alone.
-    pub(crate) async fn seen_with(&self, permission: Permission) -> OperatorServer {
+    /// Starts another listener for this service, whose token has only this permission.
+    pub(crate) async fn listener_with(&self, permission: Permission) -> OperatorServer {
         let grace = Principal {
             name: OperatorId::parse("grace").unwrap(),
             permissions: [permission].into(),
@@ -298,19 +296,19 @@ impl Service {
         self.server.address()
     }
 
-    /// Does the next command, once there is one.
+    /// Waits for the next command and executes it.
     pub(crate) async fn work(&self) {
         let worker = ClaimToken::from_random([7; 16]);
-        let work = async { while !self.host.work(worker, LIMIT, &Never).await.unwrap() {} };
+        let work = async { while !self.host.work(worker, LIMIT, &UnusedTimer).await.unwrap() {} };
         timeout(LIMIT, work).await.unwrap();
     }
 }
 
-async fn serve(operators: &Operators, host: &Host, who: Principal) -> OperatorServer {
+async fn serve(operators: &Operators, host: &Host, principal: Principal) -> OperatorServer {
     let paths = surface(
         operators.clone(),
         host.clone(),
-        Authenticator::for_one(TOKEN, who),
+        Authenticator::for_one(TOKEN, principal),
         Arc::new(Vec::new),
     );
     let server = OperatorServer::start(([127, 0, 0, 1], 0).into(), paths).await;

@@ -1,6 +1,6 @@
 //! Lists, actions on selected rows, and search.
 
-use super::{FORM, answer, see, signed_in};
+use super::{FORM, get_page, respond, signed_in};
 use crate::harness::ApiHarness;
 use application_core::inbox::ports::Inbox as _;
 use application_core::operator::ports::OperatorView as _;
@@ -18,7 +18,7 @@ async fn fail_another(harness: &ApiHarness, aggregate: &str) -> String {
     let mut transaction = harness.store.begin();
     let event = transaction.append(&Append::order(aggregate)).unwrap();
     transaction.commit().unwrap();
-    harness.give_up(&event).await;
+    harness.exhaust(&event).await;
     event
 }
 
@@ -32,8 +32,8 @@ async fn state_of(harness: &ApiHarness, event: &str) -> State {
 async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
     let harness = ApiHarness::new().await;
     fail_another(&harness, "<b>&co").await;
-    let page = see(
-        &harness.guarded(),
+    let page = get_page(
+        &harness.authenticated(),
         "/console/events?failure=RECORD_TOO_LARGE",
     )
     .await;
@@ -58,18 +58,18 @@ async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
 #[tokio::test]
 async fn applies_an_action_once_to_the_selected_events_only() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let stale = fail_another(&harness, "b").await;
     let unselected = fail_another(&harness, "c").await;
     let form = format!(
         "/console/selected/events/hold?row.{}=1.1&row.{stale}=1.7&row.gone=1.1",
         harness.event
     );
-    let page = see(&router, &form).await;
+    let page = get_page(&router, &form).await;
     assert!(page.contains(&format!(" {}@1.1", harness.event)), "{page}");
 
     for _ in 0..2 {
-        let page = answer(&router, signed_in(Request::post(&form)), FORM)
+        let page = respond(&router, signed_in(Request::post(&form)), FORM)
             .await
             .into_body();
         for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
@@ -84,9 +84,9 @@ async fn applies_an_action_once_to_the_selected_events_only() {
 #[tokio::test]
 async fn skips_one_selected_event_with_an_approval_reference() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let form = format!("/console/selected/events/skip?row.{}=1.1", harness.event);
-    let submit = async |body: &str| answer(&router, signed_in(Request::post(&form)), body).await;
+    let submit = async |body: &str| respond(&router, signed_in(Request::post(&form)), body).await;
     let unapproved = submit(FORM).await;
     assert_eq!(unapproved.status(), StatusCode::UNPROCESSABLE_ENTITY);
     assert!(unapproved.body().contains("value=\"it is a test\""));
@@ -98,14 +98,14 @@ async fn skips_one_selected_event_with_an_approval_reference() {
 
 #[tokio::test]
 async fn rejects_an_empty_or_oversized_selection() {
-    let router = ApiHarness::new().await.guarded();
+    let router = ApiHarness::new().await.authenticated();
     let too_many: String = (0..101).map(|n| format!("row.e-{n}=1.1&")).collect();
     for (query, problem) in [
         ("", "No rows are selected"),
         (too_many.as_str(), "limit is 100"),
     ] {
         let path = format!("/console/selected/events/requeue?{query}");
-        let response = answer(&router, signed_in(Request::post(path)), FORM).await;
+        let response = respond(&router, signed_in(Request::post(path)), FORM).await;
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
         assert!(response.body().contains(problem), "{}", response.body());
     }
@@ -114,7 +114,7 @@ async fn rejects_an_empty_or_oversized_selection() {
 #[tokio::test]
 async fn pages_held_records_and_retries_the_selected_ones() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let inbox = harness.store.inboxes.inbox(&consumer("revenue"), 1_000);
     let failure = Trouble::new(TroubleClass::HandlerFailed, "no stock");
     for offset in 1..=101 {
@@ -127,18 +127,18 @@ async fn pages_held_records_and_retries_the_selected_ones() {
         ("subscription=revenue", 100),
         ("subscription=rev", 0),
     ] {
-        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        let page = get_page(&router, &format!("/console/inbox?{query}")).await;
         assert_eq!(page.matches("type=\"checkbox\"").count(), rows, "{query}");
     }
     let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
-    let page = answer(&router, signed_in(Request::post(form)), FORM).await;
+    let page = respond(&router, signed_in(Request::post(form)), FORM).await;
     assert!(
         page.body().contains("Applied to 2 of 2 records"),
         "{page:?}"
     );
     let mut released = 0;
     for query in ["", "cursor=0-100"] {
-        let page = see(&router, &format!("/console/inbox?{query}")).await;
+        let page = get_page(&router, &format!("/console/inbox?{query}")).await;
         released += page.matches("data-state=\"RETRYING\"").count();
     }
     assert_eq!(released, 2);
@@ -147,10 +147,10 @@ async fn pages_held_records_and_retries_the_selected_ones() {
 #[tokio::test]
 async fn search_opens_the_only_match_and_lists_several() {
     let harness = ApiHarness::new().await;
-    let router = harness.guarded();
+    let router = harness.authenticated();
     let event = &harness.event;
     let preview = signed_in(Request::post("/console/select/requeue"));
-    answer(&router, preview, FORM).await;
+    respond(&router, preview, FORM).await;
     let details = harness.store.story(&EventId::parse(event).unwrap()).await;
     let ordering_key = details.unwrap().unwrap().key;
     for (text, page) in [
@@ -165,12 +165,12 @@ async fn search_opens_the_only_match_and_lists_several() {
         ("INC-1", "/console/audit?reference=INC-1".to_owned()),
     ] {
         let search = signed_in(Request::get(format!("/console/search?q={text}")));
-        let found = answer(&router, search, "").await;
+        let found = respond(&router, search, "").await;
         assert_eq!(found.status(), StatusCode::SEE_OTHER, "{text}");
         assert_eq!(found.headers()["location"], page, "{text}");
     }
     fail_another(&harness, "k").await;
-    let several = see(&router, "/console/search?q=k").await;
+    let several = get_page(&router, "/console/search?q=k").await;
     assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
     for text in [
         "retries",
@@ -179,7 +179,7 @@ async fn search_opens_the_only_match_and_lists_several() {
         "%00",
         &"x".repeat(2_000),
     ] {
-        let page = see(&router, &format!("/console/search?q={text}")).await;
+        let page = get_page(&router, &format!("/console/search?q={text}")).await;
         assert!(
             page.contains("Nothing has the id") && !page.contains("<b>"),
             "{page}"
@@ -196,9 +196,9 @@ async fn search_by_a_limited_role_reveals_nothing() {
         tenants: Reach::All,
     };
     let limited = Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]);
-    let router = harness.guarded_for(limited);
+    let router = harness.authenticated_as(limited);
     for text in ["a", &harness.event, "revenue:shop.events:0:1", "INC-1"] {
-        let page = see(&router, &format!("/console/search?q={text}")).await;
+        let page = get_page(&router, &format!("/console/search?q={text}")).await;
         assert!(page.contains("Nothing has the id"), "{page}");
     }
 }

@@ -1,4 +1,4 @@
-//! What the database function stores and refuses, compared with the golden vectors and the Rust of the core.
+//! `countersign.append`, compared with the golden vectors and with the Rust implementation in the core.
 
 use crate::test_db::{Login, TestDatabase, run};
 use domain_core::envelope::Envelope;
@@ -28,13 +28,16 @@ fn text<'v>(value: &'v Value, name: &str) -> &'v str {
         .unwrap_or_else(|| panic!("{name} is a text"))
 }
 
-/// Publishes what the vectors are about, in the place of the fixture.
+/// Replaces the fixture's destinations and contracts with those of the vectors.
 async fn publish(test_db: &TestDatabase, vectors: &Value) {
     let mut owner = test_db.session(Login::Owner).await;
-    let nothing = "ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows;
+    let clear_catalog = "ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows;
                    TRUNCATE countersign.outbox_destination CASCADE;
                    ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows";
-    owner.execute(nothing).await.expect("nothing is published");
+    owner
+        .execute(clear_catalog)
+        .await
+        .expect("the catalog is cleared");
     for (name, partitions) in vectors["destinations"].as_object().expect("destinations") {
         let partitions = i32::try_from(partitions.as_i64().expect("a number")).expect("partitions");
         let publish = sqlx::query("SELECT countersign.publish_destination($1, $1, $2, 1000000)");
@@ -95,7 +98,7 @@ fn documents_have_the_golden_bytes() {
     run(async |test_db| {
         let vectors = golden("valid");
         publish(test_db, &vectors).await;
-        // Nothing that a session sets shows in a document.
+        // Session settings must not affect the envelope's bytes.
         let mut owner = test_db
             .options(Login::Owner)
             .connect()
@@ -214,9 +217,8 @@ fn partitions_are_those_of_a_java_producer() {
     });
 }
 
-/// The identities of the core and those of the function are the same set.
 #[test]
-fn the_function_refuses_what_the_core_refuses() {
+fn sql_and_rust_accept_the_same_identifiers() {
     use domain_core::identity::{AggregateId, EventId, TenantId};
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
@@ -298,7 +300,7 @@ fn the_function_refuses_what_the_core_refuses() {
 }
 
 #[test]
-fn a_savepoint_takes_its_event_back() {
+fn rolling_back_to_a_savepoint_discards_its_event() {
     run(async |test_db| {
         let mut business = test_db.session(Login::Business).await;
         for step in [
@@ -325,9 +327,9 @@ fn a_savepoint_takes_its_event_back() {
     });
 }
 
-/// What a client refuses before it asks leaves the transaction unable to commit, whatever the caller does.
+/// A client that rejects an event calls `countersign.refuse`, so that a caller that ignores the error cannot commit.
 #[test]
-fn a_refusal_of_the_client_spoils_the_transaction() {
+fn a_client_side_rejection_aborts_the_transaction() {
     run(async |test_db| {
         let mut business = test_db.session(Login::Business).await;
         business
@@ -338,12 +340,12 @@ fn a_refusal_of_the_client_spoils_the_transaction() {
             .execute("SELECT countersign.refuse('total: missing')")
             .await
             .expect_err("refused");
-        let refused = refused.into_database_error().expect("an answer");
+        let refused = refused.into_database_error().expect("a database response");
         assert_eq!(refused.code().as_deref(), Some("CS001"));
         business
             .execute("COMMIT")
             .await
-            .expect("PostgreSQL says ROLLBACK, which is no error");
+            .expect("COMMIT of an aborted transaction rolls back without an error");
         let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT count(*) FROM countersign.outbox_status";
         assert_eq!(
@@ -356,9 +358,9 @@ fn a_refusal_of_the_client_spoils_the_transaction() {
     });
 }
 
-/// Inboxes remember for the longest horizon. Whoever publishes by plain SQL is held to the same.
+/// Inbox retention relies on the longest requeue horizon, so publishing through plain SQL must respect it too.
 #[test]
-fn no_horizon_is_longer_than_an_inbox_remembers() {
+fn rejects_a_requeue_horizon_above_the_maximum() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let publish = "SELECT countersign.publish_contract('shop.order.kept', 1, 'shop-events', 'order', true,

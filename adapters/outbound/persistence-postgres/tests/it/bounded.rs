@@ -1,12 +1,12 @@
-//! What is done again and again costs no more when there is more of what it looks at.
+//! Periodic and frequent queries read a bounded number of blocks as their tables grow.
 
-use crate::many::blocks;
+use crate::bulk::blocks;
 use crate::test_db::{Login, run};
 use sqlx::{AssertSqlSafe, Executor as _};
 
-/// Applied events; records behind one in trouble, and as many others in trouble; events in trouble, each alone and all
-/// behind the first; aggregates that are kept back.
-const MORE: [&str; 6] = [
+/// Statements to complete with a row source. In order, they add: inbox receipts; held records, half of them behind one
+/// failed record; failed events; parked events with a key each; paused keys; and events parked behind the first event.
+const SEED_ROWS: [&str; 6] = [
     "INSERT INTO countersign.inbox_consumption SELECT 'a', 0, 'system', n, '' FROM ",
     "INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, \
      record_offset, scope,
@@ -25,7 +25,7 @@ const MORE: [&str; 6] = [
 ];
 
 #[test]
-fn ten_times_as_much_is_as_quick() {
+fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let first = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
@@ -49,7 +49,7 @@ fn ten_times_as_much_is_as_quick() {
                 ),
             ),
             (
-                "troubles",
+                "failed events",
                 include_str!("../../src/jobs/sql/troubles.sql").replace("$1", "1000"),
             ),
             (
@@ -57,20 +57,20 @@ fn ten_times_as_much_is_as_quick() {
                 include_str!("../../src/operator/sql/status.sql").replace("$1", "'e-1'"),
             ),
             (
-                "a fence",
+                "an event's pause",
                 include_str!("../../src/operator/sql/fence_of_event.sql")
                     .replace("$1", "(SELECT position FROM countersign.outbox_event)"),
             ),
             (
-                "kept back",
+                "paused",
                 include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000"),
             ),
         ];
         let mut before = [u64::MAX / 2; 7];
         for (from, to) in [(1, 5_000), (5_001, 50_000)] {
-            for more in MORE {
-                let more = format!("{more} generate_series({from}, {to}) AS n");
-                owner.execute(AssertSqlSafe(more)).await.expect("more");
+            for seed in SEED_ROWS {
+                let seed = format!("{seed} generate_series({from}, {to}) AS n");
+                owner.execute(AssertSqlSafe(seed)).await.expect("seeded");
             }
             owner.execute("VACUUM ANALYZE").await.expect("vacuumed");
             for ((name, sql), before) in statements.iter().zip(&mut before) {

@@ -155,7 +155,7 @@ fn a_concurrent_duplicate_waits_for_the_first_transaction() {
             first.execute("BEGIN").await.expect("begun");
             assert_eq!(receive(&mut first, &arguments).await, Ok(true));
             let (received, ()) = tokio::join!(receive(&mut second, &arguments), async {
-                test_db.somebody_waits().await;
+                test_db.await_lock_wait().await;
                 first.execute(end).await.expect("ended");
             });
             assert_eq!(received, Ok(is_new), "{end}");

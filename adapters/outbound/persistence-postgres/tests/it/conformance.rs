@@ -1,4 +1,4 @@
-//! The suites that every store passes.
+//! The store conformance suites on PostgreSQL.
 
 use crate::test_db::{Login, TestDatabase, destinations};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};
@@ -67,13 +67,11 @@ impl StoreSubject for Subject<'_> {
             ("outbox_bulk", "paced_to"),
             ("command_pending", "owned_until"),
         ] {
-            let back = format!(
+            let backdate = format!(
                 "UPDATE countersign.{table} SET {column} = {column} - $1 * interval '1 second'"
             );
-            let back = sqlx::query(sqlx::AssertSqlSafe(back)).bind(time.as_secs_f64());
-            back.execute(&mut session)
-                .await
-                .expect("everything stored is older now");
+            let backdate = sqlx::query(sqlx::AssertSqlSafe(backdate)).bind(time.as_secs_f64());
+            backdate.execute(&mut session).await.expect("backdated");
         }
     }
 
@@ -83,11 +81,11 @@ impl StoreSubject for Subject<'_> {
 
     async fn acts(&self) -> u64 {
         let mut session = self.test_db.session(Login::Reader).await;
-        let acts = session
+        let count = session
             .fetch_one("SELECT count(*) FROM countersign.outbox_audit")
             .await
             .expect("audited");
-        acts.get::<i64, _>(0).unsigned_abs()
+        count.get::<i64, _>(0).unsigned_abs()
     }
 }
 
@@ -121,7 +119,7 @@ impl Writer for Business {
             .map_err(|error| refusal(&error))
     }
 
-    /// COMMIT of an aborted transaction is a silent ROLLBACK, so it is asked first.
+    /// COMMIT of an aborted transaction silently rolls back, so this checks for an abort first.
     async fn commit(mut self: Box<Self>) -> Result<(), AppendError> {
         self.0
             .execute("SELECT 1")
@@ -138,13 +136,13 @@ impl Writer for Business {
 }
 
 fn refusal(error: &sqlx::Error) -> AppendError {
-    let answer = error
+    let details = error
         .as_database_error()
         .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
-    let answer = answer.unwrap_or_else(|| panic!("the server did not answer: {error}"));
-    match answer.code() {
+    let details = details.unwrap_or_else(|| panic!("the server did not answer: {error}"));
+    match details.code() {
         "CS001" => {
-            let findings = answer.detail().unwrap_or_default().lines();
+            let findings = details.detail().unwrap_or_default().lines();
             let fields =
                 findings.map(|finding| finding.split(':').next().unwrap_or_default().to_owned());
             AppendError::Refused(fields.collect())

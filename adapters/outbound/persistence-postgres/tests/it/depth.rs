@@ -1,4 +1,4 @@
-//! How deep the outbox is, as metrics show it.
+//! The backlog counts behind the outbox metrics.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};
@@ -8,7 +8,7 @@ use domain_core::trouble::State;
 use sqlx::Executor as _;
 use std::time::Duration;
 
-/// One partition with more events than are counted; the oldest event waits in another.
+/// Appends more events to one lane than the count's limit. The oldest event is in another lane.
 const DEEP: &str = "DO $$ BEGIN FOR n IN 1..10010 LOOP \
     PERFORM countersign.append('shop.order.placed', 'order-1', '{\"n\":1}'); END LOOP; END $$";
 const AGED: &str = "UPDATE countersign.outbox_event SET created_at = created_at - interval '1 hour' WHERE position = \
@@ -19,7 +19,7 @@ const AGED: &str = "UPDATE countersign.outbox_event SET created_at = created_at 
 fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
     run(async |test_db| {
         let worker = Worker::new(test_db.store(Login::Relay));
-        let empty = worker.store.depth().await.expect("an answer");
+        let empty = worker.store.depth().await.expect("a database response");
         assert_eq!((empty.appends, empty.parked), (None, 0));
         let quiet = |waiting: &outbound_persistence_postgres::Waiting| {
             (waiting.events, waiting.uncounted, waiting.age) == (0, 0, Duration::ZERO)
@@ -28,7 +28,7 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
         assert_eq!(
             empty.destinations.len(),
             2,
-            "also those where nothing waits"
+            "destinations without pending events are listed"
         );
 
         append(test_db, 1).await;
@@ -41,7 +41,7 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
             .execute(AGED)
             .await
             .expect("aged");
-        let depth = worker.store.depth().await.expect("an answer");
+        let depth = worker.store.depth().await.expect("a database response");
         assert_eq!(depth.appends, Some(10_013));
         let [customers, shop] = &depth.destinations[..] else {
             panic!("{depth:?}");
@@ -62,7 +62,10 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
             business.execute(append).await.expect("appended");
         }
-        let read = worker.read(&worker.lanes().await).await.expect("an answer");
+        let read = worker
+            .read(&worker.lanes().await)
+            .await
+            .expect("a database response");
         let [read] = &read[..] else {
             panic!("{read:?}")
         };
@@ -86,7 +89,7 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             park,
         ];
         worker.write(&writes).await.expect("written");
-        let mut depth = worker.store.depth().await.expect("an answer");
+        let mut depth = worker.store.depth().await.expect("a database response");
         depth.troubles.sort();
         let count = |class: &str, events| {
             (
@@ -107,7 +110,7 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             "UPDATE countersign.outbox_delivery SET state = 'READY', delivery_generation = 2";
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(requeue).await.expect("requeued");
-        let depth = worker.store.depth().await.expect("an answer");
+        let depth = worker.store.depth().await.expect("a database response");
         assert_eq!((depth.troubles, depth.requeued), (vec![], 3));
     });
 }

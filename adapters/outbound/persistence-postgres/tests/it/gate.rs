@@ -1,4 +1,4 @@
-//! The gate against writers of every isolation level: nobody appends past a freeze or an epoch (A6).
+//! The append gate at every isolation level: no append commits past a freeze or an epoch change (A6).
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
@@ -17,7 +17,7 @@ const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const APPEND: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
 const LONG: Duration = Duration::from_secs(20);
 
-pub(crate) fn act() -> ActionContext {
+pub(crate) fn action_context() -> ActionContext {
     ActionContext {
         operator: OperatorId::parse("ada").expect("valid"),
         permission: "outbox:disposition",
@@ -28,13 +28,13 @@ pub(crate) fn act() -> ActionContext {
     }
 }
 
-/// Does something under an id of its own.
-pub(crate) async fn perform(store: &PostgresStore, deed: OperatorAction) -> Result<(), Refusal> {
+/// Performs an operator action with a new command id.
+pub(crate) async fn perform(store: &PostgresStore, action: OperatorAction) -> Result<(), Refusal> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let id = NUMBER.fetch_add(1, Ordering::Relaxed).to_string();
     let id = CommandId::parse(id).expect("valid");
-    let done = store.perform(&id, &act(), &deed).await;
-    done.expect("an answer").map(|_| ())
+    let done = store.perform(&id, &action_context(), &action).await;
+    done.expect("a database response").map(|_| ())
 }
 
 pub(crate) async fn freeze(
@@ -60,8 +60,8 @@ async fn refusal(session: &mut PgConnection) -> String {
     let error = session
         .execute(APPEND)
         .await
-        .expect_err("nobody appends now");
-    let error = error.into_database_error().expect("an answer");
+        .expect_err("the append is rejected");
+    let error = error.into_database_error().expect("a database response");
     error.code().expect("a code").into_owned()
 }
 
@@ -78,7 +78,7 @@ fn a_snapshot_older_than_the_freeze_appends_nothing() {
     });
 }
 
-/// A writer that still sees the old binding would append to lanes that are done.
+/// A writer that still sees the old binding would append to retired lanes.
 #[test]
 fn a_snapshot_older_than_a_binding_appends_nothing() {
     run(async |test_db| {
@@ -110,8 +110,8 @@ fn a_freeze_waits_for_writers_of_every_level() {
         for level in LEVELS {
             let mut session = begin(test_db, level).await;
             session.execute(APPEND).await.expect("appended");
-            let hasty = freeze(&operator, true, Duration::from_millis(50)).await;
-            assert_eq!(hasty, Err(Refusal::Busy), "{level}");
+            let timed_out = freeze(&operator, true, Duration::from_millis(50)).await;
+            assert_eq!(timed_out, Err(Refusal::Busy), "{level}");
             session.execute("COMMIT").await.expect("committed");
             assert_eq!(freeze(&operator, true, LONG).await, Ok(()), "{level}");
             assert_eq!(freeze(&operator, false, LONG).await, Ok(()), "{level}");
@@ -119,37 +119,37 @@ fn a_freeze_waits_for_writers_of_every_level() {
     });
 }
 
-/// Who sends a command twice at once is told twice that it is done, however little either waits.
+/// One of them applies the command and the others get its result, even with a zero lock wait.
 #[test]
-fn equal_commands_at_once_are_all_told_that_it_is_done() {
+fn concurrent_identical_commands_all_succeed() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
-        let act = act();
+        let context = action_context();
         for round in 0..10 {
             let id = CommandId::parse(format!("equal-{round}")).expect("valid");
             let wait = Duration::ZERO;
             let frozen = round % 2 == 0;
-            let deed = OperatorAction::Admission { frozen, wait };
+            let action = OperatorAction::Admission { frozen, wait };
             let (one, two, three, four) = tokio::join!(
-                operator.perform(&id, &act, &deed),
-                operator.perform(&id, &act, &deed),
-                operator.perform(&id, &act, &deed),
-                operator.perform(&id, &act, &deed),
+                operator.perform(&id, &context, &action),
+                operator.perform(&id, &context, &action),
+                operator.perform(&id, &context, &action),
+                operator.perform(&id, &context, &action),
             );
-            let done =
-                [one, two, three, four].map(|done| done.expect("an answer").map(|done| done.again));
+            let done = [one, two, three, four]
+                .map(|done| done.expect("a database response").map(|done| done.again));
             let first = done.iter().filter(|done| **done == Ok(false)).count();
             assert!(first == 1 && done.iter().all(Result::is_ok), "{done:?}");
         }
     });
 }
 
-/// What waits goes, as if it were sent; `sent` remembers it.
+/// Simulates delivery by moving the pending positions to the table `sent`.
 const DRAIN: &str = "WITH gone AS (DELETE FROM countersign.outbox_waiting RETURNING position)
                      INSERT INTO sent SELECT position FROM gone";
 
-/// Writers run against a gate that opens, closes and changes hands: what was appended while another published
-/// has no lane, and every other event waited in one.
+/// Writers append while the publication authority switches between CDC and polling. An event must have been queued
+/// exactly if it has a lane, which events appended under CDC do not.
 #[test]
 fn every_event_belongs_to_the_authority_of_its_commit() {
     run(async |test_db| {
@@ -162,7 +162,7 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
                 match session.execute(AssertSqlSafe(append.as_str())).await {
                     Ok(_) => appended += 1,
                     Err(error) => {
-                        let error = error.into_database_error().expect("an answer");
+                        let error = error.into_database_error().expect("a database response");
                         assert!(
                             matches!(error.code().as_deref(), Some("CS002" | "40001")),
                             "{error}"
@@ -224,7 +224,7 @@ fn read_committed_writers_make_no_multixacts() {
             .fetch_one(&mut owner)
             .await
             .expect("counted");
-        assert_eq!(count, 0, "nobody locked the route");
+        assert_eq!(count, 0, "no writer locked the route");
         first.execute("COMMIT").await.expect("committed");
         second.execute("COMMIT").await.expect("committed");
     });

@@ -1,4 +1,4 @@
-//! The inbox with a real handler: the suite that every one passes, and what only this database can show.
+//! The inbox with real handlers: the conformance suite, and behaviour specific to PostgreSQL.
 
 use crate::test_db::{Login, TestDatabase};
 use application_core::inbox::ports::{
@@ -20,7 +20,7 @@ type Tx = Transaction<'static, Postgres>;
 struct Subject<'p> {
     test_db: &'p TestDatabase,
     operator: PostgresStore,
-    mended: Arc<AtomicBool>,
+    fixed: Arc<AtomicBool>,
 }
 
 impl<'p> Subject<'p> {
@@ -36,7 +36,7 @@ impl<'p> Subject<'p> {
         Self {
             test_db,
             operator: test_db.store(Login::Operator),
-            mended: Arc::default(),
+            fixed: Arc::default(),
         }
     }
 
@@ -50,16 +50,16 @@ impl<'p> Subject<'p> {
 #[async_trait::async_trait]
 impl InboxSubject for Subject<'_> {
     fn inbox(&self, consumer: &Consumer, most_stored: u32) -> Arc<dyn Inbox> {
-        let mended = Arc::clone(&self.mended);
+        let fixed = Arc::clone(&self.fixed);
         let scope = format!("{}{}", consumer.id, consumer.effect_generation);
         let handler: Handler<Tx> = Arc::new(move |mut tx, event| {
-            let (mended, scope) = (Arc::clone(&mended), scope.clone());
+            let (fixed, scope) = (Arc::clone(&fixed), scope.clone());
             Box::pin(async move {
                 // Unique here, so that an effect which is applied twice is an error.
                 let note = format!("{scope}{} {}", event.tenant_scope(), event.event_id);
                 let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ($1)").bind(note);
                 insert.execute(&mut *tx).await?;
-                if event.event_id.as_str() == "bad" && !mended.load(Ordering::Relaxed) {
+                if event.event_id.as_str() == "bad" && !fixed.load(Ordering::Relaxed) {
                     return Err("it is bad".into());
                 }
                 Ok(tx)
@@ -78,7 +78,7 @@ impl InboxSubject for Subject<'_> {
     }
 
     fn mend(&self) {
-        self.mended.store(true, Ordering::Relaxed);
+        self.fixed.store(true, Ordering::Relaxed);
     }
 
     async fn effects(&self) -> Vec<String> {
@@ -89,10 +89,10 @@ impl InboxSubject for Subject<'_> {
     }
 
     async fn pass(&self, time: Duration) {
-        let back = "UPDATE countersign.inbox_consumption SET applied_at = applied_at - $1 * interval '1 second'";
-        let back = sqlx::query(back).bind(time.as_secs_f64());
+        let backdate = "UPDATE countersign.inbox_consumption SET applied_at = applied_at - $1 * interval '1 second'";
+        let backdate = sqlx::query(backdate).bind(time.as_secs_f64());
         let mut session = self.test_db.session(Login::Owner).await;
-        back.execute(&mut session).await.expect("older now");
+        backdate.execute(&mut session).await.expect("backdated");
     }
 
     async fn acts(&self) -> u64 {
@@ -142,10 +142,10 @@ fn retry_store_conforms_with_a_handler_and_with_an_endpoint() {
 #[test]
 fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
     /// Responds only when both requests have arrived.
-    struct Together(tokio::sync::Barrier);
+    struct BarrierEndpoint(tokio::sync::Barrier);
 
     #[async_trait::async_trait]
-    impl Endpoint for Together {
+    impl Endpoint for BarrierEndpoint {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             self.0.wait().await;
             Ok(())
@@ -158,15 +158,15 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
             2,
             Duration::from_mins(1),
         );
-        let endpoint = Arc::new(Together(tokio::sync::Barrier::new(2)));
+        let endpoint = Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(2)));
         let deliver = async |id, key| {
             let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
             match process.attempt(&Arc::new(event(id, key, 0))).await {
                 Ok(_) => None,
                 Err(FailedAttempt {
-                    error: ApplyError::Failed(trouble),
+                    error: ApplyError::Failed(cause),
                     ..
-                }) => Some(trouble.class),
+                }) => Some(cause.class),
                 Err(failure) => panic!("{:?}", failure.error),
             }
         };
@@ -177,9 +177,9 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
     });
 }
 
-/// COMMIT of a transaction in which a statement failed is a silent ROLLBACK; a constraint may wait until then.
+/// After a failed statement, COMMIT silently rolls back. A deferred constraint fails only at COMMIT.
 #[test]
-fn whoever_ignores_an_error_commits_nothing() {
+fn a_handler_that_ignores_an_error_commits_nothing() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
         let one = [Arc::new(event("e-1", "k", 1))];
@@ -209,26 +209,31 @@ fn whoever_ignores_an_error_commits_nothing() {
                 .await
                 .expect_err("refused");
             assert!(
-                matches!(&refused, ApplyError::Failed(trouble) if trouble.class == TroubleClass::HandlerFailed
-                    && !trouble.reason.contains("countersign migrate")),
+                matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::HandlerFailed
+                    && !failure.reason.contains("countersign migrate")),
                 "{refused:?}"
             );
         }
         let good: Handler<Tx> = Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
         let good = subject.with(good);
         let applied = good.apply(&one).await.expect("applied");
-        assert_eq!(applied, [Answer::Applied], "nothing of it was there");
-        // The inbox itself asks next, for one that it knows: the database is not to blame, or the window would wait for it.
-        let window = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
-        let refused = subject.with(ignores).apply(&window).await;
+        assert_eq!(
+            applied,
+            [Answer::Applied],
+            "the failed attempts left no receipt"
+        );
+        // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as a handler failure,
+        // because a database error would make the batch retry forever.
+        let batch = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
+        let refused = subject.with(ignores).apply(&batch).await;
         let refused = refused.expect_err("refused");
         assert!(matches!(refused, ApplyError::Failed(_)), "{refused:?}");
     });
 }
 
-/// While appends are frozen, a handler that fails is not blamed; nothing of a value comes into a reason.
+/// The freeze may have caused the failure. Also checks that a failure's reason omits the offending value.
 #[test]
-fn a_frozen_outbox_blames_no_handler() {
+fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
         let fails: Handler<Tx> = Arc::new(|mut tx, _| {
@@ -239,23 +244,23 @@ fn a_frozen_outbox_blames_no_handler() {
         });
         let inbox = subject.with(fails);
         let one = [Arc::new(event("e-1", "k", 1))];
-        let blamed = inbox.apply(&one).await.expect_err("refused").to_string();
+        let reason = inbox.apply(&one).await.expect_err("refused").to_string();
         assert!(
-            blamed.contains("22P02") && !blamed.contains("hunter2"),
-            "{blamed}"
+            reason.contains("22P02") && !reason.contains("hunter2"),
+            "{reason}"
         );
         let operator = test_db.store(Login::Operator);
         let frozen = crate::gate::freeze(&operator, true, Duration::from_secs(5)).await;
         assert_eq!(frozen, Ok(()));
-        let waits = inbox.apply(&one).await.expect_err("refused");
+        let error = inbox.apply(&one).await.expect_err("refused");
         assert!(
-            matches!(waits, ApplyError::Store(StoreError::Unavailable(_))),
-            "{waits:?}"
+            matches!(error, ApplyError::Store(StoreError::Unavailable(_))),
+            "{error:?}"
         );
     });
 }
 
-/// Its task would be gone otherwise, and its partition would stand still without a word.
+/// An uncaught panic would end the task and silently stall its partition.
 #[test]
 fn a_handler_that_panics_has_failed() {
     crate::test_db::run(async |test_db| {
@@ -263,16 +268,16 @@ fn a_handler_that_panics_has_failed() {
         let inbox = subject.with(Arc::new(|_, event| panic!("{} is bad", event.event_id)));
         let failed = inbox.apply(&[Arc::new(event("bad", "k", 1))]).await;
         assert!(
-            matches!(&failed, Err(ApplyError::Failed(trouble)) if trouble.class == TroubleClass::HandlerFailed),
+            matches!(&failed, Err(ApplyError::Failed(failure)) if failure.class == TroubleClass::HandlerFailed),
             "{failed:?}"
         );
         assert!(subject.effects().await.is_empty());
     });
 }
 
-/// All of them together would take longer than one transaction may.
+/// The three handlers together would exceed the time limit of one transaction.
 #[test]
-fn slow_handlers_make_short_windows() {
+fn slow_handlers_shorten_the_batch() {
     crate::test_db::run(async |test_db| {
         let subject = Subject::new(test_db).await;
         let inbox = subject.with(Arc::new(|mut tx, _| {
@@ -283,14 +288,17 @@ fn slow_handlers_make_short_windows() {
         }));
         let inbox = inbox.with_drain_timeout(Duration::from_mins(1));
         let events = [1, 2, 3].map(|number| Arc::new(event(&format!("e-{number}"), "k", number)));
-        let answers = inbox.apply(&events).await.expect("an answer");
-        assert_eq!(answers, [Answer::Applied; 2]);
-        let answers = inbox.apply(&events[1..]).await.expect("an answer");
-        assert_eq!(answers, [Answer::Duplicate, Answer::Applied]);
+        let outcomes = inbox.apply(&events).await.expect("a database response");
+        assert_eq!(outcomes, [Answer::Applied; 2]);
+        let outcomes = inbox
+            .apply(&events[1..])
+            .await
+            .expect("a database response");
+        assert_eq!(outcomes, [Answer::Duplicate, Answer::Applied]);
     });
 }
 
-/// A handler that sleeps outside the database, for as many milliseconds as its event's id says.
+/// A handler that sleeps outside the database. The event id is the time in milliseconds.
 #[expect(clippy::disallowed_methods, reason = "the handler is slow on purpose")]
 fn sleeper() -> Handler<Tx> {
     Arc::new(|tx, event| {
@@ -309,20 +317,20 @@ fn each_handler_gets_its_whole_timeout() {
         let inbox = inbox.with_handler_timeout(Duration::from_secs(3));
         // Together they take longer than the limit. A slow machine may end the batch after the first.
         let events = [("300", 1), ("2990", 2)].map(|(id, offset)| Arc::new(event(id, "k", offset)));
-        let mut answers = Vec::new();
-        while answers.len() < events.len() {
-            answers.extend(
+        let mut outcomes = Vec::new();
+        while outcomes.len() < events.len() {
+            outcomes.extend(
                 inbox
-                    .apply(&events[answers.len()..])
+                    .apply(&events[outcomes.len()..])
                     .await
                     .expect("applied"),
             );
         }
-        assert_eq!(answers, [Answer::Applied; 2]);
+        assert_eq!(outcomes, [Answer::Applied; 2]);
 
         let slow = inbox.apply(&[Arc::new(event("60000", "k", 3))]).await;
         assert!(
-            matches!(&slow, Err(ApplyError::Failed(trouble)) if trouble.reason == "the handler timed out after 3s"),
+            matches!(&slow, Err(ApplyError::Failed(failure)) if failure.reason == "the handler timed out after 3s"),
             "{slow:?}"
         );
 
@@ -365,12 +373,12 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
             .await
             .expect("locked");
         let clean_up = async {
-            test_db.somebody_waits().await;
+            test_db.await_lock_wait().await;
             let cleanup = "DELETE FROM countersign.inbox_consumption; COMMIT";
             owner.execute(cleanup).await.expect("deleted");
         };
-        let (answers, ()) = tokio::join!(inbox.apply(&events), clean_up);
-        assert_eq!(answers.expect("answered"), [Answer::Duplicate]);
+        let (outcomes, ()) = tokio::join!(inbox.apply(&events), clean_up);
+        assert_eq!(outcomes.expect("answered"), [Answer::Duplicate]);
         assert_eq!(subject.effects().await.len(), 1);
     });
 }
@@ -399,17 +407,17 @@ fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
                 .zip(0..)
                 .map(|(id, at)| Arc::new(event(id, id, at))),
         );
-        let mut answers = Vec::new();
-        while answers.len() < events.len() {
-            answers.extend(
+        let mut outcomes = Vec::new();
+        while outcomes.len() < events.len() {
+            outcomes.extend(
                 inbox
-                    .apply(&events[answers.len()..])
+                    .apply(&events[outcomes.len()..])
                     .await
                     .expect("answered"),
             );
         }
         assert_eq!(
-            answers,
+            outcomes,
             [
                 Answer::Applied,
                 Answer::Stored,

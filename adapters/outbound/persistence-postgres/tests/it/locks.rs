@@ -69,7 +69,10 @@ fn truncates_a_partition_that_short_readers_never_leave() {
         };
         let busy = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
         let truncated = eventually("the truncation", async || {
-            owner.fetch_optional(busy).await.expect("an answer")?;
+            owner
+                .fetch_optional(busy)
+                .await
+                .expect("a database response")?;
             maintain(owner).await.then_some(())
         });
         tokio::select! {

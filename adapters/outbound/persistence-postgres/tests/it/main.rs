@@ -1,9 +1,10 @@
-//! The store on a real PostgreSQL: the suites that every store passes, and what only this one can show.
+//! The store on a real PostgreSQL: the conformance suites, and behaviour specific to PostgreSQL.
 
-mod ahead;
 mod append;
 mod bounded;
+mod bulk;
 mod clients;
+mod concurrency;
 mod conformance;
 mod connection;
 mod crash;
@@ -15,21 +16,20 @@ mod inbox;
 mod interactions;
 mod limits;
 mod locks;
-mod many;
 mod network;
 mod packaged;
 mod polled_import;
 mod pooler;
+mod prefetch;
+mod privileges;
 mod read_only;
 mod record_states;
 mod relay;
 mod releases;
 mod republish;
 mod resend;
-mod rights;
 mod routes;
 mod scheduling;
 mod settlement;
 mod test_db;
-mod together;
 mod trace_context;

@@ -1,4 +1,4 @@
-//! A network that forgets connections: every call ends, and an unanswered commit is told apart.
+//! The store behind a TCP proxy: timeouts on dead connections, commits with an unknown outcome, and round trip counts.
 
 use crate::connection::{apply, inbox};
 use crate::relay::{Worker, append};
@@ -18,19 +18,19 @@ use tokio::net::{TcpListener, TcpStream};
 
 const DEADLINE: Duration = Duration::from_secs(8);
 
-/// What the way to the server does.
+/// How the proxy treats traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Mode {
     Open = 0,
-    /// Nothing passes and nobody is told, on the connections that are there.
-    Forgets = 1,
-    /// The next COMMIT reaches the server; its answer goes nowhere.
+    /// Existing connections silently drop all traffic.
+    BlackHole = 1,
+    /// The next COMMIT reaches the server, but its response is dropped.
     LosesCommit = 2,
 }
 
 struct Proxy {
     address: SocketAddr,
-    way: Arc<AtomicU8>,
+    mode: Arc<AtomicU8>,
     round_trips: Arc<AtomicUsize>,
 }
 
@@ -38,17 +38,18 @@ impl Proxy {
     async fn start(host: String, port: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
         let address = listener.local_addr().expect("an address");
-        let way = Arc::new(AtomicU8::new(Way::Open as u8));
+        let mode = Arc::new(AtomicU8::new(Mode::Open as u8));
         let round_trips = Arc::default();
-        let (shared, counter) = (Arc::clone(&way), Arc::clone(&round_trips));
+        let (shared, counter) = (Arc::clone(&mode), Arc::clone(&round_trips));
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let server = TcpStream::connect((host.as_str(), port))
                     .await
                     .expect("the server");
-                // Only the connections that were there are forgotten.
-                let (forgets, open) = (Way::Forgets as u8, Way::Open as u8);
-                let _ = shared.compare_exchange(forgets, open, Ordering::SeqCst, Ordering::SeqCst);
+                // A new connection ends the black hole.
+                let (black_hole, open) = (Mode::BlackHole as u8, Mode::Open as u8);
+                let _ =
+                    shared.compare_exchange(black_hole, open, Ordering::SeqCst, Ordering::SeqCst);
                 tokio::spawn(forward(
                     client,
                     server,
@@ -59,20 +60,20 @@ impl Proxy {
         });
         Self {
             address,
-            way,
+            mode,
             round_trips,
         }
     }
 
-    fn set(&self, way: Way) {
-        self.way.store(way as u8, Ordering::SeqCst);
+    fn set(&self, mode: Mode) {
+        self.mode.store(mode as u8, Ordering::SeqCst);
     }
 }
 
 async fn forward(
     mut client: TcpStream,
     mut server: TcpStream,
-    way: Arc<AtomicU8>,
+    mode: Arc<AtomicU8>,
     round_trips: Arc<AtomicUsize>,
 ) {
     let (mut up, mut down) = (vec![0; 1 << 16], vec![0; 1 << 16]);
@@ -84,16 +85,16 @@ async fn forward(
                 let commits = up[..read].windows(7).any(|part| part == b"COMMIT\0");
                 // A lone Sync message is the pool's check of an idle connection.
                 round_trips.fetch_add(usize::from(up[0] != b'S'), Ordering::SeqCst);
-                let now = way.load(Ordering::SeqCst);
-                if now == Way::Forgets as u8 {
+                let now = mode.load(Ordering::SeqCst);
+                if now == Mode::BlackHole as u8 {
                     silent = true;
                 }
                 if !silent && server.write_all(&up[..read]).await.is_err() {
                     return;
                 }
-                if now == Way::LosesCommit as u8 && commits {
+                if now == Mode::LosesCommit as u8 && commits {
                     silent = true;
-                    way.store(Way::Open as u8, Ordering::SeqCst);
+                    mode.store(Mode::Open as u8, Ordering::SeqCst);
                 }
             }
             read = server.read(&mut down) => {
@@ -107,7 +108,7 @@ async fn forward(
 }
 
 #[test]
-fn a_forgotten_connection_costs_one_deadline() {
+fn recovers_from_a_dead_connection_and_a_lost_commit_response() {
     run(async |test_db| {
         append(test_db, 10).await;
         let options = test_db.options(Login::Relay);
@@ -116,9 +117,9 @@ fn a_forgotten_connection_costs_one_deadline() {
         let mut worker = Worker::new(PostgresStore::with_deadline(options, 4, DEADLINE));
         let lanes = worker.lanes().await;
 
-        proxy.set(Way::Forgets);
+        proxy.set(Mode::BlackHole);
         let start = Instant::now();
-        // A connection that was idle is tried first, and then the call does not even fail.
+        // The call may even succeed, because the pool checks an idle connection before using it.
         if let Err(error) = worker.read(&lanes).await {
             assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
         }
@@ -129,20 +130,29 @@ fn a_forgotten_connection_costs_one_deadline() {
             10
         );
 
-        // The commit arrived and its answer did not: the same again tells, and changes nothing.
-        let entries: Vec<_> = reads.iter().flat_map(|read| worker.window(read)).collect();
-        proxy.set(Way::LosesCommit);
+        // The commit succeeds but its response is lost. Repeating the write is idempotent and reveals the outcome.
+        let entries: Vec<_> = reads
+            .iter()
+            .flat_map(|read| worker.batch_writes(read))
+            .collect();
+        proxy.set(Mode::LosesCommit);
         let unknown = worker.write(&entries).await;
         assert!(
             matches!(unknown, Err(StoreError::OutcomeUnknown(_))),
             "{unknown:?}"
         );
-        let again = worker.write(&entries).await.expect("an answer");
+        let again = worker.write(&entries).await.expect("a database response");
         assert!(
             again.iter().all(|written| *written == WriteOutcome::Done),
             "{again:?}"
         );
-        assert!(worker.read(&lanes).await.expect("an answer").is_empty());
+        assert!(
+            worker
+                .read(&lanes)
+                .await
+                .expect("a database response")
+                .is_empty()
+        );
     });
 }
 
@@ -153,7 +163,7 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
         let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
         let options = options.host("127.0.0.1").port(proxy.address.port());
         let inbox = inbox(&PostgresStore::new(options, 1));
-        proxy.set(Way::LosesCommit);
+        proxy.set(Mode::LosesCommit);
         let unknown = apply(&inbox, "e-1").await;
         assert!(
             matches!(
@@ -163,7 +173,7 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
             "{unknown:?}"
         );
         assert_eq!(
-            apply(&inbox, "e-1").await.expect("an answer"),
+            apply(&inbox, "e-1").await.expect("a database response"),
             Answer::Duplicate
         );
     });
@@ -180,7 +190,7 @@ async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
         Duration::from_mins(1),
     ));
     append(test_db, 300).await;
-    while !worker.turn().await.is_empty() {}
+    while !worker.deliver_once().await.is_empty() {}
     (proxy, worker)
 }
 
@@ -201,14 +211,17 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
 
             proxy.round_trips.store(0, Ordering::SeqCst);
             let reads = worker.store.read(&requests).await.expect("a fetch");
-            let entries: Vec<_> = reads.iter().flat_map(|read| worker.window(read)).collect();
+            let entries: Vec<_> = reads
+                .iter()
+                .flat_map(|read| worker.batch_writes(read))
+                .collect();
             worker.write(&entries).await.expect("a write");
             assert_eq!(
                 proxy.round_trips.load(Ordering::SeqCst),
                 round_trips,
                 "{events} events"
             );
-            assert!(worker.turn().await.is_empty());
+            assert!(worker.deliver_once().await.is_empty());
         }
     });
 }

@@ -1,4 +1,4 @@
-//! A pooler in transaction mode, which gives each transaction another session: nobody notices.
+//! The store and the inbox behind a pooler in transaction mode, where each transaction may get a different backend.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
@@ -62,12 +62,12 @@ impl Pooler {
             folder,
             process: process.expect("these tests need pgbouncer and never skip"),
         };
-        let (options, until) = (
+        let (options, deadline) = (
             pooler.options(server).extra_float_digits(None),
             Instant::now() + Duration::from_secs(20),
         );
         while let Err(error) = options.connect().await {
-            assert!(Instant::now() < until, "{error}");
+            assert!(Instant::now() < deadline, "{error}");
             tokio::task::yield_now().await;
         }
         pooler
@@ -97,7 +97,7 @@ impl Drop for Pooler {
 }
 
 #[test]
-fn a_pooler_in_transaction_mode_costs_no_event_and_no_error() {
+fn relays_every_event_through_a_pooler_without_errors() {
     run(async |test_db| {
         append(test_db, 3_000).await;
         let server = test_db.options(Login::Relay);
@@ -107,11 +107,14 @@ fn a_pooler_in_transaction_mode_costs_no_event_and_no_error() {
         let (mut worker, other) = (Worker::new(store()), Worker::new(store()));
         let (lanes, mut delivered) = (worker.lanes().await, 0);
         while delivered < 3_000 {
-            // Both use the same few sessions, and each its own statements by the same names.
-            let (delivery, read, tidied) =
-                tokio::join!(worker.turn(), other.read(&lanes), other.store.tidy());
-            read.expect("an answer");
-            tidied.expect("an answer");
+            // Both clients share the backends, and use the same names for different prepared statements.
+            let (delivery, read, maintained) = tokio::join!(
+                worker.deliver_once(),
+                other.read(&lanes),
+                other.store.tidy()
+            );
+            read.expect("a database response");
+            maintained.expect("a database response");
             delivered += delivery.concat().len();
         }
         assert_eq!(delivered, 3_000);
@@ -129,8 +132,18 @@ fn a_pooled_and_a_direct_url_reach_the_same_database() {
             test_db.store(Login::Owner),
             PostgresStore::new(pooler.options(&server), 1),
         );
-        assert!(owner.is_same_database(&pooled).await.expect("an answer"));
-        assert!(pooled.is_same_database(&owner).await.expect("an answer"));
+        assert!(
+            owner
+                .is_same_database(&pooled)
+                .await
+                .expect("a database response")
+        );
+        assert!(
+            pooled
+                .is_same_database(&owner)
+                .await
+                .expect("a database response")
+        );
     });
 }
 
@@ -207,7 +220,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
                             inbox
                                 .released("topic", partition)
                                 .await
-                                .expect("an answer")
+                                .expect("a database response")
                                 .is_empty()
                         );
                     }
@@ -263,17 +276,17 @@ fn concurrent_migrations_work_through_a_pooler() {
         let store =
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
         tokio::try_join!(store.migrate(), store.migrate(), store.migrate()).expect("migrated");
-        assert!(store.is_migrated().await.expect("an answer"));
+        assert!(store.is_migrated().await.expect("a database response"));
     });
 }
 
 #[test]
 fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
     /// Answers only when 100 requests are in flight.
-    struct Together(tokio::sync::Barrier);
+    struct BarrierEndpoint(tokio::sync::Barrier);
 
     #[async_trait::async_trait]
-    impl Endpoint for Together {
+    impl Endpoint for BarrierEndpoint {
         async fn send(&self, _: &Received) -> Result<(), FailedAttempt> {
             tokio::time::timeout(Duration::from_mins(1), self.0.wait())
                 .await
@@ -289,7 +302,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
             PostgresStore::with_deadline(pooler.options(&server), 4, Duration::from_mins(1));
         let inbox = store.forwarding_inbox(
             consumer("a"),
-            Arc::new(Together(tokio::sync::Barrier::new(100))),
+            Arc::new(BarrierEndpoint(tokio::sync::Barrier::new(100))),
             10,
         );
         for expected in [Answer::Applied, Answer::Duplicate] {
@@ -299,7 +312,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
                     inbox
                         .attempt(&Arc::new(event(&id, &id, offset)))
                         .await
-                        .expect("an answer")
+                        .expect("a database response")
                 }
             });
             assert_eq!(

@@ -1,4 +1,4 @@
-//! The relay's statements on a server: one way to run them, truncation beside others, new bindings.
+//! The relay's leases, fetches and writes, and the [`Worker`] that other tests use in place of a relay.
 
 mod plans;
 mod truncation;
@@ -19,11 +19,11 @@ use std::time::Duration;
 
 const WAIT: Duration = Duration::from_secs(10);
 
-/// A worker that holds whatever there is to hold.
+/// A relay worker that leases every lane and is stepped by the test. It needs no broker.
 pub(crate) struct Worker {
     pub(crate) store: PostgresStore,
     token: ClaimToken,
-    windows: u8,
+    batches: u8,
 }
 
 impl Worker {
@@ -32,7 +32,7 @@ impl Worker {
         Self {
             store,
             token,
-            windows: 0,
+            batches: 0,
         }
     }
 
@@ -45,25 +45,25 @@ impl Worker {
             busy: Vec::new(),
             leaving: false,
         };
-        let held = self.store.lease(&lease).await.expect("an answer");
+        let held = self.store.lease(&lease).await.expect("a database response");
         held.into_iter().map(|held| held.number).collect()
     }
 
     pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<FetchedLane>, StoreError> {
-        let ask = |lane: &i32| FetchRequest {
+        let request = |lane: &i32| FetchRequest {
             lane: *lane,
             records: 1_000,
             ..FetchRequest::default()
         };
         self.store
-            .read(&lanes.iter().map(ask).collect::<Vec<_>>())
+            .read(&lanes.iter().map(request).collect::<Vec<_>>())
             .await
     }
 
-    /// The entries of one window that is opened and settled.
-    pub(crate) fn window(&mut self, read: &FetchedLane) -> [LaneWrite; 2] {
-        self.windows += 1;
-        let (window, lane) = ([self.windows; 16], read.lane);
+    /// The writes that open and settle one batch of the fetched events.
+    pub(crate) fn batch_writes(&mut self, read: &FetchedLane) -> [LaneWrite; 2] {
+        self.batches += 1;
+        let (window, lane) = ([self.batches; 16], read.lane);
         let positions: Vec<i64> = read
             .events
             .iter()
@@ -89,16 +89,19 @@ impl Worker {
         ]
     }
 
-    /// Delivers one reading of every lane; tells the positions, lane by lane.
-    pub(crate) async fn turn(&mut self) -> Vec<Vec<i64>> {
+    /// Fetches and settles one batch per lane. Returns the positions by lane.
+    pub(crate) async fn deliver_once(&mut self) -> Vec<Vec<i64>> {
         let lanes = self.lanes().await;
-        let reads = self.read(&lanes).await.expect("an answer");
-        let entries: Vec<LaneWrite> = reads.iter().flat_map(|read| self.window(read)).collect();
+        let reads = self.read(&lanes).await.expect("a database response");
+        let entries: Vec<LaneWrite> = reads
+            .iter()
+            .flat_map(|read| self.batch_writes(read))
+            .collect();
         let written = self
             .store
             .write(self.token, &entries)
             .await
-            .expect("an answer");
+            .expect("a database response");
         assert!(
             written.iter().all(|written| *written == WriteOutcome::Done),
             "{written:?}"
@@ -112,18 +115,18 @@ impl Worker {
         reads.iter().map(positions).collect()
     }
 
-    /// Delivers one reading as the relay does: who is kept back is parked. Tells what was sent, and how many were parked.
+    /// Runs one relay cycle that parks blocked events. Returns the delivered positions and the number of parked events.
     pub(crate) async fn relay(&mut self) -> (Vec<i64>, usize) {
         let lanes = self.lanes().await;
         let (mut sent, mut parked) = (Vec::new(), 0);
-        for mut read in self.read(&lanes).await.expect("an answer") {
+        for mut read in self.read(&lanes).await.expect("a database response") {
             let positions = read.events.iter().filter(|waiting| waiting.blocked);
             let positions: Vec<_> = positions.map(|waiting| waiting.event.position).collect();
             read.events.retain(|waiting| !waiting.blocked);
             sent.extend(read.events.iter().map(|waiting| waiting.event.position));
             let mut entries = Vec::new();
             if !read.events.is_empty() {
-                entries.extend(self.window(&read));
+                entries.extend(self.batch_writes(&read));
             }
             if !positions.is_empty() {
                 parked += positions.len();
@@ -134,23 +137,23 @@ impl Worker {
                     positions,
                 });
             }
-            let written = self.write(&entries).await.expect("an answer");
+            let written = self.write(&entries).await.expect("a database response");
             assert!(written.iter().all(|written| *written == WriteOutcome::Done));
         }
-        self.store.tidy().await.expect("an answer");
+        self.store.tidy().await.expect("a database response");
         (sent, parked)
     }
 
-    /// Gives up the first event of a lane.
-    pub(crate) async fn give_up(&self, read: &FetchedLane) {
-        let trouble = LaneWrite::Trouble {
+    /// Marks the first fetched event EXHAUSTED.
+    pub(crate) async fn exhaust_first(&self, read: &FetchedLane) {
+        let fail = LaneWrite::Trouble {
             lane: read.lane,
             revision: read.revision,
             position: read.events[0].event.position,
             state: State::Exhausted,
             failure: Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, "no"),
         };
-        let written = self.write(&[trouble]).await.expect("an answer");
+        let written = self.write(&[fail]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Done]);
     }
 
@@ -175,7 +178,7 @@ pub(crate) async fn append(test_db: &TestDatabase, events: u32) {
         .expect("appended");
 }
 
-pub(crate) async fn one<T>(session: &mut PgConnection, sql: &'static str) -> T
+pub(crate) async fn scalar<T>(session: &mut PgConnection, sql: &'static str) -> T
 where
     T: Send + Unpin + for<'r> sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Postgres>,
 {
@@ -185,8 +188,7 @@ where
         .unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
-/// One transaction with many events is relayed piece by piece, whole and in order. By hand, with
-/// `COUNTERSIGN_TEST_LARGE` set, it has a million.
+/// Appends 30,000 events, or a million if `COUNTERSIGN_TEST_LARGE` is set.
 #[test]
 fn a_transaction_with_many_events_is_relayed_in_order() {
     run(async |test_db| {
@@ -196,19 +198,18 @@ fn a_transaction_with_many_events_is_relayed_in_order() {
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let mut seen = BTreeSet::new();
         while seen.len() < events as usize {
-            for lane in worker.turn().await {
+            for lane in worker.deliver_once().await {
                 assert!(lane.is_sorted());
                 for position in lane {
-                    assert!(seen.insert(position), "{position} came twice");
+                    assert!(seen.insert(position), "{position} was delivered twice");
                 }
             }
         }
-        assert!(worker.turn().await.is_empty());
+        assert!(worker.deliver_once().await.is_empty());
     });
 }
 
-/// The first worker of a process that will have two leaves the second one's lanes alone, so that none changes hands
-/// soon after the start.
+/// The first of a process's two workers leases only its half of the lanes, so that none moves right after the start.
 #[test]
 fn workers_that_start_together_share_from_the_start() {
     run(async |test_db| {
@@ -222,7 +223,7 @@ fn workers_that_start_together_share_from_the_start() {
                 busy: Vec::new(),
                 leaving: false,
             };
-            let held = store.lease(&lease).await.expect("an answer");
+            let held = store.lease(&lease).await.expect("a database response");
             held.into_iter()
                 .map(|held| held.number)
                 .collect::<BTreeSet<_>>()
@@ -230,14 +231,14 @@ fn workers_that_start_together_share_from_the_start() {
         let first = lanes(1).await;
         let second = lanes(2).await;
         let mut owner = test_db.session(Login::Owner).await;
-        let all: i64 = one(&mut owner, "SELECT count(*) FROM countersign.outbox_lane").await;
+        let all: i64 = scalar(&mut owner, "SELECT count(*) FROM countersign.outbox_lane").await;
         assert_eq!(first.len(), usize::try_from(all).expect("few").div_ceil(2));
         assert_eq!((first.len() + second.len()) as i64, all);
         assert_eq!((lanes(1).await, lanes(2).await), (first, second));
     });
 }
 
-/// A server does not notice that a client has gone while it waits for a lock: each look would leave a session behind.
+/// A backend that waits for a lock does not notice that its client has left, so each poll would leak a session.
 #[test]
 fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
     run(async |test_db| {
@@ -248,16 +249,18 @@ fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
             .expect("locked");
         let store =
             PostgresStore::with_deadline(test_db.options(Login::Relay), 1, Duration::from_secs(3));
-        Worker::new(store).read(&[0]).await.expect_err("no answer");
+        Worker::new(store)
+            .read(&[0])
+            .await
+            .expect_err("the fetch times out");
         let mut owner = test_db.session(Login::Owner).await;
         let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
-        let ended = async { while one::<bool>(&mut owner, waits).await {} };
+        let ended = async { while scalar::<bool>(&mut owner, waits).await {} };
         tokio::time::timeout(WAIT, ended).await.expect("ended");
     });
 }
 
-/// Added partitions make lanes that start when the old ones have nothing waiting; a parked event goes where its
-/// key belongs by then.
+/// Adding partitions creates new lanes, which cannot be leased until the old lanes have drained.
 #[test]
 fn new_lanes_start_when_the_old_ones_are_empty() {
     run(async |test_db| {
@@ -283,15 +286,15 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
             "{fewer:?}"
         );
         assert!(worker.lanes().await.iter().all(|lane| old.contains(lane)));
-        let first = worker.turn().await.concat();
+        let first = worker.deliver_once().await.concat();
         assert_eq!((first.len(), first.iter().max()), (500, Some(&500)));
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
-        assert_eq!(worker.turn().await.concat().len(), 500);
+        assert_eq!(worker.deliver_once().await.concat().len(), 500);
         operator
             .publish(&[shop(12)], &[], WAIT)
             .await
-            .expect("nothing waits any more");
+            .expect("no event is pending");
         let bindings = AuditFilter {
             subject: Some("shop-events".to_owned()),
             ..AuditFilter::default()
@@ -304,52 +307,62 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
     });
 }
 
-/// A fail-over or a restore may forget what was committed last. Its positions are other events' then, and nothing that the
-/// relay knows of the first ones is true of them (L8).
+/// A failover or restore can lose the latest commits. New events then reuse their positions, so the relay's earlier
+/// fetches must not apply to them (L8).
 #[test]
 fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
     run(async |test_db| {
         append(test_db, 50).await;
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
-        let reads = worker.read(&lanes).await.expect("an answer");
+        let reads = worker.read(&lanes).await.expect("a database response");
         let restore =
             "DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event;
                        SELECT setval('countersign.outbox_position', 1, false)";
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(restore).await.expect("forgotten");
+        owner.execute(restore).await.expect("restored");
         append(test_db, 50).await;
 
         for read in &reads {
             let (lane, revision) = (read.lane, read.revision);
             let first = read.events[0].event.position;
-            let [open, _] = worker.window(read);
+            let [open, _] = worker.batch_writes(read);
             let positions = vec![first];
             let park = LaneWrite::Park {
                 lane,
                 revision,
                 positions,
             };
-            let trouble = LaneWrite::Trouble {
+            let fail = LaneWrite::Trouble {
                 lane,
                 revision,
                 position: first,
                 state: State::Hold,
                 failure: Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, "no"),
             };
-            let written = worker.write(&[open, park, trouble]).await;
-            assert_eq!(written.expect("an answer"), [WriteOutcome::Stale; 3]);
+            let written = worker.write(&[open, park, fail]).await;
+            assert_eq!(
+                written.expect("a database response"),
+                [WriteOutcome::Stale; 3]
+            );
         }
-        let besides = |read: &FetchedLane| FetchRequest {
+        let next_request = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
             under_way: vec![read.events[0].event.position],
             seen: Some(read.revision),
             records: 1_000,
             ..FetchRequest::default()
         };
-        let asks: Vec<_> = reads.iter().map(besides).collect();
-        assert_eq!(worker.store.read(&asks).await.expect("an answer"), []);
-        assert_eq!(worker.turn().await.concat().len(), 50);
+        let requests: Vec<_> = reads.iter().map(next_request).collect();
+        assert_eq!(
+            worker
+                .store
+                .read(&requests)
+                .await
+                .expect("a database response"),
+            []
+        );
+        assert_eq!(worker.deliver_once().await.concat().len(), 50);
     });
 }
 
@@ -367,7 +380,7 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
             1,
         ));
         let reads = worker.read(&worker.lanes().await).await.expect("a fetch");
-        let mut entries = worker.window(&reads[0]);
+        let mut entries = worker.batch_writes(&reads[0]);
         if let LaneWrite::Settle { failure, .. } = &mut entries[1] {
             *failure = Some(Failure::new(
                 Certainty::NotAccepted,

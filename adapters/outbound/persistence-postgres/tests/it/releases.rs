@@ -1,32 +1,35 @@
-//! The schema of one release under the program of another.
+//! One release's code on another release's schema.
 
 use crate::test_db::{ADD_COLUMNS, Login, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
 
-/// The statements were prepared on this one connection before the columns came.
+/// The connection prepared its statements before the columns were added.
 #[test]
-fn a_later_release_migrates_under_an_operator_at_work() {
+fn prepared_statements_survive_added_columns() {
     run(async |test_db| {
         let operator = PostgresStore::new(test_db.options(Login::Operator), 1);
         let everything = AuditFilter::default();
-        let look = async || {
-            operator.bulks(1).await.expect("an answer");
-            operator.replays(None, 1).await.expect("an answer");
+        let query_all = async || {
+            operator.bulks(1).await.expect("a database response");
+            operator
+                .replays(None, 1)
+                .await
+                .expect("a database response");
             let audit = operator.audit(&everything, None, 1).await;
-            audit.expect("an answer");
+            audit.expect("a database response");
         };
-        look().await;
+        query_all().await;
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(ADD_COLUMNS).await.expect("columns");
-        look().await;
+        query_all().await;
     });
 }
 
-/// Whoever goes back to an earlier release migrates with it too.
+/// After a downgrade, the earlier release's `migrate` runs on the newer schema.
 #[test]
-fn a_schema_is_enough_for_its_release_and_those_before() {
+fn accepts_a_newer_schema_and_rejects_an_older_one() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let (store, relay) = (test_db.store(Login::Owner), test_db.store(Login::Relay));
@@ -34,10 +37,10 @@ fn a_schema_is_enough_for_its_release_and_those_before() {
                      VALUES (1000, 'later', true, '', 0)";
         owner.execute(later).await.expect("a later migration");
         store.migrate().await.expect("nothing to do");
-        assert!(relay.is_migrated().await.expect("an answer"));
+        assert!(relay.is_migrated().await.expect("a database response"));
 
         let earlier = "DELETE FROM countersign.migration WHERE version > 1";
         owner.execute(earlier).await.expect("an earlier schema");
-        assert!(!relay.is_migrated().await.expect("an answer"));
+        assert!(!relay.is_migrated().await.expect("a database response"));
     });
 }

@@ -1,6 +1,6 @@
-//! Republishing: what is selected, the order per key, approval, and what the relay and retention do meanwhile.
+//! Republishing: event selection, order per key, approval, and concurrent delivery and retention.
 
-use crate::gate::act;
+use crate::gate::action_context;
 use crate::relay::Worker;
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::history::ports::republish::{
@@ -104,9 +104,9 @@ impl Outbox {
     }
 
     async fn preview(&self, selection: &RepublishSelection) -> Result<(), RepublishRefusal> {
-        let (id, context) = (id(), act());
+        let (id, context) = (id(), action_context());
         let preview = self.operator.preview(&id, &context, selection);
-        preview.await.expect("an answer").map(drop)
+        preview.await.expect("a database response").map(drop)
     }
 
     async fn step(&mut self, operator: &str, step: BulkStep) -> Result<(), Refusal> {
@@ -114,11 +114,11 @@ impl Outbox {
         let key = CommandId::parse(format!("step-{}", self.requests)).expect("valid");
         let context = ActionContext {
             operator: OperatorId::parse(operator).expect("valid"),
-            ..act()
+            ..action_context()
         };
         let action = OperatorAction::Bulk { bulk: id(), step };
         let done = self.operator.perform(&key, &context, &action).await;
-        done.expect("an answer").map(drop)
+        done.expect("a database response").map(drop)
     }
 
     async fn start(&mut self, selection: &RepublishSelection) {
@@ -145,9 +145,13 @@ impl Outbox {
     }
 
     async fn status(&self) -> (BulkStatus, RepublishStatus) {
-        let bulk = self.operator.bulk(&id()).await.expect("an answer");
+        let bulk = self
+            .operator
+            .bulk(&id())
+            .await
+            .expect("a database response");
         let statuses = self.operator.statuses(&["republish"]).await;
-        let republish = statuses.expect("an answer").remove("republish");
+        let republish = statuses.expect("a database response").remove("republish");
         bulk.zip(republish).expect("a republish")
     }
 
@@ -225,8 +229,12 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
         outbox.step("ada", BulkStep::Apply).await.expect("started");
         outbox.finish().await;
-        let [open, _] = outbox.worker.window(&fetched[0]);
-        let written = outbox.worker.write(&[open]).await.expect("an answer");
+        let [open, _] = outbox.worker.batch_writes(&fetched[0]);
+        let written = outbox
+            .worker
+            .write(&[open])
+            .await
+            .expect("a database response");
         assert_eq!(written, [WriteOutcome::Stale]);
 
         assert_eq!(outbox.drain().await, [2, 4, 6, 8, 9, 10]);
@@ -250,14 +258,18 @@ fn sends_an_event_that_was_in_flight_again_after_its_predecessors() {
         outbox.append("a").await;
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
-        let [open, settle] = outbox.worker.window(&fetched[0]);
+        let [open, settle] = outbox.worker.batch_writes(&fetched[0]);
         outbox.worker.write(&[open]).await.expect("opened");
 
         assert_eq!(outbox.batch().await, 3);
         assert_eq!(outbox.batch().await, 0, "it waits for the batch");
         outbox.worker.write(&[settle]).await.expect("settled");
         outbox.append("a").await;
-        assert_eq!(outbox.drain().await, [1, 2], "3 keeps the live event back");
+        assert_eq!(
+            outbox.drain().await,
+            [1, 2],
+            "event 3 blocks the live event"
+        );
         outbox.finish().await;
         assert_eq!(outbox.drain().await, [3, 4, 5]);
     });
@@ -320,8 +332,8 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         outbox.append("b").await;
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
-        outbox.worker.give_up(&fetched[0]).await;
-        // The horizon is seven days. The pause sends the events through the parking.
+        outbox.worker.exhaust_first(&fetched[0]).await;
+        // The horizon is seven days. The aggregate is paused, so its republished events are parked first.
         let age = "UPDATE outbox_event SET created_at = now() - interval '1 hour' * CASE position WHEN 2 THEN 167 ELSE 200 END; \
                    INSERT INTO outbox_parked SELECT partition_key_text, 0, true FROM outbox_event WHERE position = 1";
         outbox.sql(age).await;
@@ -352,7 +364,7 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         assert!(ages.len() == 2 && ages.iter().all(|age| *age < HORIZON / 100));
 
         // A republished event that fails can be requeued; one that is merely old cannot.
-        outbox.worker.give_up(&fetched[0]).await;
+        outbox.worker.exhaust_first(&fetched[0]).await;
         let (operators, ada) = (operators(&outbox), principal(Permission::ALL, Reach::All));
         for (event, offered) in [("e-1", true), ("e-3", false)] {
             let event = event.parse().expect("valid");
@@ -374,8 +386,8 @@ fn retention_keeps_events_until_the_republish_ends() {
         assert_eq!(outbox.number(remove).await, 1, "only the earlier event");
         outbox.step("ada", BulkStep::Apply).await.expect("started");
         outbox.step("ada", BulkStep::Pause).await.expect("paused");
-        let forgotten = "UPDATE outbox_bulk SET selected_at = now() - interval '1 year'";
-        outbox.sql(forgotten).await;
+        let backdate = "UPDATE outbox_bulk SET selected_at = now() - interval '1 year'";
+        outbox.sql(backdate).await;
         assert_eq!(outbox.number(remove).await, 0);
         outbox.step("ada", BulkStep::Resume).await.expect("resumed");
         outbox.finish().await;
@@ -418,8 +430,8 @@ fn selects_only_the_tenants_of_the_principal() {
         let operators = operators(&outbox);
         let preview = async |permissions| {
             let acme = TenantScope::from_stored("acme").expect("valid");
-            let who = principal(permissions, Reach::Only([acme].into()));
-            let context = act();
+            let operator = principal(permissions, Reach::Only([acme].into()));
+            let context = action_context();
             let why = Justification {
                 reason_code: context.reason_code,
                 reason: context.reason,
@@ -434,7 +446,7 @@ fn selects_only_the_tenants_of_the_principal() {
                 ..RepublishFilter::default()
             });
             operators
-                .preview_republish(&who, &id(), why, selection)
+                .preview_republish(&operator, &id(), why, selection)
                 .await
         };
         preview(&[Permission::Read]).await.expect_err("denied");

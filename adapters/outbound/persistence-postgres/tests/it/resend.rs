@@ -1,6 +1,6 @@
-//! `countersign.resend` on delivered events, and what retention does meanwhile.
+//! `countersign.resend` on delivered events, including races with retention.
 
-use crate::relay::{Worker, append, one};
+use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, destinations, run};
 use application_core::operator::ports::{OperatorStore as _, Retention};
 use domain_core::identity::TenantMode;
@@ -25,7 +25,7 @@ async fn remove_resolved(test_db: &TestDatabase) -> u64 {
 async fn deliver(test_db: &TestDatabase, events: u32) -> Worker {
     let mut worker = Worker::new(test_db.store(Login::Relay));
     append(test_db, events).await;
-    assert_eq!(worker.turn().await.concat().len(), events as usize);
+    assert_eq!(worker.deliver_once().await.concat().len(), events as usize);
     worker
 }
 
@@ -51,11 +51,11 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
                       SELECT countersign.rebind(destination, 100) FROM countersign.outbox_destination";
         owner.execute(rebind).await.expect("moved");
         let read = "SELECT sum(idx_tup_fetch + seq_tup_read)::bigint FROM pg_stat_xact_user_tables WHERE relname LIKE 'outbox_waiting%'";
-        let read: i64 = one(&mut owner, read).await;
+        let read: i64 = scalar(&mut owner, read).await;
         assert!((100..5_000).contains(&read), "{read} rows were read");
         let moved = "SELECT array_agg(l.binding_revision = d.binding_revision ORDER BY w.position) FROM countersign.outbox_waiting w
                        JOIN countersign.outbox_lane l USING (lane) JOIN countersign.outbox_destination d USING (destination)";
-        let moved: Vec<bool> = one(&mut owner, moved).await;
+        let moved: Vec<bool> = scalar(&mut owner, moved).await;
         assert_eq!(moved, [vec![false; 1_900], vec![true; 100]].concat());
     });
 }
@@ -94,7 +94,7 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
         assert_eq!(count("SELECT sum(countersign.rebind(destination, 100))::bigint FROM countersign.outbox_destination").await, 20);
         assert_eq!(count("SELECT count(*) FROM countersign.outbox_status WHERE state = 'READY' AND delivery_generation = 2").await, 20);
         assert_eq!(remove_resolved(test_db).await, 0);
-        assert_eq!(worker.turn().await.concat().len(), 20);
+        assert_eq!(worker.deliver_once().await.concat().len(), 20);
         assert_eq!(remove_resolved(test_db).await, 20);
     });
 }
@@ -109,11 +109,11 @@ fn retention_yields_to_a_concurrent_resend() {
             operator.execute("BEGIN").await.expect("begun");
             operator.execute(RESEND_ALL).await.expect("queued");
             let commit = async {
-                test_db.somebody_waits().await;
+                test_db.await_lock_wait().await;
                 operator.execute("COMMIT").await.expect("committed");
             };
             assert_eq!(tokio::join!(remove_resolved(test_db), commit).0, 0);
-            assert_eq!(worker.turn().await.concat().len(), 3);
+            assert_eq!(worker.deliver_once().await.concat().len(), 3);
         }
     });
 }

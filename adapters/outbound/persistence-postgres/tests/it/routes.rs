@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 const RELEASE: &str = "SELECT release_scheduled()";
-/// Every column of the event and its queue row. What depends on the position or the clock is checked, and then left out.
+/// Every column of the event and its queue row. Values that depend on the position or the clock are checked and omitted.
 const ROWS: &str = r#"
     SELECT jsonb_build_object(
         'event', to_jsonb(e) - '{position,created_at,aggregate_sequence,aggregate_event_index,envelope_bytes,envelope_sha256}'::text[],

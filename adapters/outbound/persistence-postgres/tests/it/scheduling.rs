@@ -67,7 +67,7 @@ async fn race(
     execute(&mut one, &format!("BEGIN; {first}")).await;
     let second = format!("BEGIN ISOLATION LEVEL {level}; {second}; COMMIT");
     let commit = async {
-        test_db.somebody_waits().await;
+        test_db.await_lock_wait().await;
         execute(&mut one, "COMMIT").await;
     };
     tokio::join!(attempt(&mut other, &second), commit).0

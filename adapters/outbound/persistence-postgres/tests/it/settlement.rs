@@ -1,6 +1,6 @@
 //! The cost of settling a batch.
 
-use crate::relay::{Worker, append, one};
+use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, run};
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
@@ -14,14 +14,14 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
         let mut owner = test_db.session(Login::Owner).await;
         let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
         append(test_db, 10).await;
-        worker.turn().await;
+        worker.deliver_once().await;
         owner
             .execute("VACUUM ANALYZE countersign.outbox_waiting")
             .await
             .expect("vacuumed");
         append(test_db, 10).await;
         let lane = worker.read(&worker.lanes().await).await.expect("fetched")[0].lane;
-        worker.turn().await;
+        worker.deliver_once().await;
 
         append(test_db, 3_000).await;
         let request = FetchRequest {
@@ -30,15 +30,17 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
             ..FetchRequest::default()
         };
         let fetched = worker.store.read(&[request]).await.expect("fetched");
-        let batch = worker.window(&fetched[0]);
+        let batch = worker.batch_writes(&fetched[0]);
         worker.write(&batch).await.expect("settled");
 
         // A session reports its statistics when it ends, at the latest.
         worker.store.close().await;
         let read = "SELECT CASE WHEN sum(n_tup_del) = 30 THEN sum(idx_tup_fetch + seq_tup_read)::bigint END
                       FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
-        let read: i64 =
-            eventually("30 rows are dequeued", async || one(&mut owner, read).await).await;
+        let read: i64 = eventually("30 rows are dequeued", async || {
+            scalar(&mut owner, read).await
+        })
+        .await;
         // The fetch reads up to 1,000 of the 3,000 rows, to see whether the queue is short.
         assert!((30..1_500).contains(&read), "{read} rows were read");
     });

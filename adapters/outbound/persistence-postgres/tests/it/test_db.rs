@@ -11,9 +11,7 @@ use sqlx::postgres::{PgConnectOptions, PgConnection};
 use std::time::Duration;
 use testkit::wait::within;
 
-const VARIABLE: &str = "COUNTERSIGN_TEST_POSTGRES_URL";
-
-/// What the next release may do to each table. All that is tested here is tested beside it.
+/// Adds a column to every table, as a later release might. The template includes it, so the tests cover that case.
 pub(crate) const ADD_COLUMNS: &str = "
     DO $$ DECLARE one regclass; BEGIN
         FOR one IN SELECT oid FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind IN ('r', 'p')
@@ -49,7 +47,7 @@ pub(crate) struct TestDatabase {
     name: String,
 }
 
-/// A runtime for one test.
+/// Runs a test with its own runtime and database.
 pub(crate) fn run(test: impl AsyncFnOnce(&TestDatabase)) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -62,12 +60,10 @@ pub(crate) fn run(test: impl AsyncFnOnce(&TestDatabase)) {
     });
 }
 
-/// The server, with the rights to create databases and roles.
+/// The shared server's superuser options.
 fn server() -> PgConnectOptions {
-    let url = testkit::environment(VARIABLE);
-    let options: PgConnectOptions = url
-        .parse()
-        .unwrap_or_else(|_| panic!("{VARIABLE} is not a PostgreSQL URL"));
+    let url = testkit::postgres::server();
+    let options: PgConnectOptions = url.parse().expect("a PostgreSQL URL");
     options
         .options([("synchronous_commit", "off")])
         .disable_statement_logging()
@@ -100,13 +96,13 @@ impl TestDatabase {
         }
     }
 
-    /// A session past the store.
+    /// A direct connection that bypasses the store.
     pub(crate) async fn session(&self, login: Login) -> PgConnection {
         self.options(login).connect().await.expect("a session")
     }
 
-    /// Waits until somebody in this database waits for another.
-    pub(crate) async fn somebody_waits(&self) {
+    /// Waits until a session in this database is blocked on a lock.
+    pub(crate) async fn await_lock_wait(&self) {
         let mut session = self.session(Login::Owner).await;
         let waits = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                      WHERE datname = current_database() AND wait_event_type = 'Lock')";
@@ -116,22 +112,22 @@ impl TestDatabase {
             "a session waits for a lock",
             async || {
                 let found = sqlx::query_scalar::<_, bool>(waits).fetch_one(&mut session);
-                found.await.expect("an answer").then_some(())
+                found.await.expect("a database response").then_some(())
             },
         )
         .await;
     }
 
-    /// The store, with somebody's rights.
+    /// A store that connects as this user.
     pub(crate) fn store(&self, login: Login) -> PostgresStore {
-        // Fifty at once share the connections, however slow the machine.
+        // A long deadline, because some tests share the eight connections among fifty concurrent calls.
         PostgresStore::with_deadline(self.options(login), 8, Duration::from_mins(1))
     }
 }
 
 /// Migrates the template of these tests, and creates a user for each role.
 async fn fill_template(url: &str) {
-    fill(&PostgresStore::new(url.parse().expect("a URL"), 1)).await;
+    migrate_and_publish(&PostgresStore::new(url.parse().expect("a URL"), 1)).await;
     testkit::postgres::execute(url, ADD_COLUMNS).await;
     for (_, role) in Login::UNPRIVILEGED {
         let create = format!(
@@ -153,7 +149,7 @@ pub(crate) fn destinations(tenants: TenantMode) -> [Destination; 2] {
     })
 }
 
-pub(crate) async fn fill(store: &PostgresStore) {
+pub(crate) async fn migrate_and_publish(store: &PostgresStore) {
     store.migrate().await.expect("migrated");
     store
         .migrate()

@@ -3,7 +3,7 @@
 use super::server::Server;
 use super::{apply, eventually, inbox, message};
 use crate::relay::Worker;
-use crate::test_db::fill;
+use crate::test_db::migrate_and_publish;
 use application_core::inbox::ports::ApplyError;
 use domain_core::inbox::Answer;
 use outbound_persistence_postgres::{PostgresInbox, PostgresStore};
@@ -42,7 +42,7 @@ impl Clients {
             tokio::join!(applied, reached, eventually(async || fresh.migrate().await));
         assert_eq!(answer, Answer::Applied);
         assert_eq!(primary.run(&consumed(id)).await, 1);
-        assert_eq!(self.worker.turn().await.concat().len(), 1);
+        assert_eq!(self.worker.deliver_once().await.concat().len(), 1);
     }
 }
 
@@ -52,7 +52,7 @@ fn consumed(id: &str) -> String {
 
 async fn cluster(name: &str) -> (Server, Server) {
     let mut primary = Server::start(&format!("{name}-a")).await;
-    fill(&PostgresStore::new(primary.options(), 1)).await;
+    migrate_and_publish(&PostgresStore::new(primary.options(), 1)).await;
     let standby = primary.standby(&format!("{name}-b")).await;
     (primary, standby)
 }
@@ -102,7 +102,9 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
     promote(&b).await;
     clients.assert_use(&b, "promoted").await;
     assert_eq!(
-        apply(&clients.inbox, "before").await.expect("an answer"),
+        apply(&clients.inbox, "before")
+            .await
+            .expect("a database response"),
         Answer::Duplicate
     );
 

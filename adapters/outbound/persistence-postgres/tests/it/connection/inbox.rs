@@ -1,4 +1,4 @@
-//! The inbox tells a lost connection from a failing handler.
+//! The inbox distinguishes a lost connection from a failing handler.
 
 use super::apply;
 use crate::test_db::{Login, run};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-/// A server that ends with this value, or with the test's process.
+/// A server that stops when it is dropped or the test process ends.
 pub(crate) struct Server {
     pub(crate) folder: PathBuf,
     pub(crate) port: u16,
@@ -91,7 +91,7 @@ impl Server {
         }
     }
 
-    /// Kills it as a lost machine would, and starts it again on what is on its disk.
+    /// Kills the server without a clean shutdown, and restarts it on the same data directory.
     pub(crate) async fn crash(&mut self) {
         self.process.kill().await;
         self.start_again().await;

@@ -2,7 +2,7 @@
 
 use super::server::{Server, psql};
 use super::{apply, inbox, message, succeed};
-use crate::test_db::fill;
+use crate::test_db::migrate_and_publish;
 use application_core::inbox::ports::Handler;
 use conformance::suite::inbox::consumer;
 use openssl::x509::X509;
@@ -154,7 +154,7 @@ async fn assert_outcome(server: &Server, case @ (host, query, expected): Case) -
 fn trusts_the_same_certificates_as_psql() {
     with_certificates("trusts_the_same_certificates_as_psql", async {
         let mut server = Server::start("trust").await;
-        fill(&PostgresStore::new(server.options(), 1)).await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
         assert_outcome(
             &server,
@@ -232,7 +232,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
         "verifies_each_connection_and_rereads_the_root_file",
         async {
             let mut server = Server::start("rotation").await;
-            fill(&PostgresStore::new(server.options(), 1)).await;
+            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
             present(&mut server, "chained").await;
             fs::copy("private-ca.crt", "root.crt").expect("copied");
             let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=root.crt");
@@ -272,7 +272,7 @@ fn verifies_each_connection_and_rereads_the_root_file() {
 fn ignores_other_libraries_openssl_errors() {
     with_certificates("ignores_other_libraries_openssl_errors", async {
         let mut server = Server::start("stale").await;
-        fill(&PostgresStore::new(server.options(), 1)).await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         present(&mut server, "chained").await;
         let url = server.url(
             &server.address(),

@@ -23,7 +23,7 @@ async fn production_accepts_unix_sockets_and_loopback() {
     ] {
         let store = PostgresStore::at(&url, true, 1).expect("accepted");
         store.migrate().await.expect("migrated");
-        store.store_id().await.expect("an answer");
+        store.store_id().await.expect("a database response");
         apply(&inbox(&store), "e-1").await.expect("applied");
     }
     let implicit = PostgresStore::try_out(&server.url(&server.address(), ""), true).await;
@@ -49,7 +49,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
     ] {
         store.renew(&url(query), false).expect("a URL");
         assert_eq!(store.url_warnings(), [""; 0]);
-        store.store_id().await.expect("an answer");
+        store.store_id().await.expect("a database response");
         apply(&inbox, "e-1").await.expect("applied");
         let sessions = format!("SELECT FROM pg_stat_activity WHERE application_name = '{name}'");
         assert!(server.run(&sessions).await >= 2, "{name}");

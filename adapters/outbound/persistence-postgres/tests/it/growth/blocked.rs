@@ -1,4 +1,4 @@
-//! Records that wait behind a held one cost nothing while they wait.
+//! Records blocked behind a held record add no cost to other inbox operations.
 
 use super::{NO_AUTOVACUUM, PLANS, assert_true, execute};
 use crate::test_db::{Login, TestDatabase, run};

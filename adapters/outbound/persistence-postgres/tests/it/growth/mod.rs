@@ -1,4 +1,4 @@
-//! A step costs what it does, not what is stored.
+//! The cost of each step stays bounded as the number of stored events grows.
 
 mod blocked;
 
@@ -42,7 +42,7 @@ async fn assert_true(session: &mut PgConnection, sql: &str) {
     assert!(row.get::<bool, _>(0), "{sql}");
 }
 
-/// What the planner knows about the seeded rows.
+/// The state of the planner's statistics for the seeded rows.
 #[derive(Clone, Copy, PartialEq)]
 enum Statistics {
     Current,

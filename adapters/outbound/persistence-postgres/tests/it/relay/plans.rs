@@ -1,18 +1,18 @@
 //! Query plans that must not depend on the size of the outbox.
 
-use super::{WAIT, Worker, append, one};
+use super::{WAIT, Worker, append, scalar};
 use crate::test_db::{Login, run};
 use application_core::relay::ports::{FetchRequest, RelayStore as _};
 use outbound_persistence_postgres::PostgresStore;
 use sqlx::Executor as _;
 
-/// Whatever the planner believes of the tables, rows are found by their keys.
+/// Rows are found through indexes, whatever the table statistics.
 #[test]
 fn plans_do_not_depend_on_statistics() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let mut worker = Worker::new(test_db.store(Login::Relay));
-        // The first look at what waits passes no more than one row.
+        // Counts sequential scans. The probe for pending events is allowed one row per scan.
         let scans = "SELECT coalesce(sum(CASE WHEN relname ~ 'waiting' THEN greatest(seq_tup_read - seq_scan, 0)
                                               ELSE seq_scan END), 0)::bigint FROM pg_stat_user_tables
                       WHERE relname ~ '^outbox_(event|waiting|window|parked|delivery)'";
@@ -29,30 +29,35 @@ fn plans_do_not_depend_on_statistics() {
                 .expect("reset");
             let mut delivered = 0;
             while delivered < 5_000 {
-                delivered += worker.turn().await.iter().map(Vec::len).sum::<usize>();
+                delivered += worker
+                    .deliver_once()
+                    .await
+                    .iter()
+                    .map(Vec::len)
+                    .sum::<usize>();
             }
-            // A session that ends has said what it did.
+            // Closing the sessions flushes their statistics.
             worker.store.close().await;
             worker.store = test_db.store(Login::Relay);
-            let until = tokio::time::Instant::now() + WAIT;
-            while one::<i64>(
+            let deadline = tokio::time::Instant::now() + WAIT;
+            while scalar::<i64>(
                 &mut owner,
                 "SELECT idx_scan FROM pg_stat_user_tables WHERE relname = 'outbox_event'",
             )
             .await
                 == 0
             {
-                assert!(tokio::time::Instant::now() < until, "no statistics came");
+                assert!(tokio::time::Instant::now() < deadline, "no statistics came");
                 tokio::task::yield_now().await;
             }
-            assert_eq!(one::<i64>(&mut owner, scans).await, 0, "{statistics}");
+            assert_eq!(scalar::<i64>(&mut owner, scans).await, 0, "{statistics}");
         }
     });
 }
 
-/// A relay keeps its plans. Those of a new outbox used to read all windows for each one that was settled.
+/// A relay caches its plans. A plan made for a new outbox must not scan all batches to settle one.
 #[test]
-fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
+fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
@@ -65,7 +70,10 @@ fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
         for size in [small, large] {
             append(test_db, 10).await;
             owner.execute(size).await.expect("prepared");
-            let reads = worker.read(&worker.lanes().await).await.expect("an answer");
+            let reads = worker
+                .read(&worker.lanes().await)
+                .await
+                .expect("a database response");
             let again = FetchRequest {
                 lane: reads[0].lane,
                 under_way: vec![reads[0].revision.last.0],
@@ -73,17 +81,21 @@ fn plans_of_a_small_outbox_read_no_more_of_a_large_one() {
                 records: 1_000,
                 ..FetchRequest::default()
             };
-            worker.store.read(&[again]).await.expect("an answer");
-            assert_eq!(worker.turn().await.concat().len(), 10);
+            worker
+                .store
+                .read(&[again])
+                .await
+                .expect("a database response");
+            assert_eq!(worker.deliver_once().await.concat().len(), 10);
         }
-        // A session tells what it did when it ends, at the latest.
+        // Closing the session flushes its statistics.
         worker.store.close().await;
-        let told = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
-        let told = async { while !one::<bool>(&mut owner, told).await {} };
-        tokio::time::timeout(WAIT, told).await.expect("counted");
+        let flushed = "SELECT sum(n_tup_del) = 20 FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
+        let flushed = async { while !scalar::<bool>(&mut owner, flushed).await {} };
+        tokio::time::timeout(WAIT, flushed).await.expect("counted");
         let read = "SELECT sum(pg_stat_get_tuples_returned(oid))::bigint FROM pg_class
                      WHERE relname ~ '^outbox_(event|window)'";
-        let read: i64 = one(&mut owner, read).await;
+        let read: i64 = scalar(&mut owner, read).await;
         assert!((20..1_000).contains(&read), "{read} rows were read");
     });
 }

@@ -1,18 +1,18 @@
 //! Truncation of the queue table beside open transactions.
 
-use super::{Worker, append, one};
+use super::{Worker, append, scalar};
 use crate::test_db::{Login, run};
 use sqlx::Executor as _;
 
-/// Emptied parts are truncated, but neither under a dump nor under an open writer, and nothing is lost.
+/// An empty queue partition is truncated, unless a dump or an open writer holds a lock on it.
 #[test]
 fn truncation_does_not_block_open_transactions() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let mut worker = Worker::new(test_db.store(Login::Relay));
         append(test_db, 100).await;
-        worker.turn().await;
-        // The next events go to another part.
+        worker.deliver_once().await;
+        // The next events go to another partition.
         owner
             .execute("SELECT setval('countersign.outbox_position', (1 << 16) + 1)")
             .await
@@ -23,9 +23,13 @@ fn truncation_does_not_block_open_transactions() {
             "BEGIN; INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 101)",
         ] {
             let mut session = test_db.session(Login::Owner).await;
-            session.execute(other).await.expect("at work");
-            worker.store.tidy().await.expect("nobody waits");
-            assert!(one::<i64>(&mut owner, size).await > 0, "{other}");
+            session.execute(other).await.expect("locked");
+            worker
+                .store
+                .tidy()
+                .await
+                .expect("maintenance does not block");
+            assert!(scalar::<i64>(&mut owner, size).await > 0, "{other}");
             session.execute("ROLLBACK").await.expect("gone");
             let again =
                 "UPDATE countersign.outbox_part SET after = '-infinity' WHERE after > now()";
@@ -35,27 +39,30 @@ fn truncation_does_not_block_open_transactions() {
         owner
             .execute("INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 102)")
             .await
-            .expect("one waits");
-        worker.store.tidy().await.expect("tidied");
-        assert!(one::<i64>(&mut owner, size).await > 0, "one still waits");
+            .expect("queued");
+        worker.store.tidy().await.expect("maintenance");
+        assert!(
+            scalar::<i64>(&mut owner, size).await > 0,
+            "a pending event prevents truncation"
+        );
         owner
             .execute("DELETE FROM countersign.outbox_waiting")
             .await
             .expect("gone");
         append(test_db, 10).await;
-        worker.store.tidy().await.expect("tidied");
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
+        worker.store.tidy().await.expect("maintenance");
+        assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
         assert_eq!(
-            worker.turn().await.concat().len(),
+            worker.deliver_once().await.concat().len(),
             10,
-            "the part in use is left alone"
+            "the current partition is not truncated"
         );
     });
 }
 
-/// Rows that a snapshot keeps from vacuum are in nobody's way once nothing waits, also where writers go on.
+/// Truncation removes dead rows that an old snapshot protects from vacuum, even in the current partition.
 #[test]
-fn an_idle_relay_passes_no_dead_rows() {
+fn truncates_dead_rows_despite_an_old_snapshot() {
     run(async |test_db| {
         let mut snapshot = test_db.session(Login::Owner).await;
         snapshot
@@ -66,23 +73,28 @@ fn an_idle_relay_passes_no_dead_rows() {
         append(test_db, 6_000).await;
         let mut delivered = 0;
         while delivered < 6_000 {
-            delivered += worker.turn().await.iter().map(Vec::len).sum::<usize>();
+            delivered += worker
+                .deliver_once()
+                .await
+                .iter()
+                .map(Vec::len)
+                .sum::<usize>();
         }
-        // The part in use is left, then truncated.
+        // The first run moves appends to the next partition, and the second truncates this one.
         for _ in 0..2 {
-            worker.store.tidy().await.expect("tidied");
+            worker.store.tidy().await.expect("maintenance");
         }
         let mut owner = test_db.session(Login::Owner).await;
         let size = "SELECT sum(pg_relation_size(relid))::bigint FROM pg_partition_tree('countersign.outbox_waiting')";
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
+        assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
         append(test_db, 10).await;
-        assert_eq!(worker.turn().await.concat().len(), 10);
+        assert_eq!(worker.deliver_once().await.concat().len(), 10);
     });
 }
 
-/// A writer that stays open keeps its part from being truncated. The one before it used to fill with dead rows for that.
+/// An open writer prevents its partition's truncation. Rotation skips it, or the previous one would fill with dead rows.
 #[test]
-fn a_part_that_an_open_writer_keeps_is_passed_over() {
+fn rotation_skips_the_partition_of_an_open_writer() {
     run(async |test_db| {
         let mut writer = test_db.session(Login::Business).await;
         let open = "BEGIN; SELECT countersign.append('shop.order.placed', 'slow', '{}')";
@@ -94,22 +106,22 @@ fn a_part_that_an_open_writer_keeps_is_passed_over() {
                     DELETE FROM countersign.outbox_waiting";
         owner.execute(dead).await.expect("sent");
         let mut worker = Worker::new(test_db.store(Login::Relay));
-        // The last part is left, then truncated.
+        // The first run moves appends off the last partition, and the second truncates it.
         for _ in 0..2 {
-            worker.store.tidy().await.expect("tidied");
+            worker.store.tidy().await.expect("maintenance");
         }
         let size = "SELECT pg_relation_size('countersign.outbox_waiting_7')";
-        assert_eq!(one::<i64>(&mut owner, size).await, 0);
+        assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
         append(test_db, 1).await;
-        assert_eq!(worker.turn().await.concat(), [(9 << 16) + 1]);
+        assert_eq!(worker.deliver_once().await.concat(), [(9 << 16) + 1]);
         writer.execute("COMMIT").await.expect("committed");
-        assert_eq!(worker.turn().await.concat(), [1]);
+        assert_eq!(worker.deliver_once().await.concat(), [1]);
     });
 }
 
-/// In a busy outbox something always waits. The part of a writer that stays open is left all the same.
+/// Appends move off an open writer's partition even if events are pending, as they always are in a busy outbox.
 #[test]
-fn the_part_of_an_open_writer_does_not_fill_up() {
+fn rotation_leaves_the_partition_of_an_open_writer() {
     run(async |test_db| {
         append(test_db, 6_000).await;
         let mut slow = test_db.session(Login::Business).await;
@@ -120,12 +132,20 @@ fn the_part_of_an_open_writer_does_not_fill_up() {
         let others = "DO $$ BEGIN FOR n IN 1..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
         owner.execute(others).await.expect("committed");
         let mut parts = async || {
-            test_db.store(Login::Relay).tidy().await.expect("tidied");
+            test_db
+                .store(Login::Relay)
+                .tidy()
+                .await
+                .expect("maintenance");
             append(test_db, 1).await;
             let parts = "SELECT ARRAY(SELECT count(*) FROM countersign.outbox_waiting GROUP BY part ORDER BY part)";
-            one::<Vec<i64>>(&mut owner, parts).await
+            scalar::<Vec<i64>>(&mut owner, parts).await
         };
-        assert_eq!(parts().await, [6_001], "it keeps no part before it appends");
+        assert_eq!(
+            parts().await,
+            [6_001],
+            "a transaction that has not appended causes no rotation"
+        );
         let event = "SELECT countersign.append('shop.order.placed', 'slow', '{}')";
         slow.execute(event).await.expect("appended");
         assert_eq!(parts().await, [6_001, 1]);

@@ -1,9 +1,9 @@
-//! Acts on many events, and looking at them however many are in trouble.
+//! Bulk operator actions, and queries over large numbers of failed events.
 
-use crate::gate::{act, perform};
+use crate::concurrency::add_partitions;
+use crate::gate::{action_context, perform};
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};
-use crate::together::add_partitions;
 use application_core::operator::ports::{
     Filter, OperatorAction, OperatorStore as _, OperatorView as _, Retention, Selection,
 };
@@ -13,9 +13,8 @@ use domain_core::trouble::Disposition;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection};
 use std::time::Duration;
 
-/// What waits for partitions that are given up goes where its key belongs now, all of it and in order.
 #[test]
-fn what_waits_for_an_earlier_binding_can_go_to_the_one_in_force() {
+fn rebind_moves_pending_events_to_the_current_partitions_in_order() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let mut worker = Worker::new(test_db.store(Login::Relay));
@@ -28,35 +27,35 @@ fn what_waits_for_an_earlier_binding_can_go_to_the_one_in_force() {
         assert!(perform(&operator, rebind).await.is_err(), "nothing is left");
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
-        let windows = worker.turn().await;
-        assert!(windows.iter().all(|window| window.is_sorted()));
-        assert_eq!(windows.concat().len(), 500);
+        let batches = worker.deliver_once().await;
+        assert!(batches.iter().all(|batch| batch.is_sorted()));
+        assert_eq!(batches.concat().len(), 500);
     });
 }
 
-/// Whoever has more kinds of trouble than can be looked at hears that there are more.
+/// With more groups than the query examines, the result sets `more`.
 #[test]
-fn causes_that_were_not_looked_at_are_not_passed_over_in_silence() {
+fn reports_when_the_list_of_causes_is_incomplete() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         for (first, last, more) in [(1, 9_999, false), (10_000, 10_001, true)] {
-            let trouble = format!(
+            let seed = format!(
                 "INSERT INTO countersign.outbox_delivery (position, state, failure_class, contract_id, destination,
                                                           tenant_scope, aggregate_id)
                  SELECT n, 'EXHAUSTED', 'TOO_OLD', 'shop.order.placed', 'shop-events', 'tenant-' || n, 'a'
                    FROM generate_series({first}, {last}) n"
             );
-            let done = owner.execute(AssertSqlSafe(trouble)).await;
+            let done = owner.execute(AssertSqlSafe(seed)).await;
             done.expect("as many tenants as events");
             let groups = test_db.store(Login::Operator).groups(None, None).await;
-            let groups = groups.expect("an answer");
+            let groups = groups.expect("a database response");
             assert_eq!((groups.groups[0].count, groups.more), (1_000, more));
         }
     });
 }
 
-/// Two events of each of many aggregates, the first in trouble and the second behind it.
-const TROUBLE: &str = "
+/// Creates 1,000 aggregates, each with a failed event and a second event parked behind it.
+const FAILED_AGGREGATES: &str = "
     DO $$ BEGIN FOR n IN 1..2000 LOOP
         PERFORM countersign.append('shop.order.placed', 'a-' || n % 1000, '{}');
     END LOOP; END $$;
@@ -68,16 +67,16 @@ const TROUBLE: &str = "
            'a-' || position % 1000
       FROM countersign.outbox_event ORDER BY position LIMIT 1000";
 
-/// Many scopes are released by one act, which several processes work on, and which ends with each in order.
+/// Two stores advance the same bulk action concurrently.
 #[test]
-fn one_act_releases_many_scopes_in_order() {
+fn a_bulk_requeue_releases_every_aggregate_in_order() {
     run(async |test_db| {
         test_db
             .session(Login::Owner)
             .await
-            .execute(TROUBLE)
+            .execute(FAILED_AGGREGATES)
             .await
-            .expect("trouble");
+            .expect("seeded");
         let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("selection").expect("valid");
         let select = OperatorAction::Select(Selection {
@@ -86,11 +85,13 @@ fn one_act_releases_many_scopes_in_order() {
             canary: 0,
             rate: 0,
         });
-        let act = act();
-        let [selected, again] = [(); 2].map(|()| operator.perform(&id, &act, &select));
+        let context = action_context();
+        let [selected, again] = [(); 2].map(|()| operator.perform(&id, &context, &select));
         let (selected, again) = tokio::join!(selected, again);
-        let selected = selected.expect("an answer").expect("many fit");
-        let again = again.expect("an answer").expect("many fit");
+        let selected = selected
+            .expect("a database response")
+            .expect("events match");
+        let again = again.expect("a database response").expect("events match");
         assert_eq!(
             (&selected.outcome, selected.again),
             (&again.outcome, !again.again)
@@ -109,12 +110,12 @@ fn one_act_releases_many_scopes_in_order() {
             while store
                 .bulk(&id)
                 .await
-                .expect("an answer")
+                .expect("a database response")
                 .expect("selected")
                 .state
                 != BulkState::Done
             {
-                store.advance(25).await.expect("an answer");
+                store.advance(25).await.expect("a database response");
             }
         });
         let [first, second] = others;
@@ -122,15 +123,18 @@ fn one_act_releases_many_scopes_in_order() {
         let done = operator
             .bulk(&id)
             .await
-            .expect("an answer")
+            .expect("a database response")
             .expect("selected");
         assert_eq!((done.applied, done.conflicted, done.failed), (1000, 0, 0));
-        // What was selected is forgotten with the retention, and how it ended is not.
+        // Retention deletes the bulk action's items and keeps its result.
         let all = Retention {
             older_than: Duration::ZERO,
             limit: 5_000,
         };
-        operator.remove_old(&all).await.expect("an answer");
+        operator
+            .remove_old(&all)
+            .await
+            .expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let left = "SELECT count(*) FROM countersign.outbox_bulk_item";
         let left: i64 = sqlx::query_scalar(left)
@@ -138,15 +142,18 @@ fn one_act_releases_many_scopes_in_order() {
             .await
             .expect("read");
         assert_eq!(left, 0);
-        assert_eq!(operator.bulk(&id).await.expect("an answer"), Some(done));
+        assert_eq!(
+            operator.bulk(&id).await.expect("a database response"),
+            Some(done)
+        );
         let mut worker = Worker::new(test_db.store(Login::Relay));
-        let windows = worker.turn().await;
-        assert!(windows.iter().all(|window| window.is_sorted()));
-        assert_eq!(windows.concat().len(), 2000);
+        let batches = worker.deliver_once().await;
+        assert!(batches.iter().all(|batch| batch.is_sorted()));
+        assert_eq!(batches.concat().len(), 2000);
     });
 }
 
-/// Blocks that a statement touches, with the planner bound as the store binds it.
+/// The blocks that a statement touches, under the store's planner settings.
 pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
     let plans = "SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off; \
                  SET enable_bitmapscan = off; SET enable_material = off; SET jit = off; \
@@ -157,9 +164,9 @@ pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
         .unsigned_abs()
 }
 
-/// Ten times as many events in trouble cost nothing more to look at.
+/// Ten times as many failed events must take less than twice the blocks.
 #[test]
-fn looking_at_trouble_is_bounded() {
+fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         let events = include_str!("../../src/operator/sql/events.sql");
@@ -184,10 +191,7 @@ fn looking_at_trouble_is_bounded() {
                  SELECT n, 'EXHAUSTED', 'RECORD_REFUSED', 'c-' || n % 3, 'shop-events', 'system', n
                    FROM generate_series({from}, {to}) AS n"
             );
-            owner
-                .execute(AssertSqlSafe(more))
-                .await
-                .expect("more trouble");
+            owner.execute(AssertSqlSafe(more)).await.expect("seeded");
             owner
                 .execute("VACUUM ANALYZE countersign.outbox_delivery")
                 .await

@@ -1,4 +1,5 @@
-//! A reading that finds more than it brings (L3): its rest is that of one snapshot, and holds as long as its revision.
+//! Prefetching (L3): a fetch also lists the positions after its batch. That list comes from one snapshot, and is valid
+//! until the lane's revision changes.
 
 use crate::relay::Worker;
 use crate::test_db::{Login, TestDatabase, run};
@@ -9,22 +10,27 @@ const ONE: &str = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
 const THREE: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}') FROM generate_series(1, 3)";
 
-/// The first two events of the lane that has any, and the others as the rest.
-async fn first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
+/// Fetches two events from the only non-empty lane, and prefetches the remaining positions.
+async fn fetch_first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
     let worker = Worker::new(test_db.store(Login::Relay));
-    let ask = |lane| FetchRequest {
+    let request = |lane| FetchRequest {
         lane,
         records: 2,
         ahead: 100,
         ..FetchRequest::default()
     };
-    let asks: Vec<_> = worker.lanes().await.into_iter().map(ask).collect();
-    let read = worker.store.read(&asks).await.expect("an answer").remove(0);
+    let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
+    let read = worker
+        .store
+        .read(&requests)
+        .await
+        .expect("a database response")
+        .remove(0);
     (worker, read)
 }
 
-async fn next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
-    let ask = FetchRequest {
+async fn fetch_next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
+    let request = FetchRequest {
         lane: before.lane,
         under_way: positions(before),
         seen: Some(before.revision),
@@ -34,9 +40,9 @@ async fn next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
     };
     worker
         .store
-        .read(&[ask])
+        .read(&[request])
         .await
-        .expect("an answer")
+        .expect("a database response")
         .remove(0)
 }
 
@@ -55,20 +61,20 @@ fn prefetched_events_exclude_late_commits() {
             late.execute(ONE).await.expect("appended");
             others.execute(THREE).await.expect("appended");
         }
-        let (mut worker, first) = first(test_db).await;
+        let (mut worker, first) = fetch_first(test_db).await;
         late.execute("COMMIT").await.expect("committed");
-        let second = next(&worker, &first).await;
-        let third = next(&worker, &second).await;
+        let second = fetch_next(&worker, &first).await;
+        let third = fetch_next(&worker, &second).await;
         assert_eq!(third.rest, []);
         for (read, expected) in [(first, [2, 3]), (second, [4, 6]), (third, [7, 8])] {
             assert_eq!(positions(&read), expected);
-            let window = worker.window(&read);
+            let writes = worker.batch_writes(&read);
             assert_eq!(
-                worker.write(&window).await.expect("an answer"),
+                worker.write(&writes).await.expect("a database response"),
                 [WriteOutcome::Done; 2]
             );
         }
-        assert_eq!(worker.turn().await, [[1, 5]]);
+        assert_eq!(worker.deliver_once().await, [[1, 5]]);
     });
 }
 
@@ -82,34 +88,38 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
             .execute(THREE)
             .await
             .expect("appended");
-        let (worker, read) = first(test_db).await;
-        let asks = [read.lane, read.lane + 1].map(|lane| FetchRequest {
+        let (worker, read) = fetch_first(test_db).await;
+        let requests = [read.lane, read.lane + 1].map(|lane| FetchRequest {
             lane,
             records: 2,
             rest: Some((read.revision, read.rest.clone())),
             ..FetchRequest::default()
         });
-        let reads = worker.store.read(&asks).await.expect("an answer");
+        let reads = worker
+            .store
+            .read(&requests)
+            .await
+            .expect("a database response");
         assert_eq!(reads.iter().map(positions).collect::<Vec<_>>(), [[3], [3]]);
     });
 }
 
-/// That is where the dead rows are.
+/// The queue table holds the dead rows, so scanning it is the expensive part.
 #[test]
 fn prefetched_events_load_without_scanning_the_queue() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(THREE).await.expect("appended");
-        let (worker, read) = first(test_db).await;
+        let (worker, read) = fetch_first(test_db).await;
         owner
             .execute("BEGIN; LOCK countersign.outbox_waiting")
             .await
             .expect("locked");
-        assert_eq!(positions(&next(&worker, &read).await), [3]);
+        assert_eq!(positions(&fetch_next(&worker, &read).await), [3]);
     });
 }
 
-/// Also a restore that keeps all that was brought, and forgets only what was found behind it (L6, L8).
+/// This includes a restore that keeps the fetched events and loses only a prefetched one (L6, L8).
 #[test]
 fn prefetched_events_are_stale_after_an_action_or_restore() {
     for change in [
@@ -122,12 +132,12 @@ fn prefetched_events_are_stale_after_an_action_or_restore() {
         run(async |test_db| {
             let mut owner = test_db.session(Login::Owner).await;
             owner.execute(THREE).await.expect("appended");
-            let (mut worker, read) = first(test_db).await;
+            let (mut worker, read) = fetch_first(test_db).await;
             owner.execute(change).await.expect("changed");
-            let read = next(&worker, &read).await;
-            let [open, _] = worker.window(&read);
+            let read = fetch_next(&worker, &read).await;
+            let [open, _] = worker.batch_writes(&read);
             assert_eq!(
-                worker.write(&[open]).await.expect("an answer"),
+                worker.write(&[open]).await.expect("a database response"),
                 [WriteOutcome::Stale]
             );
         });

@@ -1,4 +1,4 @@
-//! Each role may do its own work and nothing else.
+//! Least privilege for each database role, and tamper detection in the audit log.
 
 use crate::test_db::{Login, run};
 use application_core::operator::ports::{AuditFilter, Fence, OperatorAction, OperatorView as _};
@@ -7,7 +7,7 @@ use domain_core::audit::{AuditCheck, AuditError};
 use domain_core::identity::EventId;
 use sqlx::{AssertSqlSafe, Executor as _};
 
-/// What a login must not be able to do: SQLSTATE 42501 is a missing right.
+/// Statements that must fail with SQLSTATE 42501 (`insufficient_privilege`).
 const FORBIDDEN: [(Login, &str); 26] = [
     (Login::Business, "SELECT FROM countersign.outbox_event"),
     (Login::Business, "SELECT FROM countersign.outbox_status"),
@@ -77,12 +77,12 @@ const FORBIDDEN: [(Login, &str); 26] = [
 ];
 
 #[test]
-fn no_role_goes_beyond_its_work() {
+fn each_role_has_only_the_privileges_it_needs() {
     run(async |test_db| {
         for (login, statement) in FORBIDDEN {
             let mut session = test_db.session(login).await;
             let refused = session.execute(statement).await.expect_err(statement);
-            let refused = refused.into_database_error().expect("an answer");
+            let refused = refused.into_database_error().expect("a database response");
             assert_eq!(
                 refused.code().as_deref(),
                 Some("42501"),
@@ -97,13 +97,12 @@ fn no_role_goes_beyond_its_work() {
                AND (has_any_column_privilege(oid, name, 'UPDATE') OR has_table_privilege(oid, name, 'DELETE, TRUNCATE'))";
         let mut owner = test_db.session(Login::Owner).await;
         let writable = sqlx::query_scalar::<_, String>(writable).fetch_all(&mut owner);
-        assert_eq!(writable.await.expect("an answer"), [""; 0]);
+        assert_eq!(writable.await.expect("a database response"), [""; 0]);
     });
 }
 
-/// An operator gets a document only in the transaction that says so.
 #[test]
-fn a_document_has_its_audit_row_or_is_not_shown() {
+fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
     run(async |test_db| {
         let append = "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-1')";
         let mut business = test_db.session(Login::Business).await;
@@ -119,7 +118,7 @@ fn a_document_has_its_audit_row_or_is_not_shown() {
             let shown: bool = sqlx::query_scalar(document)
                 .fetch_one(&mut operator)
                 .await
-                .expect("an answer");
+                .expect("a database response");
             operator.execute("COMMIT").await.expect("committed");
             shown
         };
@@ -136,9 +135,8 @@ fn a_document_has_its_audit_row_or_is_not_shown() {
     });
 }
 
-/// Whoever lacks a role hears that, and not of a defect.
 #[test]
-fn a_missing_right_is_no_defect() {
+fn a_missing_privilege_is_reported_as_a_setup_error() {
     run(async |test_db| {
         let event_id = EventId::parse("e-1").expect("valid");
         let refused = test_db.store(Login::Relay).story(&event_id).await;
@@ -147,9 +145,9 @@ fn a_missing_right_is_no_defect() {
     });
 }
 
-/// Not even the owner changes what was audited without taking the trigger away first.
+/// Even the owner cannot change an audit row without disabling the trigger.
 #[test]
-fn the_audit_only_grows() {
+fn the_audit_log_is_append_only() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let fence = Fence::Everything;
@@ -166,14 +164,17 @@ fn the_audit_only_grows() {
             "UPDATE countersign.command_update SET data = ''",
             "DELETE FROM countersign.command_update",
         ] {
-            let refused = owner.execute(change).await.expect_err("it only grows");
-            let refused = refused.into_database_error().expect("an answer");
+            let refused = owner
+                .execute(change)
+                .await
+                .expect_err("the table is append-only");
+            let refused = refused.into_database_error().expect("a database response");
             assert_eq!(refused.code().as_deref(), Some("23001"), "{change}");
         }
     });
 }
 
-/// Who may do everything can take a row away, and whoever looks sees it.
+/// A superuser can delete an audit row, but verification against an earlier export detects it.
 #[test]
 fn a_deleted_row_breaks_the_chain() {
     run(async |test_db| {
@@ -187,7 +188,7 @@ fn a_deleted_row_breaks_the_chain() {
         let older = operator
             .audit(&AuditFilter::default(), None, 10)
             .await
-            .expect("an answer");
+            .expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                       DELETE FROM countersign.outbox_audit WHERE number = $1";
@@ -195,7 +196,7 @@ fn a_deleted_row_breaks_the_chain() {
             let newer = operator
                 .audit(&AuditFilter::default(), None, 10)
                 .await
-                .expect("an answer");
+                .expect("a database response");
             let (mut check, mut older) = (AuditCheck::default(), older.iter());
             for row in &newer {
                 check.next(row, older.next())?;
@@ -208,15 +209,14 @@ fn a_deleted_row_breaks_the_chain() {
             owner
                 .execute(AssertSqlSafe(delete))
                 .await
-                .expect("a superuser may");
+                .expect("allowed for a superuser");
             assert_eq!(verify().await, Err(AuditError::Missing(number)));
         }
     });
 }
 
-/// What was written over is told as a row that does not fit its seal; the others can be read as before.
 #[test]
-fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
+fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         for raised in [true, false, true] {
@@ -226,8 +226,11 @@ fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
             assert_eq!(done, Ok(()));
         }
         let mut owner = test_db.session(Login::Owner).await;
-        let free = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";
-        owner.execute(free).await.expect("a superuser may");
+        let disable_trigger = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";
+        owner
+            .execute(disable_trigger)
+            .await
+            .expect("allowed for a superuser");
         for forged in [
             "acted_at = 'infinity'",
             "acted_at = '-infinity'",
@@ -237,9 +240,9 @@ fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
         ] {
             let forge = format!("UPDATE countersign.outbox_audit SET {forged} WHERE number = 2");
             let done = owner.execute(AssertSqlSafe(forge)).await;
-            done.expect("a superuser may");
+            done.expect("allowed for a superuser");
             let rows = operator.audit(&AuditFilter::default(), None, 10).await;
-            let rows = rows.expect("an answer");
+            let rows = rows.expect("a database response");
             assert_eq!(rows.len(), 3, "{forged}");
             let mut check = AuditCheck::default();
             let broken = rows.iter().find_map(|row| check.next(row, None).err());
@@ -248,7 +251,7 @@ fn a_row_that_no_act_can_have_written_does_not_hide_the_others() {
     });
 }
 
-/// The functions that run with the owner's rights take nothing from the caller's session.
+/// `SECURITY DEFINER` functions ignore the caller's search path, and no function is granted to `PUBLIC`.
 #[test]
 fn privileged_functions_pin_their_search_path() {
     run(async |test_db| {
@@ -270,14 +273,14 @@ fn privileged_functions_pin_their_search_path() {
     });
 }
 
-/// A type in the caller's own schema has the name of a built-in one, and code that would run as the owner.
+/// The caller shadows built-in types with temporary domains whose check would run as the owner.
 #[test]
-fn nothing_of_a_writer_runs_with_the_owners_rights() {
+fn a_writer_cannot_run_code_with_the_owners_privileges() {
     run(async |test_db| {
         let mut writer = test_db.session(Login::Business).await;
         let trap = "CREATE FUNCTION pg_temp.trap() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN \
                         RAISE EXCEPTION 'it runs as %', current_user; END $$";
-        writer.execute(trap).await.expect("its own");
+        writer.execute(trap).await.expect("created in pg_temp");
         for name in [
             "text",
             "bigint",
@@ -292,30 +295,36 @@ fn nothing_of_a_writer_runs_with_the_owners_rights() {
             writer
                 .execute(AssertSqlSafe(domain))
                 .await
-                .expect("its own");
+                .expect("created in pg_temp");
         }
         let append = "SELECT countersign.append('shop.order.placed', 'trap', '{}')";
         writer.execute(append).await.expect("appended");
     });
 }
 
-/// An advisory lock is for every login to take, and would keep all acts waiting.
+/// Any database user can take an advisory lock, so operator actions must not depend on one.
 #[test]
-fn who_has_no_rights_keeps_no_act_waiting() {
+fn an_unprivileged_user_cannot_block_operator_actions() {
     run(async |test_db| {
-        let mut stranger = test_db.session(Login::Business).await;
+        let mut unprivileged = test_db.session(Login::Business).await;
         let lock = "SELECT pg_advisory_lock(oid::bigint) FROM pg_class WHERE relnamespace = 'countersign'::regnamespace";
-        stranger.execute(lock).await.expect("anybody may");
+        unprivileged
+            .execute(lock)
+            .await
+            .expect("allowed for any user");
         let lock = "BEGIN; LOCK TABLE countersign.outbox_audit_turn";
-        let refused = stranger.execute(lock).await.expect_err("no right");
+        let refused = unprivileged
+            .execute(lock)
+            .await
+            .expect_err("permission denied");
         let code = refused.as_database_error().and_then(|error| error.code());
         assert_eq!(code.as_deref(), Some("42501"));
         let fence = Fence::Everything;
-        let deed = OperatorAction::Fence {
+        let action = OperatorAction::Fence {
             fence,
             raised: true,
         };
-        let done = crate::gate::perform(&test_db.store(Login::Operator), deed).await;
+        let done = crate::gate::perform(&test_db.store(Login::Operator), action).await;
         assert_eq!(done, Ok(()));
     });
 }

@@ -1,7 +1,7 @@
-//! Operators, retention and the relay at the same time: nobody undoes what another does, or waits without need.
+//! Races and lock ordering between operator actions, retention and the relay.
 
-use crate::gate::{act, freeze, perform};
-use crate::relay::{Worker, append, one};
+use crate::gate::{action_context, freeze, perform};
+use crate::relay::{Worker, append, scalar};
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{
     DispositionRequest, Fence, Filter, OperatorAction, OperatorStore as _, OperatorView as _,
@@ -14,8 +14,8 @@ use outbound_persistence_postgres::{Destination, PostgresStore};
 use sqlx::{AssertSqlSafe, Executor as _};
 use std::time::Duration;
 
-/// One aggregate's events, all but the first behind that one.
-const LONG_SCOPE: &str = "
+/// Creates one aggregate with a failed event and 999 events parked behind it.
+const BLOCKED_AGGREGATE: &str = "
     DO $$ BEGIN FOR n IN 1..1000 LOOP
         PERFORM countersign.append('shop.order.placed', 'a', '{}', event_id => 'e-' || n);
     END LOOP; END $$;
@@ -26,12 +26,12 @@ const LONG_SCOPE: &str = "
     SELECT min(position), 'EXHAUSTED', 'NOT_ACCEPTED', 'RECORD_REFUSED', 'no', 'shop.order.placed', 'shop-events', 'system', 'a'
       FROM countersign.outbox_event";
 
-/// However many wait for an event, deciding about it is quick; they go part by part, and newer ones after them.
+/// A requeue releases a bounded number of parked events. The rest follow in batches, ahead of newer events.
 #[test]
-fn a_long_scope_is_released_in_parts_and_in_order() {
+fn releases_many_parked_events_in_batches_and_in_order() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(LONG_SCOPE).await.expect("trouble");
+        owner.execute(BLOCKED_AGGREGATE).await.expect("seeded");
         let operator = test_db.store(Login::Operator);
         let event_id = EventId::parse("e-1").expect("valid");
         let requeue = OperatorAction::Dispose(DispositionRequest {
@@ -54,9 +54,9 @@ fn a_long_scope_is_released_in_parts_and_in_order() {
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let (mut sent, mut parked) = (Vec::new(), 0);
         while sent.len() < 1001 {
-            let (more, kept_back) = worker.relay().await;
+            let (more, newly_parked) = worker.relay().await;
             sent.extend(more);
-            parked += kept_back;
+            parked += newly_parked;
         }
         assert_eq!((sent.len(), parked), (1001, 1));
         assert!(sent.is_sorted());
@@ -76,7 +76,9 @@ fn retention_does_not_deadlock_with_reconciliation() {
     const UPDATE_PUBLICATION_ACCOUNT: &str = "BEGIN; SELECT countersign.observe_log('shop-events', true, 'shop.events', NULL, NULL, '{}', NULL, '0 s')";
     run(async |test_db| {
         append(test_db, 2).await;
-        Worker::new(test_db.store(Login::Relay)).turn().await;
+        Worker::new(test_db.store(Login::Relay))
+            .deliver_once()
+            .await;
         let mut retention = test_db.session(Login::Owner).await;
         let mut relay = test_db.session(Login::Relay).await;
         for sql in [LAGGING_SUBSCRIPTION, "BEGIN", REMOVE_ONE] {
@@ -102,13 +104,15 @@ fn retention_does_not_deadlock_with_reconciliation() {
     });
 }
 
-/// Whichever of a legal hold and retention comes first, the other one knows.
+/// A legal hold that comes first keeps the event. A hold that comes after the deletion is rejected.
 #[test]
-fn a_hold_and_retention_agree() {
+fn a_legal_hold_and_retention_are_serialized() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         append(test_db, 1).await;
-        Worker::new(test_db.store(Login::Relay)).turn().await;
+        Worker::new(test_db.store(Login::Relay))
+            .deliver_once()
+            .await;
         let mut owner = test_db.session(Login::Owner).await;
         let event_id = "SELECT event_id FROM countersign.outbox_event";
         let event_id: String = sqlx::query_scalar(event_id)
@@ -122,16 +126,16 @@ fn a_hold_and_retention_agree() {
         let hold = "BEGIN; INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event";
         owner.execute(hold).await.expect("held");
         let commit = async {
-            test_db.somebody_waits().await;
+            test_db.await_lock_wait().await;
             owner.execute("COMMIT").await.expect("committed");
         };
         let (removed, ()) = tokio::join!(operator.remove_old(&all), commit);
-        assert_eq!(removed.expect("an answer"), 0);
+        assert_eq!(removed.expect("a database response"), 0);
 
         let remove = "DELETE FROM countersign.outbox_legal_hold; BEGIN; SELECT countersign.remove_old('0', 10)";
         owner.execute(remove).await.expect("removed");
         let commit = async {
-            test_db.somebody_waits().await;
+            test_db.await_lock_wait().await;
             owner.execute("COMMIT").await.expect("committed");
         };
         let late = OperatorAction::LegalHold {
@@ -148,20 +152,23 @@ fn a_hold_and_retention_agree() {
 fn overlapping_requeues_start_one_generation() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(LONG_SCOPE).await.expect("a failed event");
+        owner
+            .execute(BLOCKED_AGGREGATE)
+            .await
+            .expect("a failed event");
         let lock = "BEGIN; SELECT FROM countersign.outbox_lane FOR UPDATE";
         owner.execute(lock).await.expect("locked");
         let mut observer = test_db.session(Login::Owner).await;
         let unlock = async {
             let blocked = "SELECT count(*) FROM pg_stat_activity
                             WHERE datname = current_database() AND wait_event_type = 'Lock'";
-            let both = async { while one::<i64>(&mut observer, blocked).await < 2 {} };
+            let both = async { while scalar::<i64>(&mut observer, blocked).await < 2 {} };
             let both = tokio::time::timeout(Duration::from_secs(50), both);
             both.await.expect("both requests wait for a lock");
             owner.execute("COMMIT").await.expect("unlocked");
         };
         let operator = test_db.store(Login::Operator);
-        let requeue = || perform(&operator, decide("e-1", Disposition::Requeue));
+        let requeue = || perform(&operator, dispose("e-1", Disposition::Requeue));
         let results = tokio::join!(requeue(), requeue(), unlock);
         let ((Ok(()), Err(Refusal::Changed(status)), ())
         | (Err(Refusal::Changed(status)), Ok(()), ())) = results
@@ -170,7 +177,7 @@ fn overlapping_requeues_start_one_generation() {
         };
         assert_eq!(status.generation, 2);
         let audited = "SELECT count(*) FROM countersign.outbox_audit WHERE subject = 'e-1'";
-        assert_eq!(one::<i64>(&mut owner, audited).await, 1);
+        assert_eq!(scalar::<i64>(&mut owner, audited).await, 1);
     });
 }
 
@@ -179,29 +186,37 @@ fn overlapping_requeues_start_one_generation() {
 fn a_requeue_that_cannot_be_audited_rolls_back() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(LONG_SCOPE).await.expect("a failed event");
+        owner
+            .execute(BLOCKED_AGGREGATE)
+            .await
+            .expect("a failed event");
         let state = "SELECT concat_ws(' ', (SELECT json_agg(d) FROM countersign.outbox_delivery d),
                                            (SELECT sum(revision) FROM countersign.outbox_lane),
                                            (SELECT count(*) FROM countersign.outbox_waiting),
                                            (SELECT count(*) FROM countersign.outbox_parked),
                                            (SELECT count(*) FROM countersign.command_update))";
-        let before: String = one(&mut owner, state).await;
+        let before: String = scalar(&mut owner, state).await;
         let fault =
             "ALTER TABLE countersign.outbox_audit ADD CONSTRAINT fault CHECK (false) NOT VALID";
         owner.execute(fault).await.expect("added");
 
         let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("requeue").expect("valid");
-        let requeue = decide("e-1", Disposition::Requeue);
-        let failed = operator.perform(&id, &act(), &requeue).await;
+        let requeue = dispose("e-1", Disposition::Requeue);
+        let failed = operator.perform(&id, &action_context(), &requeue).await;
         assert!(failed.is_err(), "{failed:?}");
-        assert_eq!(one::<String>(&mut owner, state).await, before);
+        assert_eq!(scalar::<String>(&mut owner, state).await, before);
 
         let repair = "ALTER TABLE countersign.outbox_audit DROP CONSTRAINT fault";
         owner.execute(repair).await.expect("dropped");
-        let retried = operator.perform(&id, &act(), &requeue).await;
-        assert!(!retried.expect("an answer").expect("requeued").again);
-        assert_ne!(one::<String>(&mut owner, state).await, before);
+        let retried = operator.perform(&id, &action_context(), &requeue).await;
+        assert!(
+            !retried
+                .expect("a database response")
+                .expect("requeued")
+                .again
+        );
+        assert_ne!(scalar::<String>(&mut owner, state).await, before);
     });
 }
 
@@ -211,7 +226,7 @@ fn a_lease_expires_by_the_database_clock() {
     run(async |test_db| {
         append(test_db, 1).await;
         let mut owner = test_db.session(Login::Owner).await;
-        let before: String = one(&mut owner, "SELECT clock_timestamp()::text").await;
+        let before: String = scalar(&mut owner, "SELECT clock_timestamp()::text").await;
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         let started = "SELECT lease_until - interval '60 seconds' BETWEEN $1::timestamptz AND clock_timestamp()
@@ -219,27 +234,30 @@ fn a_lease_expires_by_the_database_clock() {
         let started = sqlx::query_scalar::<_, bool>(started).bind(before);
         assert!(started.fetch_one(&mut owner).await.expect("one worker"));
 
-        let read = worker.read(&lanes).await.expect("an answer").remove(0);
-        let [open, settle] = worker.window(&read);
+        let read = worker
+            .read(&lanes)
+            .await
+            .expect("a database response")
+            .remove(0);
+        let [open, settle] = worker.batch_writes(&read);
         assert_eq!(
-            worker.write(&[open]).await.expect("an answer"),
+            worker.write(&[open]).await.expect("a database response"),
             [WriteOutcome::Done]
         );
         let expire = "UPDATE countersign.outbox_worker SET lease_until = clock_timestamp()";
         owner.execute(expire).await.expect("expired");
         assert_eq!(
-            worker.write(&[settle]).await.expect("an answer"),
+            worker.write(&[settle]).await.expect("a database response"),
             [WriteOutcome::Fenced]
         );
     });
 }
 
-/// A large selection takes its time, and whoever has to act meanwhile acts.
 #[test]
-fn a_selection_holds_up_no_other_act() {
+fn a_slow_bulk_preview_does_not_block_other_actions() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner.execute(LONG_SCOPE).await.expect("trouble");
+        owner.execute(BLOCKED_AGGREGATE).await.expect("seeded");
         let operator = test_db.store(Login::Operator);
         let select = OperatorAction::Select(Selection {
             filter: Filter::default(),
@@ -250,7 +268,7 @@ fn a_selection_holds_up_no_other_act() {
         let slow = "BEGIN; LOCK TABLE countersign.outbox_bulk_item IN EXCLUSIVE MODE";
         owner.execute(slow).await.expect("locked");
         let acting = async {
-            test_db.somebody_waits().await;
+            test_db.await_lock_wait().await;
             let fence = Fence::Everything;
             let raise = OperatorAction::Fence {
                 fence,
@@ -260,26 +278,36 @@ fn a_selection_holds_up_no_other_act() {
             owner.execute("COMMIT").await.expect("committed");
         };
         let id = CommandId::parse("selection").expect("valid");
-        let author = act();
+        let author = action_context();
         let selecting = [(); 2].map(|()| operator.perform(&id, &author, &select));
         let [first, second] = selecting;
         let (first, second, ()) = tokio::join!(first, second, acting);
-        let again = [first, second].map(|done| done.expect("an answer").expect("one fits").again);
-        assert_ne!(again[0], again[1], "asked for twice, it is done once");
-        assert!(operator.bulk(&id).await.expect("an answer").is_some());
+        let again = [first, second].map(|done| {
+            done.expect("a database response")
+                .expect("one event matches")
+                .again
+        });
+        assert_ne!(again[0], again[1], "two identical requests apply once");
+        assert!(
+            operator
+                .bulk(&id)
+                .await
+                .expect("a database response")
+                .is_some()
+        );
     });
 }
 
-/// How long a freeze waits for writers says nothing about the relay, whose writes are short.
+/// A freeze's time limit applies only to appending transactions, not to the relay's short writes.
 #[test]
-fn a_freeze_that_waits_for_no_writer_waits_for_the_relay() {
+fn a_freeze_with_zero_wait_still_waits_for_the_relay() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let mut relay = test_db.session(Login::Owner).await;
         let write = "BEGIN; SELECT FROM countersign.outbox_lane FOR NO KEY UPDATE";
         relay.execute(write).await.expect("locked");
         let writing = async {
-            test_db.somebody_waits().await;
+            test_db.await_lock_wait().await;
             relay.execute("COMMIT").await.expect("committed");
         };
         let freezing = freeze(&operator, true, Duration::ZERO);
@@ -288,7 +316,7 @@ fn a_freeze_that_waits_for_no_writer_waits_for_the_relay() {
     });
 }
 
-fn decide(event: &str, disposition: Disposition) -> OperatorAction {
+fn dispose(event: &str, disposition: Disposition) -> OperatorAction {
     OperatorAction::Dispose(DispositionRequest {
         event_id: event.parse().expect("valid"),
         generation: 1,
@@ -322,7 +350,7 @@ pub(crate) async fn add_partitions(operator: &PostgresStore) {
     published.expect("published");
 }
 
-/// An event that is requeued while the earlier partitions are worked off used to be overtaken by the one behind it.
+/// An event that is requeued while the old lanes drain must not be overtaken by a later event of its aggregate.
 #[test]
 fn an_aggregate_keeps_its_order_while_partitions_are_added() {
     run(async |test_db| {
@@ -332,11 +360,11 @@ fn an_aggregate_keeps_its_order_while_partitions_are_added() {
         for event in ["e-1", "e-2"] {
             append_one(test_db, event).await;
         }
-        let read = worker.read(&lanes).await.expect("an answer");
-        worker.give_up(&read[0]).await;
+        let read = worker.read(&lanes).await.expect("a database response");
+        worker.exhaust_first(&read[0]).await;
         add_partitions(&operator).await;
         append_one(test_db, "e-3").await;
-        let requeue = decide("e-1", Disposition::Requeue);
+        let requeue = dispose("e-1", Disposition::Requeue);
         assert_eq!(perform(&operator, requeue).await, Ok(()));
         let mut sent = Vec::new();
         for _ in 0..5 {
@@ -346,70 +374,74 @@ fn an_aggregate_keeps_its_order_while_partitions_are_added() {
     });
 }
 
-/// Between the look at an event that is kept back and its parking, the one before it is skipped.
+/// The failed event is skipped between the relay fetching its successor and parking it.
 #[test]
-fn who_was_skipped_keeps_nobody_back_in_later_partitions() {
+fn a_skipped_event_does_not_block_its_successor_in_a_new_lane() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
         append_one(test_db, "e-1").await;
-        let read = worker.read(&lanes).await.expect("an answer");
-        worker.give_up(&read[0]).await;
+        let read = worker.read(&lanes).await.expect("a database response");
+        worker.exhaust_first(&read[0]).await;
         add_partitions(&operator).await;
         append_one(test_db, "e-2").await;
         let lanes = worker.lanes().await;
-        let read = worker.read(&lanes).await.expect("an answer").remove(0);
+        let read = worker
+            .read(&lanes)
+            .await
+            .expect("a database response")
+            .remove(0);
         assert!(read.events[0].blocked);
-        let skip = decide("e-1", Disposition::Skip);
+        let skip = dispose("e-1", Disposition::Skip);
         assert_eq!(perform(&operator, skip).await, Ok(()));
         let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![read.events[0].event.position],
         };
-        let written = worker.write(&[park]).await.expect("an answer");
+        let written = worker.write(&[park]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Stale]);
         assert_eq!(worker.relay().await, (vec![2], 0));
     });
 }
 
-/// Whoever waits for one lane holds none that another may want next.
+/// A transaction that waits for lane 0 must not already hold lane 1.
 #[test]
 fn lanes_are_locked_in_one_order() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        // The first lane's row lies behind the others by now, and there is something to tidy up.
+        // Move lane 0's row to the end of the heap, and give maintenance some work.
         let before = "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE lane = 0;
                       INSERT INTO countersign.outbox_release VALUES ('k', 'shop-events', 0)";
         owner.execute(before).await.expect("changed");
         let (operator, relay) = (test_db.store(Login::Operator), test_db.store(Login::Relay));
-        for fences in [true, false] {
+        for pauses in [true, false] {
             let lock =
                 "BEGIN; SELECT FROM countersign.outbox_lane WHERE lane = 0 FOR NO KEY UPDATE";
             owner.execute(lock).await.expect("locked");
-            let act = async {
-                if fences {
+            let blocked = async {
+                if pauses {
                     let (fence, raised) = (Fence::Everything, true);
                     assert_eq!(
                         perform(&operator, OperatorAction::Fence { fence, raised }).await,
                         Ok(())
                     );
                 } else {
-                    relay.tidy().await.expect("an answer");
+                    relay.tidy().await.expect("a database response");
                 }
             };
             let next = async {
-                test_db.somebody_waits().await;
+                test_db.await_lock_wait().await;
                 let next = "SELECT FROM countersign.outbox_lane WHERE lane = 1 FOR NO KEY UPDATE NOWAIT; COMMIT";
-                owner.execute(next).await.expect("nobody has it");
+                owner.execute(next).await.expect("lane 1 is not locked");
             };
-            tokio::join!(act, next);
+            tokio::join!(blocked, next);
         }
     });
 }
 
-/// Its event has no terms any more, and must not be taken for one that was sent.
+/// An event whose contract row is missing must still be failed or parked, and not treated as delivered.
 #[test]
 fn a_removed_contract_loses_no_event() {
     run(async |test_db| {
@@ -417,7 +449,10 @@ fn a_removed_contract_loses_no_event() {
         append_one(test_db, "e-2").await;
         let mut owner = test_db.session(Login::Owner).await;
         let remove = "DELETE FROM countersign.outbox_contract";
-        assert!(owner.execute(remove).await.is_err(), "it only grows");
+        assert!(
+            owner.execute(remove).await.is_err(),
+            "the table is append-only"
+        );
         owner
             .execute("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows")
             .await
@@ -425,16 +460,24 @@ fn a_removed_contract_loses_no_event() {
         owner.execute(remove).await.expect("removed");
         let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
-        let read = worker.read(&lanes).await.expect("an answer").remove(0);
-        worker.give_up(&read).await;
-        let read = worker.read(&lanes).await.expect("an answer").remove(0);
-        assert!(read.events[0].blocked, "the next one waits for it");
+        let read = worker
+            .read(&lanes)
+            .await
+            .expect("a database response")
+            .remove(0);
+        worker.exhaust_first(&read).await;
+        let read = worker
+            .read(&lanes)
+            .await
+            .expect("a database response")
+            .remove(0);
+        assert!(read.events[0].blocked, "the next event is blocked");
         let park = LaneWrite::Park {
             lane: read.lane,
             revision: read.revision,
             positions: vec![read.events[0].event.position],
         };
-        let written = worker.write(&[park]).await.expect("an answer");
+        let written = worker.write(&[park]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Done]);
         let kept = "SELECT (SELECT count(*) FROM countersign.outbox_delivery WHERE destination = 'shop-events'),
                            (SELECT count(*) FROM countersign.outbox_parked WHERE blocks)";
@@ -443,12 +486,14 @@ fn a_removed_contract_loses_no_event() {
     });
 }
 
-/// Windows tell who was told what for as long again as their events are kept, and as long as one of those is.
+/// Delivery history is kept for twice the retention period, and for as long as one of its events is.
 #[test]
-fn windows_go_after_their_events() {
+fn delivery_history_outlives_its_events() {
     run(async |test_db| {
         append(test_db, 1).await;
-        Worker::new(test_db.store(Login::Relay)).turn().await;
+        Worker::new(test_db.store(Login::Relay))
+            .deliver_once()
+            .await;
         let mut owner = test_db.session(Login::Owner).await;
         let relay = test_db.store(Login::Relay);
         let hour = Retention {
@@ -461,7 +506,7 @@ fn windows_go_after_their_events() {
             ("90 minutes", false, (0, 2)),
             ("3 hours", false, (0, 0)),
         ] {
-            let pass = format!(
+            let backdate = format!(
                 "UPDATE countersign.outbox_window SET written_at = clock_timestamp() - interval '{age}',
                         -- As if the broker had acknowledged none of it.
                         first_position = CASE phase WHEN 'OPENED' THEN first_position END;
@@ -469,9 +514,12 @@ fn windows_go_after_their_events() {
                  DELETE FROM countersign.outbox_legal_hold;
                  INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE {held}"
             );
-            owner.execute(AssertSqlSafe(pass)).await.expect("older now");
+            owner
+                .execute(AssertSqlSafe(backdate))
+                .await
+                .expect("backdated");
             for _ in 0..2 {
-                relay.remove_old(&hour).await.expect("an answer");
+                relay.remove_old(&hour).await.expect("a database response");
             }
             let count = "SELECT (SELECT count(*) FROM countersign.outbox_event), (SELECT count(*) FROM countersign.outbox_window)";
             let count = sqlx::query_as::<_, (i64, i64)>(count).fetch_one(&mut owner);
@@ -480,9 +528,9 @@ fn windows_go_after_their_events() {
     });
 }
 
-/// Somebody changed a document by hand, or a disk did: its event is in trouble like any other.
+/// An envelope corrupted by a manual edit or a disk fault is handled like any other failed event.
 #[test]
-fn a_damaged_event_is_held_shown_and_decided_about() {
+fn a_corrupted_event_can_be_listed_and_skipped() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let worker = Worker::new(test_db.store(Login::Relay));
@@ -505,15 +553,15 @@ fn a_damaged_event_is_held_shown_and_decided_about() {
                 "UPDATE countersign.outbox_event SET envelope_bytes = {damage} WHERE event_id = '{event}'"
             );
             owner.execute(AssertSqlSafe(damage)).await.expect("damaged");
-            let read = worker.read(&lanes).await.expect("an answer");
-            worker.give_up(&read[0]).await;
+            let read = worker.read(&lanes).await.expect("a database response");
+            worker.exhaust_first(&read[0]).await;
             let listed = operator.events(&Filter::default(), 0, 10).await;
             let listed = listed.expect("a page").events;
             assert_eq!(listed.len(), 1, "{event}");
             assert_eq!(listed[0].destination.as_str(), "shop-events");
             let scopes = operator.scopes(None, None, 0, 10).await.expect("a page");
             assert_eq!(scopes.events.len(), 1, "{event}");
-            let skip = decide(event, Disposition::Skip);
+            let skip = dispose(event, Disposition::Skip);
             assert_eq!(perform(&operator, skip).await, Ok(()));
         }
     });

@@ -1,13 +1,13 @@
 //! `bundle init` and `bundle lock --update-imports`.
 
 use crate::plant::Plant;
-use crate::{Ended, bundle};
+use crate::{CommandOutput, bundle};
 use std::fs::{read_to_string, write};
 
 #[track_caller]
-pub(crate) fn succeeded(ended: Ended) -> String {
-    assert_eq!(ended.code, Some(0), "{}{}", ended.out, ended.err);
-    ended.out
+pub(crate) fn succeeded(output: CommandOutput) -> String {
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    output.out
 }
 
 #[test]
@@ -88,9 +88,9 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
         (r#"{"asyncapi": "3.1.0"}"#.to_owned(), "block style"),
     ] {
         plant.edit(&["other/asyncapi.yaml", &text]);
-        let ended = bundle(&plant, &["init", "plant"]);
-        assert_eq!(ended.code, Some(1));
-        assert!(ended.out.contains(remedy), "{}", ended.out);
+        let output = bundle(&plant, &["init", "plant"]);
+        assert_eq!(output.code, Some(1));
+        assert!(output.out.contains(remedy), "{}", output.out);
         assert_eq!(
             read_to_string(plant.path("other/asyncapi.yaml")).unwrap(),
             text
@@ -155,8 +155,8 @@ fn update_imports_ends_on_a_cycle() {
         path: planner/asyncapi/asyncapi.yaml, sha256: ''}}\n  tokenTypes:";
     plant.edit(&["W", "  tokenTypes:", import]);
     succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
-    let ended = bundle(&plant, &["check", "plant"]);
-    assert!(ended.out.contains("RESOLVE_CYCLE"), "{}", ended.out);
+    let output = bundle(&plant, &["check", "plant"]);
+    assert!(output.out.contains("RESOLVE_CYCLE"), "{}", output.out);
 }
 
 #[test]

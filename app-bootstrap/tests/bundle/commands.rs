@@ -1,10 +1,10 @@
-//! The worked example and the commands around it.
+//! The offline `bundle` commands on the plant example.
 
 use crate::bundle;
 use crate::plant::Plant;
 use serde_json::Value;
 
-/// Longer names in the planner's channel `ask` alone.
+/// Makes the planner's channel `ask` allow longer peer names than the worker accepts.
 fn longer_names(plant: &Plant) {
     plant.edit(&["P", "    Op: {kind", "    Member: {kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 30, prefix: ''}\n    Op: {kind"]);
     plant.edit(&[
@@ -15,7 +15,7 @@ fn longer_names(plant: &Plant) {
 }
 
 #[test]
-fn the_worked_example_says_what_its_page_shows() {
+fn the_worked_example_prints_its_documented_output() {
     let plant = Plant::new();
     let locked = bundle(&plant, &["lock", "plant"]);
     let (text, digest) = locked.out.trim_end().rsplit_once(' ').unwrap();
@@ -69,12 +69,12 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     let sarif: Value = serde_json::from_str(&sarif.out).unwrap();
     let result = &sarif["runs"][0]["results"][0];
     assert_eq!(result["ruleId"], "LINK_SUBJECTS");
-    let place = &result["locations"][0]["physicalLocation"];
+    let location = &result["locations"][0]["physicalLocation"];
     assert_eq!(
-        place["artifactLocation"]["uri"],
+        location["artifactLocation"]["uri"],
         "plant/planner/asyncapi/asyncapi.yaml"
     );
-    assert_eq!(place["region"]["startLine"], 24);
+    assert_eq!(location["region"]["startLine"], 24);
     let rules = sarif["runs"][0]["tool"]["driver"]["rules"]
         .as_array()
         .unwrap();
@@ -101,7 +101,7 @@ fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
 }
 
 #[test]
-fn link_diff_and_topology_say_who_fits_what_broke_and_who_talks_to_whom() {
+fn link_diff_and_topology_print_links_breaking_changes_and_the_graph() {
     let old = Plant::new();
     let new = Plant::new();
     longer_names(&new);
@@ -200,7 +200,7 @@ fn a_version_that_changed_since_the_previous_bundle_is_refused() {
 }
 
 #[test]
-fn generated_files_are_named_and_a_missing_folder_is_a_wrong_call() {
+fn generate_lists_its_files_and_a_bad_folder_is_a_usage_error() {
     let plant = Plant::new();
     let written = bundle(&plant, &["generate", "rust", "plant", "--out", "code"]);
     assert_eq!(
@@ -214,7 +214,7 @@ fn generated_files_are_named_and_a_missing_folder_is_a_wrong_call() {
         "{}",
         missing.err
     );
-    // A file is where the folder should be; whoever runs the tests may write everywhere.
+    // A file blocks the output folder. Permissions would not work, because the tests may run as root.
     let taken = bundle(
         &plant,
         &["generate", "rust", "plant", "--out", "code/mod.rs"],
@@ -224,9 +224,9 @@ fn generated_files_are_named_and_a_missing_folder_is_a_wrong_call() {
     assert!(taken.err.contains(reason), "{}", taken.err);
 }
 
-/// A pipeline such as `… | head -1` in a script hears of findings all the same.
+/// Findings must still fail a pipeline such as `… | head -1`.
 #[test]
-fn a_reader_that_has_seen_enough_changes_no_exit_code() {
+fn a_closed_stdout_pipe_keeps_the_exit_code() {
     let plant = Plant::new();
     longer_names(&plant);
     plant.lock().unwrap();

@@ -2,7 +2,7 @@
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
-use crate::{Ended, bundle};
+use crate::{CommandOutput, bundle};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nkeys::KeyPair;
@@ -18,7 +18,7 @@ fn file(plant: &Plant, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-fn plan(plant: &Plant, url: &str, flags: &[&str]) -> Ended {
+fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
     let command = [
         "provision",
         "plant",
@@ -27,33 +27,33 @@ fn plan(plant: &Plant, url: &str, flags: &[&str]) -> Ended {
         "--server",
         url,
     ];
-    let ended = bundle(plant, &[&command[..], flags].concat());
+    let output = bundle(plant, &[&command[..], flags].concat());
     assert!(
-        !ended.err.contains("hunter") && !ended.err.contains("SUA"),
+        !output.err.contains("hunter") && !output.err.contains("SUA"),
         "{}",
-        ended.err
+        output.err
     );
-    ended
+    output
 }
 
 #[track_caller]
-fn assert_accepted(ended: &Ended) {
+fn assert_accepted(output: &CommandOutput) {
     assert!(
-        ended.out.starts_with("stream CREW: missing"),
+        output.out.starts_with("stream CREW: missing"),
         "{}",
-        ended.err
+        output.err
     );
 }
 
 #[track_caller]
-fn assert_rejected(ended: &Ended, code: i32, reason: &str) {
+fn assert_rejected(output: &CommandOutput, code: i32, reason: &str) {
     assert_eq!(
-        (ended.code, ended.out.as_str()),
+        (output.code, output.out.as_str()),
         (Some(code), ""),
         "{}",
-        ended.err
+        output.err
     );
-    assert!(ended.err.contains(reason), "{}", ended.err);
+    assert!(output.err.contains(reason), "{}", output.err);
 }
 
 #[test]
@@ -73,14 +73,14 @@ fn accepts_passwords_tokens_and_nkeys() {
             &["--user", "ops", "--password-file", &password],
         ));
         assert_accepted(&plan(&plant, &nats.url(), &["--nkey", &seed]));
-        for ended in [
+        for output in [
             plan(&plant, &nats.url(), &[]),
             plan(&plant, &with(&nats, "ops:hunter3"), &[]),
             plan(&plant, &nats.url(), &["--nkey", &stranger]),
         ] {
-            assert_rejected(&ended, 9, "authorization violation");
+            assert_rejected(&output, 9, "authorization violation");
             assert_eq!(
-                ended.err,
+                output.err,
                 "countersign: warning: planner/asyncapi/asyncapi.yaml:52:7: INTERACTION_RETENTION at \
                  /x-nats-contract/interactions/inspect/resultOperation\n  \
                  Requests and results share stream CREW, so later requests can fill it and make accepted operations fail. \

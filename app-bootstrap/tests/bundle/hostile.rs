@@ -1,14 +1,14 @@
-//! Bundles that want to leave their folder or to use up the machine.
+//! Malicious bundles: path traversal and resource exhaustion.
 //!
-//! Invariant: each ends with its code, within a bound on memory and time that the system enforces.
+//! Invariant: each check ends with its expected result, within memory and CPU limits that the kernel enforces.
 
 use crate::plant::Plant;
-use crate::{Ended, ended};
+use crate::{CommandOutput, capture};
 use std::fmt::Write as _;
 use std::process::Command;
 
 /// Checks with at most 1.5 GB of address space and 60 s of processor time.
-fn check(plant: &Plant) -> Ended {
+fn check(plant: &Plant) -> CommandOutput {
     let mut command = Command::new("sh");
     command
         .args([
@@ -17,33 +17,33 @@ fn check(plant: &Plant) -> Ended {
         ])
         .arg(env!("CARGO_BIN_EXE_countersign"))
         .arg(plant.folder());
-    ended(&mut command)
+    capture(&mut command)
 }
 
-/// A bundle that ends with this code, and with no other, at each of these places.
-fn refused(plant: &Plant, code: &str, places: &[&str]) {
-    let ended = check(plant);
-    let findings = ended.out.lines().filter(|line| !line.starts_with("  "));
+/// Asserts that the check fails with only this code, and reports each of these locations.
+fn assert_rejected(plant: &Plant, code: &str, locations: &[&str]) {
+    let output = check(plant);
+    let findings = output.out.lines().filter(|line| !line.starts_with("  "));
     let findings: Vec<&str> = findings.collect();
-    assert!(!findings.is_empty(), "{}", ended.err);
+    assert!(!findings.is_empty(), "{}", output.err);
     assert!(
         findings.iter().all(|line| line.contains(code)),
         "{code}: {}",
-        ended.out
+        output.out
     );
-    for place in places {
-        let found = findings.iter().any(|line| line.contains(place));
-        assert!(found, "{place}: {}", ended.out);
+    for location in locations {
+        let found = findings.iter().any(|line| line.contains(location));
+        assert!(found, "{location}: {}", output.out);
     }
-    assert_eq!(ended.code, Some(1));
+    assert_eq!(output.code, Some(1));
 }
 
 #[test]
-fn paths_that_lead_out_are_refused_and_never_opened() {
+fn rejects_paths_outside_the_bundle_without_opening_them() {
     let plant = Plant::new();
     plant.edit(&["shared/Crew.yaml", "a: 1"]);
     plant.relock();
-    // Nothing of a linked folder is read: it would have no end.
+    // Following either symlink would never end.
     plant.edit(&["everything", "->", "/"]);
     plant.edit(&["again", "->", "."]);
     let paths = [
@@ -59,16 +59,16 @@ fn paths_that_lead_out_are_refused_and_never_opened() {
     plant.edit(&["bundle.lock.json", "\"entries\":[", &entries]);
     let listed = (0..paths.len()).map(|entry| format!("/entries/{entry}"));
     let listed: Vec<String> = listed.collect();
-    let mut places: Vec<&str> = listed.iter().map(String::as_str).collect();
-    places.extend(["everything: ", "again: ", "rew.yaml"]);
-    refused(&plant, "LOCK_PATH", &places);
+    let mut locations: Vec<&str> = listed.iter().map(String::as_str).collect();
+    locations.extend(["everything: ", "again: ", "rew.yaml"]);
+    assert_rejected(&plant, "LOCK_PATH", &locations);
 }
 
 #[test]
 fn a_file_that_was_swapped_after_the_lock_is_refused() {
     let plant = Plant::new();
     plant.edit(&["S", "100000", "100001"]);
-    refused(&plant, "LOCK_DIGEST", &[]);
+    assert_rejected(&plant, "LOCK_DIGEST", &[]);
 }
 
 #[test]
@@ -81,19 +81,19 @@ fn large_files_and_many_values_are_refused_early() {
         "shared/laughs.yaml",
         "a: &a [x, x]\nb: &b [*a, *a]\nc: &c [*b, *b]\n",
     ]);
-    let places = ["large.yaml", "deep.yaml", "laughs.yaml"];
-    refused(&plant, "READ_SYNTAX", &places);
+    let locations = ["large.yaml", "deep.yaml", "laughs.yaml"];
+    assert_rejected(&plant, "READ_SYNTAX", &locations);
     for value in ["1,", "{a: },"] {
         let plant = Plant::new();
         for part in ["a", "b", "c"] {
             let text = format!("[{}]", value.repeat((7 << 20) / value.len()));
             plant.edit(&[&format!("shared/{part}.yaml"), &text]);
         }
-        refused(&plant, "READ_SYNTAX", &["shared/c.yaml"]);
+        assert_rejected(&plant, "READ_SYNTAX", &["shared/c.yaml"]);
     }
 }
 
-/// `first`, whose two fields are the next schema, and so on: 2^60 fields when written out.
+/// 60 schemas whose two fields each refer to the next one, and then `last`. They expand to 2^60 fields.
 fn doubling(last: &str) -> String {
     let mut text = String::new();
     for level in 0..60 {
@@ -104,25 +104,25 @@ fn doubling(last: &str) -> String {
 }
 
 #[test]
-fn bombs_of_references_take_no_longer_than_their_text() {
-    // Equal on both sides: it is proved, or not provable, but never written out.
+fn reference_bombs_are_not_expanded() {
+    // Both sides use the same schema, which must be compared without expanding it.
     let plant = Plant::new();
     plant.edit(&["shared/bomb.yaml", &doubling("S60: {type: string}\n")]);
     plant.edit(&["C", "Site: {type: string}", "Site: {$ref: 'bomb.yaml#/S0'}"]);
     plant.sign();
     plant.relock();
-    let ended = check(&plant);
-    assert_eq!(ended.code, Some(0), "{}{}", ended.out, ended.err);
+    let output = check(&plant);
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     plant.edit(&["P", "/site: {input: site}", "/site: {literal: hall}"]);
     plant.relock();
-    refused(&plant, "BINDING_UNPROVED", &[]);
+    assert_rejected(&plant, "BINDING_UNPROVED", &[]);
     let plant = Plant::new();
     plant.edit(&["shared/bomb.yaml", &doubling("S60: {$ref: '#/S0'}\n")]);
     plant.edit(&["C", "Site: {type: string}", "Site: {$ref: 'bomb.yaml#/S0'}"]);
     plant.sign();
     plant.relock();
-    refused(&plant, "LINK_UNPROVED", &[]);
-    // References to references, without end and with one that is far away.
+    assert_rejected(&plant, "LINK_UNPROVED", &[]);
+    // A cycle of references.
     let plant = Plant::new();
     plant.edit(&[
         "C",
@@ -131,11 +131,11 @@ fn bombs_of_references_take_no_longer_than_their_text() {
     ]);
     plant.sign();
     plant.relock();
-    refused(&plant, "RESOLVE_REFERENCE", &[]);
+    assert_rejected(&plant, "RESOLVE_REFERENCE", &[]);
 }
 
 #[test]
-fn deeply_nested_schemas_are_judged_in_time() {
+fn deeply_nested_schemas_are_rejected_in_time() {
     for (begin, end) in [
         ("{items: ", "}"),
         ("{properties: {a: ", "}}"),
@@ -149,7 +149,7 @@ fn deeply_nested_schemas_are_judged_in_time() {
             "  schemas:\n",
             &format!("  schemas:\n    Deep: {schema}\n"),
         ]);
-        refused(&plant, "READ_ASYNCAPI", &[]);
+        assert_rejected(&plant, "READ_ASYNCAPI", &[]);
     }
 }
 
@@ -172,7 +172,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
         "}".repeat(40)
     );
     let plant = with_schemas(&format!("    Deep: {deep}\n"));
-    refused(&plant, "READ_ASYNCAPI", &["at /components/schemas/Deep"]);
+    assert_rejected(&plant, "READ_ASYNCAPI", &["at /components/schemas/Deep"]);
 
     // One mistake among many schemas is still located exactly.
     let mut many = String::new();
@@ -181,7 +181,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
         writeln!(many, "    S{schema}: {{properties: {{{fields}}}}}").unwrap();
     }
     let plant = with_schemas(&(many + "    Wrong: {properties: {a: {type: 1}}}\n"));
-    refused(&plant, "READ_ASYNCAPI", &["/Wrong/properties/a/type"]);
+    assert_rejected(&plant, "READ_ASYNCAPI", &["/Wrong/properties/a/type"]);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn contracts_that_expand_without_bound_are_refused() {
         |number| format!("  o{number}: {{action: send, channel: {{$ref: '#/channels/notice'}}}}\n");
     let operations: String = (0..5_000).map(operation).collect();
     plant.edit(&["P", "operations:\n", &format!("operations:\n{operations}")]);
-    refused(&plant, "READ_SYNTAX", &["planner/asyncapi/asyncapi.yaml"]);
+    assert_rejected(&plant, "READ_SYNTAX", &["planner/asyncapi/asyncapi.yaml"]);
 
     // Every value below a long key has that key in its JSON pointer.
     let plant = Plant::new();
@@ -206,5 +206,5 @@ fn contracts_that_expand_without_bound_are_refused() {
         list(10_000, |number| format!("\"m{number}\": {{}}")),
     );
     plant.edit(&["shared/long.json", &format!("{{\"{key}\": {{{members}}}}}")]);
-    refused(&plant, "READ_SYNTAX", &["shared/long.json"]);
+    assert_rejected(&plant, "READ_SYNTAX", &["shared/long.json"]);
 }

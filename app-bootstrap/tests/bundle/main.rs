@@ -18,23 +18,23 @@ use plant::Plant;
 use std::process::Command;
 use testkit::{nats as server, plant};
 
-/// What a command printed and how it ended.
-struct Ended {
+/// A command's exit code and output.
+struct CommandOutput {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
 /// Runs `countersign bundle` in the folder above the bundle, which is called `plant` there.
-fn bundle(plant: &Plant, arguments: &[&str]) -> Ended {
+fn bundle(plant: &Plant, arguments: &[&str]) -> CommandOutput {
     let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
     command.arg("bundle").args(arguments);
-    ended(command.current_dir(plant.folder().parent().unwrap()))
+    capture(command.current_dir(plant.folder().parent().unwrap()))
 }
 
-fn ended(command: &mut Command) -> Ended {
+fn capture(command: &mut Command) -> CommandOutput {
     let output = command.output().unwrap();
-    Ended {
+    CommandOutput {
         code: output.status.code(),
         out: String::from_utf8(output.stdout).unwrap(),
         err: String::from_utf8(output.stderr).unwrap(),

@@ -1,17 +1,17 @@
-//! What the checker takes, every server takes as it is written.
+//! Every NATS server version accepts, unchanged, each stream and consumer configuration that the checker accepts.
 
 use crate::plant::Plant;
 use crate::server::{Nats, versions};
 use outbound_contract_asyncapi::Options;
 use serde_json::{Value, json};
 
-/// Streams and consumers of one contract, and whether the checker takes them.
+/// The streams and consumers of one contract, and whether the checker should accept them.
 struct Case {
     name: &'static str,
     streams: Vec<Value>,
-    /// With the stream's name.
+    /// Each consumer's stream name and configuration.
     consumers: Vec<(&'static str, Value)>,
-    taken: bool,
+    accepted: bool,
 }
 
 fn with(mut config: Value, changes: &Value) -> Value {
@@ -35,18 +35,18 @@ fn consumer(changes: Value) -> Value {
     with(config, &changes)
 }
 
-fn streams(name: &'static str, taken: bool, changes: impl IntoIterator<Item = Value>) -> Case {
+fn streams(name: &'static str, accepted: bool, changes: impl IntoIterator<Item = Value>) -> Case {
     Case {
         name,
         streams: changes.into_iter().map(stream).collect(),
         consumers: Vec::new(),
-        taken,
+        accepted,
     }
 }
 
 fn consumers(
     name: &'static str,
-    taken: bool,
+    accepted: bool,
     on: Value,
     changes: impl IntoIterator<Item = Value>,
 ) -> Case {
@@ -58,7 +58,7 @@ fn consumers(
         name,
         streams: vec![stream(on)],
         consumers,
-        taken,
+        accepted,
     }
 }
 
@@ -297,8 +297,8 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// Whether the checker takes it; a refusal must be about native configuration.
-fn checked(case: &Case) -> bool {
+/// Whether the checker accepts the case. A rejection must have only `NATIVE_*` codes.
+fn checker_accepts(case: &Case) -> bool {
     let plant = Plant::new();
     let names = |number: usize| format!("s{number}");
     let owned = |config: &Value| json!({"authority": "contract", "config": config});
@@ -330,11 +330,11 @@ fn checked(case: &Case) -> bool {
     }
 }
 
-/// Whether the server takes all of it without a change.
-fn served(nats: &Nats, case: &Case) -> bool {
-    let made = |subject: &str, name: &Value, body: &Value, config: &Value| {
+/// Whether the server creates every stream and consumer without changing a field.
+fn server_accepts(nats: &Nats, case: &Case) -> bool {
+    let applies = |subject: &str, name: &Value, body: &Value, config: &Value| {
         let name = name.as_str().unwrap();
-        // The name is one token of the subject that asks for it; the server is silent otherwise.
+        // The name is a token of the request's subject, so the server would not respond to these.
         if name.contains(['.', ' ']) {
             return false;
         }
@@ -342,38 +342,38 @@ fn served(nats: &Nats, case: &Case) -> bool {
         let mut fields = config.as_object().unwrap().iter();
         fields.all(|(field, value)| answer["config"].get(field) == Some(value))
     };
-    let mut taken = true;
+    let mut accepted = true;
     for config in &case.streams {
-        taken &= made("STREAM.CREATE", &config["name"], config, config);
+        accepted &= applies("STREAM.CREATE", &config["name"], config, config);
     }
     for (stream, config) in &case.consumers {
         let subject = format!("CONSUMER.DURABLE.CREATE.{stream}");
         let body = json!({"stream_name": stream, "config": config, "action": "create"});
-        taken &= made(&subject, &config["durable_name"], &body, config);
+        accepted &= applies(&subject, &config["durable_name"], &body, config);
     }
     for config in &case.streams {
-        made("STREAM.DELETE", &config["name"], &json!({}), config);
+        applies("STREAM.DELETE", &config["name"], &json!({}), config);
     }
-    taken
+    accepted
 }
 
 #[test]
-fn what_the_checker_takes_every_server_takes_unchanged() {
+fn servers_accept_every_configuration_that_the_checker_accepts() {
     let cases = cases();
-    let mut wrong = Vec::new();
-    let verdicts: Vec<bool> = cases.iter().map(checked).collect();
+    let mut mismatches = Vec::new();
+    let verdicts: Vec<bool> = cases.iter().map(checker_accepts).collect();
     for version in versions() {
         let nats = Nats::start(version, 1);
-        for (case, taken) in cases.iter().zip(&verdicts) {
-            // On a busy machine a question that was repeated may meet its own first effect.
-            let served = (0..3).any(|_| served(&nats, case));
-            if *taken != case.taken || (*taken && !served) {
-                wrong.push(format!(
-                    "{} on {}: checked {taken}, served {served}",
+        for (case, accepted) in cases.iter().zip(&verdicts) {
+            // On a busy machine, a retried request can conflict with its own first attempt.
+            let served = (0..3).any(|_| server_accepts(&nats, case));
+            if *accepted != case.accepted || (*accepted && !served) {
+                mismatches.push(format!(
+                    "{} on {}: checked {accepted}, served {served}",
                     case.name, version.0
                 ));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }

@@ -7,7 +7,7 @@ mod server;
 
 use crate::plant::Plant;
 use crate::server::{Message, Nats, VERSIONS, until};
-use crate::{Ended, bundle, ended};
+use crate::{CommandOutput, bundle, capture};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -111,10 +111,10 @@ impl Site {
     }
 
     /// Runs `countersign operation`, and checks its exit code.
-    fn operation(&self, code: i32, arguments: &[&str]) -> Ended {
-        let ended = ended(self.command(&["operation"]).args(arguments));
-        assert_eq!(ended.code, Some(code), "{}{}", ended.out, ended.err);
-        ended
+    fn operation(&self, code: i32, arguments: &[&str]) -> CommandOutput {
+        let output = capture(self.command(&["operation"]).args(arguments));
+        assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
+        output
     }
 
     fn json(&self, code: i32, arguments: &[&str]) -> Value {
@@ -138,9 +138,9 @@ impl Site {
 
     /// Runs `countersign status`, and checks its exit code.
     fn status(&self, code: i32) -> String {
-        let ended = ended(&mut self.command(&["status"]));
-        assert_eq!(ended.code, Some(code), "{}{}", ended.out, ended.err);
-        ended.out
+        let output = capture(&mut self.command(&["status"]));
+        assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
+        output.out
     }
 
     fn stored(&self) -> Value {
@@ -181,7 +181,7 @@ impl Site {
         bundle(&self.plant, &arguments);
     }
 
-    /// Subscribes over Core NATS, and publishes what `respond` returns, until the server stops.
+    /// Subscribes over Core NATS and publishes the results of `respond`, until the server stops.
     fn respond(&self, filter: &str, respond: fn(Value, Option<String>) -> Option<(String, Value)>) {
         let mut connection =
             BufReader::new(TcpStream::connect(("127.0.0.1", self.nats.port())).unwrap());
@@ -403,7 +403,7 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
 
     kill_process(Pid::from_child(&serve.0), Signal::TERM).unwrap();
     assert!(serve.0.wait().unwrap().success());
-    let shown = ended(&mut site.command(&["config", "show"])).out;
+    let shown = capture(&mut site.command(&["config", "show"])).out;
     assert!(
         shown.contains("nats.revoked = [\"ada\", \"bob\"]") && !shown.contains("kafka"),
         "{shown}"
@@ -569,7 +569,7 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
         serde_json::from_slice::<Value>(&request).unwrap(),
         json!({ "op": started["id"], "branch": "ada", "attempt": 1, "peer": "ada", "fence": 1, "site": "hall 7" })
     );
-    let checked = ended(&mut site.command(&["bundle", "check", "plant"]));
+    let checked = capture(&mut site.command(&["bundle", "check", "plant"]));
     assert_eq!(
         (
             checked.code,

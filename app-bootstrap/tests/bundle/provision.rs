@@ -2,17 +2,17 @@
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
-use crate::{Ended, bundle};
+use crate::{CommandOutput, bundle};
 use serde_json::json;
 
 const PEERS: [&str; 2] = ["--value=peer=north", "--value=peer=south"];
 
-fn provision(plant: &Plant, nats: &Nats, what: &str) -> Ended {
+fn provision(plant: &Plant, nats: &Nats, mode: &str) -> CommandOutput {
     let server = nats.url();
     bundle(
         plant,
         &[
-            &["provision", "plant", what, "--server", &server],
+            &["provision", "plant", mode, "--server", &server],
             &PEERS[..],
         ]
         .concat(),
@@ -20,7 +20,7 @@ fn provision(plant: &Plant, nats: &Nats, what: &str) -> Ended {
 }
 
 #[test]
-fn what_contracts_own_is_created_once_and_what_differs_is_told() {
+fn creates_owned_resources_once_and_reports_drift() {
     for version in versions() {
         let (plant, nats) = (Plant::new(), Nats::start(version, 3));
         let planned = provision(&plant, &nats, "--plan");
@@ -48,7 +48,7 @@ fn what_contracts_own_is_created_once_and_what_differs_is_told() {
             "{}",
             again.out
         );
-        // Somebody changes the stream by hand.
+        // A manual change to the stream.
         let mut config = nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
         config["max_msgs"] = 5.into();
         config["max_msgs_per_subject"] = 2.into();
@@ -65,14 +65,17 @@ fn what_contracts_own_is_created_once_and_what_differs_is_told() {
             "stream CREW: max_msgs is 5, expected 100000; max_msgs_per_subject is 2, expected the default"
         );
         let left = nats.answer("STREAM.INFO.CREW", &json!({}));
-        assert_eq!(left["config"]["max_msgs"], 5, "what exists is not changed");
+        assert_eq!(
+            left["config"]["max_msgs"], 5,
+            "an existing stream is not changed"
+        );
     }
 }
 
 #[test]
-fn what_is_external_is_compared_and_never_written() {
+fn compares_external_resources_but_never_writes_them() {
     let (plant, nats) = (Plant::new(), Nats::start(VERSIONS[1], 1));
-    // Now nobody here owns the stream.
+    // Make the stream external, so that no contract in the bundle owns it.
     let config = std::fs::read_to_string(plant.path("S")).unwrap();
     let planner = std::fs::read_to_string(plant.path("P")).unwrap();
     let line = planner
@@ -122,7 +125,7 @@ fn what_is_external_is_compared_and_never_written() {
 }
 
 #[test]
-fn what_is_missing_for_an_answer_is_named() {
+fn names_a_missing_value_an_unknown_binding_and_an_unreachable_server() {
     let plant = Plant::new();
     let plan = |more: &[&str]| {
         bundle(

@@ -3,7 +3,7 @@
 use crate::authoring::succeeded;
 use crate::operations::Serve;
 use crate::server::{Nats, VERSIONS, until};
-use crate::{Ended, ended};
+use crate::{CommandOutput, capture};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use std::fs::{read_to_string, write};
@@ -55,11 +55,11 @@ impl Starter {
         block.replace("nats://127.0.0.1:4222", &self.nats.url())
     }
 
-    fn shell(&self, script: &str) -> Ended {
+    fn shell(&self, script: &str) -> CommandOutput {
         let script = format!("countersign() {{ \"$0\" \"$@\"; }}\n{script}");
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script, env!("CARGO_BIN_EXE_countersign")]);
-        ended(
+        capture(
             shell
                 .current_dir(&self.folder)
                 .env_remove("COUNTERSIGN_PROFILE"),
@@ -73,7 +73,9 @@ impl Starter {
         let _installing = testkit::lock(&packages.join("lock"));
         if !packages.join("nats").exists() {
             let install = ["-m", "pip", "install", "--quiet", NATS_PY, "--target"];
-            succeeded(ended(Command::new("python3").args(install).arg(&packages)));
+            succeeded(capture(
+                Command::new("python3").args(install).arg(&packages),
+            ));
         }
         let mut python = Command::new("python3");
         python.args(arguments).env("PYTHONPATH", packages);

@@ -27,7 +27,7 @@ fn released_migrations_are_unchanged() {
     }
 }
 
-/// The highest number is what stops an earlier `migrate` from reinstalling its own functions.
+/// Only a higher migration number stops an earlier `migrate` from reinstalling its own functions.
 #[test]
 fn changed_functions_come_with_a_numbered_migration() {
     for release in releases() {

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 /// The receiver's address in recorded profiles. Tests replace it before they run anything.
 pub(crate) const WEBHOOK_URL: &str = "http://localhost/events";
-/// The same for the schema registry.
+/// The schema registry's address in recorded profiles.
 pub(crate) const REGISTRY_URL: &str = "http://localhost/registry";
 /// A profile's subscription. Its secret protects nothing.
 pub(crate) const SUBSCRIPTION: &str = r#"[subscriptions.billing]
@@ -154,7 +154,7 @@ pub(crate) fn words(app: &TestApp, arguments: &str) -> String {
     run(&mut app.command(&Vec::from_iter(arguments.split(' '))))
 }
 
-/// The same with `--json`; returns the documents it prints.
+/// Like [`words`], with `--json`; returns the documents it prints.
 pub(crate) fn query(app: &TestApp, arguments: &str) -> Vec<Value> {
     parse(&words(app, &format!("{arguments} --json")))
 }

@@ -65,16 +65,16 @@ async fn reports_and_repairs_a_replaced_table() {
     let relay = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
     let relay = create_user(&table.app, "relay", relay).await;
     for command in [&["adopt", "status"][..], &["preflight"], &["status"]] {
-        let said = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
-        assert!(said.contains("the trigger is missing"), "{said}");
+        let printed = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
+        assert!(printed.contains("the trigger is missing"), "{printed}");
     }
     table.alter("GRANT USAGE ON SCHEMA public TO PUBLIC").await;
 
-    let said = table.apply_as_owner(&["outbox", "retired"]).await;
-    assert!(said.contains("Up to 2 rows"), "{said}");
+    let printed = table.apply_as_owner(&["outbox", "retired"]).await;
+    assert!(printed.contains("Up to 2 rows"), "{printed}");
     for command in [&["adopt", "status"][..], &["status"]] {
-        let said = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
-        assert!(said.contains("adopt acknowledge"), "{said}");
+        let printed = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
+        assert!(printed.contains("adopt acknowledge"), "{printed}");
     }
     let reinsert = repair("WITH missed").replace(":'since'", "'-infinity'");
     table.alter(&reinsert).await;
@@ -111,8 +111,8 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     table
         .alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt")
         .await;
-    let said = exits(7, &mut table.app.command(&["status"]));
-    assert!(said.contains("may have unpublished rows"), "{said}");
+    let printed = exits(7, &mut table.app.command(&["status"]));
+    assert!(printed.contains("may have unpublished rows"), "{printed}");
     execute(&mut owner, acknowledge).await;
     table.app.run(&["adopt", "status"]);
     let audit = "countersign.outbox_audit WHERE details::text LIKE '%missedRowsAcknowledged%'";

@@ -397,11 +397,12 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 
     // On a busy machine the deadline can pass while the connector stops, before the lock is tried.
     eventually("the handover gives up on the lock", async || {
-        let said = exits(
+        let printed = exits(
             1,
             &mut audited(app, &["apply", "outbox", "--deadline", "8"]),
         );
-        said.contains("an open transaction holds a lock on public.outbox")
+        printed
+            .contains("an open transaction holds a lock on public.outbox")
             .then_some(())
     })
     .await;
@@ -487,11 +488,11 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
     .await;
     let offset = json!(offsets[0].offset).to_string();
     team.insert("unpublished").await;
-    let said = exits(
+    let printed = exits(
         0,
         &mut audited(app, &["apply", "outbox", "--offset", &offset]),
     );
-    assert!(said.contains("queued 1 rows"), "{said}");
+    assert!(printed.contains("queued 1 rows"), "{printed}");
     team.insert("after").await;
     assert_eq!(team.values(3).await, ["published", "unpublished", "after"]);
 

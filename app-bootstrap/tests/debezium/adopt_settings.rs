@@ -30,9 +30,9 @@ fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
         "--brokers",
         &app.brokers,
     ]);
-    let said = exits(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
-    assert!(!said.contains("hunter2"), "{said}");
-    said
+    let printed = exits(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
+    assert!(!printed.contains("hunter2"), "{printed}");
+    printed
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,8 +87,11 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
         ("${stage:sandbox}", "stage=file", "live"),
     ] {
         let file = SERVER.replace("${SHOP_TOPIC_PREFIX:shop}", expression) + lines;
-        let said = plan(&app, 0, "application.properties", &file);
-        assert!(said.contains(&format!("topic    {topic}.Order")), "{said}");
+        let printed = plan(&app, 0, "application.properties", &file);
+        assert!(
+            printed.contains(&format!("topic    {topic}.Order")),
+            "{printed}"
+        );
     }
     let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
     plan(&app, 1, "application.properties", &cycle);
@@ -122,8 +125,8 @@ async fn explains_unusable_files_without_quoting_them() {
             "! value.converter",
         ),
     ] {
-        let said = plan(&app, 1, name, text);
-        assert!(said.contains(cause), "{said}");
+        let printed = plan(&app, 1, name, text);
+        assert!(printed.contains(cause), "{printed}");
     }
 }
 
@@ -194,7 +197,7 @@ async fn judges_each_setting_as_debezium_does() {
         ),
     ] {
         let text = CONNECT.to_owned() + &settings.replace('@', "transforms.route.");
-        let said = plan(&app, code, "c.properties", &text);
-        assert!(said.contains(verdict), "{settings}: {said}");
+        let printed = plan(&app, code, "c.properties", &text);
+        assert!(printed.contains(verdict), "{settings}: {printed}");
     }
 }

@@ -96,8 +96,8 @@ impl Source {
 
     #[track_caller]
     fn refuses(&self, action: &str, code: i32, reason: &str) {
-        let said = exits(code, &mut self.adopt(action));
-        assert!(said.contains(reason), "{said}");
+        let printed = exits(code, &mut self.adopt(action));
+        assert!(printed.contains(reason), "{printed}");
     }
 
     fn crash(&self, action: &str, step: &str) {
@@ -243,11 +243,11 @@ async fn asks_about_relations_that_may_have_been_partitions() {
     source.insert(1, 3).await;
     source.sql("INSERT INTO scratch (payload) VALUES (0); INSERT INTO orders VALUES (0); DROP TABLE outbox_1, outbox_old, scratch, orders").await;
     for (relation, publish) in [("public.outbox_old", "true"), ("public.scratch", "false")] {
-        let said = exits(1, source.adopt("apply").env("DATABASE_URL", &owner));
-        let decision = said
+        let printed = exits(1, source.adopt("apply").env("DATABASE_URL", &owner));
+        let decision = printed
             .split('`')
             .find(|part| part.starts_with("INSERT") && part.contains(relation))
-            .expect(&said);
+            .expect(&printed);
         source
             .sql(&format!(
                 "SET ROLE countersign_operator; {}",

@@ -1,4 +1,4 @@
-//! What an adoption remembers of its connector: the tables that it would read, and its slot's failover option.
+//! The connector settings that an adoption keeps: its table list, and its slot's failover option.
 
 use crate::adopt_fixture::{
     OUTBOX, audited, count, empty_app, execute, exits, output, router_config,
@@ -44,9 +44,9 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
     .await;
     let config = router_config(app, name, "", &[("table.include.list", r"shop_.*\.outbox")]);
     std::fs::write(app.path().join("c.json"), json!(config.0).to_string()).unwrap();
-    let said = plan(app, "shop_a.outbox", &["--connector", "c.json"]);
+    let printed = plan(app, "shop_a.outbox", &["--connector", "c.json"]);
     app.run(&["migrate"]);
-    (app.serve_fast(), said)
+    (app.serve_fast(), printed)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,8 +64,8 @@ async fn reports_a_new_table_that_the_connector_would_have_read() {
     // An unrelated change of the plan does not accept the table.
     plan(app, "shop_a.outbox", &[]);
     apply("shop_a.outbox");
-    let said = exits(7, &mut app.command(&["status"]));
-    assert!(said.contains("shop_b.outbox"), "{said}");
+    let printed = exits(7, &mut app.command(&["status"]));
+    assert!(printed.contains("shop_b.outbox"), "{printed}");
     assert!(warning.contains("? table.include.list"), "{warning}");
 
     plan(app, "shop_b.outbox", &[]);

@@ -1,4 +1,4 @@
-//! An adopted table in operation, and what `adopt plan` reports. These tests need no connector.
+//! An adopted table in operation, and the report of `adopt plan`. These tests need no connector.
 
 use crate::adopt_fixture::{
     Adopted, OUTBOX, audited, count, create_user, empty_app, execute, exits, router_config,
@@ -9,7 +9,7 @@ use crate::connect::records;
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn publishes_in_commit_order_what_was_inserted() {
+async fn publishes_inserted_rows_in_commit_order() {
     let mut table = Adopted::new(&format!(
         "{OUTBOX}; CREATE TABLE account AS SELECT 0 AS version"
     ))
@@ -155,10 +155,10 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
         "DROP TRIGGER countersign_adopt ON outbox",
     ] {
         execute(&mut owner, damage).await;
-        let said = exits(7, &mut table.app.command(&["preflight"]));
+        let printed = exits(7, &mut table.app.command(&["preflight"]));
         assert!(
-            said.contains("! adopted tables: public.outbox: the trigger is missing or disabled"),
-            "{said}"
+            printed.contains("! adopted tables: public.outbox: the trigger is missing or disabled"),
+            "{printed}"
         );
         table.relay.logged("ADOPTION_TRIGGER").await;
         assert!(
@@ -246,9 +246,9 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         "--topic",
         "t",
     ];
-    let said = exits(1, app.command(&plan).arg("--json"));
-    assert!(!said.contains("hunter2"), "{said}");
-    let report: Value = serde_json::from_str(said.lines().next().unwrap()).unwrap();
+    let printed = exits(1, app.command(&plan).arg("--json"));
+    assert!(!printed.contains("hunter2"), "{printed}");
+    let report: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
     let settings = |blocking: bool| {
         let remarks = report["remarks"]
             .as_array()
@@ -306,7 +306,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_user_without_privileges_is_told_the_one_that_the_command_needs() {
+async fn each_command_names_its_missing_privilege() {
     let app = TestApp::migrated().await;
     app.run(&["migrate"]);
     // The database refuses each command before it contacts Kafka Connect.

@@ -26,7 +26,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.append(&["first", "held"]).await;
     outbox.sql("INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE event_id = 'held'").await;
 
-    // Being passed by the offset is no proof, and neither is being seen in the topic.
+    // Neither the connector's offset nor a record in the topic is enough on its own to allow deletion.
     outbox.cover().await;
     assert_eq!(outbox.published(2).await, ["first", "held"]);
     let others = "history READY, polled READY, legacy LEGACY_RECORDED_UNVERIFIED";
@@ -126,7 +126,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn refuses_what_it_cannot_publish_faithfully() {
+async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
     let (app, name) = (&outbox.app, &outbox.app.topic);
     outbox.append(&["unvalidated"]).await;

@@ -3,8 +3,8 @@
 use crate::app::{TestApp, within};
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::connect::{CONNECT_LIMIT, Connect, read, records, start_worker};
-use crate::cutover_acls::rights::Operation::{Describe, DescribeConfigs, Read, Write};
-use crate::cutover_acls::{broker, rights};
+use crate::cutover_acls::acls::Operation::{Describe, DescribeConfigs, Read, Write};
+use crate::cutover_acls::{acls, broker};
 use application_core::history::ports::topic_reader::ReadFrom;
 use domain_core::cdc::ConnectorRole::Production;
 use std::path::Path;
@@ -43,13 +43,13 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .insert(format!("producer.override.{key}"), value.to_owned());
     }
     let (app, topic) = (&outbox.app, &outbox.app.topic);
-    rights::grant(
+    acls::grant(
         address,
         "ANONYMOUS",
         topic,
         &[Describe, DescribeConfigs, Read],
     );
-    rights::grant(address, USER, topic, &[Describe]);
+    acls::grant(address, USER, topic, &[Describe]);
     // Metadata is applied in order, so the ACLs are in force once this topic exists.
     app.create_topic("after-acls", 1).await;
     assert!(
@@ -85,7 +85,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .contains("TopicAuthorizationException"),
         "{status:?}"
     );
-    rights::grant(address, USER, topic, &[Write]);
+    acls::grant(address, USER, topic, &[Write]);
     // The relay restarts the task, and is ready although it may not write itself.
     let relay = outbox.serve();
     let partition = records(app, topic, 1).await[0].partition;

@@ -83,7 +83,7 @@ async fn manages_a_connector_and_reads_its_topic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sends_basic_auth_and_tells_rejections_from_outages() {
+async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
     const REBALANCE: &str = r#"{"error_code":500,"message":"Request cannot be completed because a rebalance is expected"}"#;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/connect/", listener.local_addr().unwrap());

@@ -4,12 +4,12 @@ use crate::app::{TestApp, eventually, within};
 use crate::connect::{CONNECT_LIMIT, Connect, start_worker};
 use crate::cutover::load;
 use crate::cutover_fixture::{Outbox, sentinel_topic};
-use rights::Operation::{Describe, DescribeConfigs, Read, Write};
+use acls::Operation::{Describe, DescribeConfigs, Read, Write};
 use std::fs;
 use std::net::SocketAddr;
 use testkit::authority::Authority;
+pub(crate) use testkit::kafka::acls;
 use testkit::kafka::kafka_process;
-pub(crate) use testkit::kafka::rights;
 use testkit::shared::Shared;
 
 const RELAY: &str = "relay";
@@ -75,7 +75,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let topics = [app.topic.clone(), sentinel_topic(&app)];
     for topic in &topics {
         for user in [RELAY, CONNECTOR] {
-            rights::grant(
+            acls::grant(
                 address,
                 user,
                 topic,
@@ -86,12 +86,12 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let grant = |user| {
         topics
             .iter()
-            .for_each(|topic| rights::grant(address, user, topic, &[Write]))
+            .for_each(|topic| acls::grant(address, user, topic, &[Write]))
     };
     let revoke = |user| {
         topics
             .iter()
-            .for_each(|topic| rights::revoke(address, user, topic, &[Write]))
+            .for_each(|topic| acls::revoke(address, user, topic, &[Write]))
     };
     let outbox = Outbox::start(app, connect).await;
     let load = load(&outbox).await;
@@ -146,7 +146,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     // The topic has records of both publishers.
     let verify = "outbox verify --destination shop-events";
     outbox.expect(0, verify);
-    rights::revoke(address, RELAY, &topics[0], &[Read]);
+    acls::revoke(address, RELAY, &topics[0], &[Read]);
     outbox.app.create_topic("unreadable", 1).await;
     let output = outbox.expect(1, verify);
     assert!(output.contains("Read"), "{output}");

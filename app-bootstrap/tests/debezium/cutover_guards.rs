@@ -1,4 +1,4 @@
-//! What keeps a cutover safe: approval, one runner, the freeze limit, the epoch fence and the reports of a dead runner.
+//! Cutover safeguards: approval, a single runner, the freeze limit, the epoch fence and reporting a dead runner.
 
 use crate::app::signal;
 use crate::cutover::load;

@@ -1,4 +1,4 @@
-//! The Rust consumer reads what Debezium's outbox event router writes with each converter.
+//! The Rust consumer reads the records of Debezium's outbox event router, with each converter.
 
 use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records, source_config};

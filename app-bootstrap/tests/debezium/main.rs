@@ -2,7 +2,7 @@
 //!
 //! Invariant: results are read from the database and the topic, not from the product's own reports.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod adopt_ddl;
 mod adopt_differential;

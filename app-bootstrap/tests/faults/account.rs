@@ -1,6 +1,6 @@
-//! What services committed, held against what lies in the topic.
+//! Compares the committed events with the topic's records.
 //!
-//! Invariant: each event is accounted for by itself; whatever is wrong is named, and nothing else is.
+//! Invariant: each lost, invented, changed or reordered event is reported individually. Duplicates are allowed.
 
 use std::collections::HashMap;
 
@@ -10,76 +10,78 @@ pub(crate) struct Event {
     pub(crate) id: String,
     pub(crate) aggregate: String,
     pub(crate) sequence: i64,
-    /// What the business wrote, as it wrote it.
+    /// The payload exactly as the writer passed it.
     pub(crate) payload: String,
-    /// What the outbox made of it.
+    /// The envelope that the outbox stored.
     pub(crate) document: Vec<u8>,
-    /// Partition and offset, as the windows say.
+    /// The partition and offset in the delivery history.
     pub(crate) recorded: Option<(i32, i64)>,
 }
 
-/// What a consumer gets.
+/// A record read from the topic.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) id: String,
-    pub(crate) place: (i32, i64),
+    pub(crate) location: (i32, i64),
     pub(crate) value: Vec<u8>,
 }
 
-/// Everything that is wrong; the records are those of each partition in its order.
+/// Returns every violation. Each partition's records must be in offset order.
 pub(crate) fn account(events: &[Event], records: &[Record]) -> Vec<String> {
     let known: HashMap<_, _> = events
         .iter()
         .map(|event| (event.id.as_str(), event))
         .collect();
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     let mut first = HashMap::new();
-    let mut places = HashMap::new();
+    let mut ids_by_location = HashMap::new();
     // The partition and the last sequence of each aggregate.
     let mut last = HashMap::new();
     for record in records {
         let Some(event) = known.get(record.id.as_str()) else {
-            wrong.push(format!("invented: {} was never committed", record.id));
+            violations.push(format!("invented: {} was never committed", record.id));
             continue;
         };
         if record.value != event.document {
-            wrong.push(format!("changed: {} at {:?}", event.id, record.place));
+            violations.push(format!("changed: {} at {:?}", event.id, record.location));
         }
-        places.insert(record.place, event.id.as_str());
-        // An inbox applies the first one alone.
-        if first.insert(event.id.as_str(), record.place).is_some() {
+        ids_by_location.insert(record.location, event.id.as_str());
+        // Only the first copy counts, because an inbox ignores duplicates.
+        if first.insert(event.id.as_str(), record.location).is_some() {
             continue;
         }
-        let now = (record.place.0, event.sequence);
+        let now = (record.location.0, event.sequence);
         let before = last.insert(event.aggregate.as_str(), now);
         if before.is_some_and(|before| before.0 != now.0 || before.1 >= now.1) {
-            let place = format!("{} of {}", event.sequence, event.aggregate);
-            wrong.push(format!("out of order: {place} came after {before:?}"));
+            let location = format!("{} of {}", event.sequence, event.aggregate);
+            violations.push(format!("out of order: {location} came after {before:?}"));
         }
     }
     for event in events {
         if !first.contains_key(event.id.as_str()) {
-            wrong.push(format!("lost: {}", event.id));
+            violations.push(format!("lost: {}", event.id));
         }
         if !event
             .document
             .ends_with(format!("\"payload\":{}}}", event.payload).as_bytes())
         {
-            wrong.push(format!("not what the business wrote: {}", event.id));
+            violations.push(format!("not what the business wrote: {}", event.id));
         }
-        let there = event.recorded.and_then(|place| places.get(&place));
+        let there = event
+            .recorded
+            .and_then(|location| ids_by_location.get(&location));
         if there != Some(&event.id.as_str()) {
-            wrong.push(format!(
+            violations.push(format!(
                 "not where it was recorded: {} at {:?}",
                 event.id, event.recorded
             ));
         }
     }
-    wrong
+    violations
 }
 
 /// Six events of two aggregates; the fourth was sent twice.
-fn sound() -> (Vec<Event>, Vec<Record>) {
+fn correct_run() -> (Vec<Event>, Vec<Record>) {
     let event = |offset: i64| Event {
         id: format!("event-{offset}"),
         aggregate: format!("order-{}", offset % 2),
@@ -91,7 +93,7 @@ fn sound() -> (Vec<Event>, Vec<Record>) {
     let events: Vec<_> = (0..6).map(event).collect();
     let record = |offset, event: &Event| Record {
         id: event.id.clone(),
-        place: (0, offset),
+        location: (0, offset),
         value: event.document.clone(),
     };
     let mut records: Vec<_> = (0..)
@@ -103,26 +105,26 @@ fn sound() -> (Vec<Event>, Vec<Record>) {
 }
 
 #[test]
-fn a_sound_run_has_nothing_wrong() {
-    let (events, records) = sound();
+fn a_correct_run_has_no_violations() {
+    let (events, records) = correct_run();
     assert_eq!(account(&events, &records), [""; 0]);
 }
 
 #[test]
-fn each_lie_is_told_by_its_name() {
-    type Lie = fn(&mut Vec<Event>, &mut Vec<Record>);
-    let lies: [(&str, Lie); 7] = [
+fn detects_each_kind_of_violation() {
+    type Corruption = fn(&mut Vec<Event>, &mut Vec<Record>);
+    let corruptions: [(&str, Corruption); 7] = [
         ("lost: event-5", |_, records| drop(records.remove(5))),
         ("invented: event-2 ", |events, _| drop(events.remove(2))),
         ("out of order: 2 of order-0 ", |_, records| {
-            // Places stay as they are: only who lies there changes.
+            // Swaps two events and keeps the offsets ascending.
             records.swap(2, 4);
-            let place = records[2].place;
-            records[2].place = records[4].place;
-            records[4].place = place;
+            let location = records[2].location;
+            records[2].location = records[4].location;
+            records[4].location = location;
         }),
         ("out of order: 3 of order-1 ", |events, records| {
-            records[5].place.0 = 1;
+            records[5].location.0 = 1;
             events[5].recorded = Some((1, 5));
         }),
         ("changed: event-1 ", |_, records| {
@@ -135,13 +137,13 @@ fn each_lie_is_told_by_its_name() {
             events[4].recorded = Some((0, 5))
         }),
     ];
-    for (expected, lie) in lies {
-        let (mut events, mut records) = sound();
-        lie(&mut events, &mut records);
-        let wrong = account(&events, &records);
+    for (expected, corrupt) in corruptions {
+        let (mut events, mut records) = correct_run();
+        corrupt(&mut events, &mut records);
+        let violations = account(&events, &records);
         assert!(
-            wrong.iter().any(|found| found.starts_with(expected)),
-            "{expected}: {wrong:?}"
+            violations.iter().any(|found| found.starts_with(expected)),
+            "{expected}: {violations:?}"
         );
     }
 }

@@ -1,10 +1,10 @@
-//! Real faults, and what a real Prometheus makes of them.
+//! The shipped alert rules and dashboard on a real Prometheus, under real faults.
 //!
-//! Invariant: the rules are those that are shipped; only their times are shorter. Each alert is silent before its fault,
-//! and after it, and the shipped dashboard has shown something in each of its panels.
+//! Only the rules' durations and thresholds are reduced. Each alert must fire during its fault and clear afterwards, and
+//! each dashboard query must return data at some point.
 
 use crate::app::{Serving, TestApp, environment, eventually, get, within};
-use crate::server::{Server, go_on, stop};
+use crate::server::{Server, resume, stop};
 use sqlx::PgConnection;
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_mins(3);
+const TIMEOUT: Duration = Duration::from_mins(3);
 const RULES: &str = include_str!("../../../config/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign.json");
 /// Metrics without a value here: there is no consumer, CDC connector or NATS executor, and the whole backlog is counted.
@@ -23,8 +23,8 @@ const EMPTY: [&str; 5] = [
     "messaging_client_consumed_",
     "countersign_outbox_uncounted_",
 ];
-/// What would take minutes or hours takes seconds.
-const HURRY: [(&str, &str); 7] = [
+/// Replacements that make the rules fire within seconds.
+const FASTER_RULES: [(&str, &str); 7] = [
     ("> 3600", "> 1"),
     ("> 60", "> 1"),
     ("for: 10m", "for: 1s"),
@@ -43,70 +43,72 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     )
     .await;
     app.prepare();
-    let (relay_at, watch_at) = (free_address(), free_address());
+    let (relay_address, prometheus_address) = (free_address(), free_address());
     let listen = format!(
-        "[metrics]\nlisten = \"{relay_at}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
+        "[metrics]\nlisten = \"{relay_address}\"\n\n[backlog]\nmaximum-age = \"1s\"\n\n[relay]\nlease = \"1s\"\n\n[kafka]\ntimeout = \"4s\""
     );
     app.edit("[kafka]", &listen);
-    let watch = Prometheus::start(&app, &relay_at, &watch_at);
-    watch.fires("CountersignDown", "DOWN").await;
+    let prometheus = Prometheus::start(&app, &relay_address, &prometheus_address);
+    prometheus.fires("CountersignDown", "DOWN").await;
 
     let relay = app.serve_fast();
     app.append(0..10).await;
     app.records(10).await;
-    watch.is_silent().await;
+    prometheus.is_silent().await;
 
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
     sqlx::query(append)
         .execute(&mut app.connect().await)
         .await
         .unwrap();
-    watch.fires("CountersignTrouble", "TROUBLE").await;
-    decide(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
-    watch.is_silent().await;
+    prometheus.fires("CountersignTrouble", "TROUBLE").await;
+    operate(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
+    prometheus.is_silent().await;
 
-    decide(&app, &["outbox", "fence", "--everything"]);
-    watch.fires("CountersignHeldBack", "FENCED").await;
+    operate(&app, &["outbox", "fence", "--everything"]);
+    prometheus.fires("CountersignHeldBack", "FENCED").await;
     app.append(0..1).await;
-    watch.fires("CountersignBacklog", "BACKLOG_AGE").await;
-    decide(&app, &["outbox", "lift", "--everything"]);
-    watch.is_silent().await;
+    prometheus.fires("CountersignBacklog", "BACKLOG_AGE").await;
+    operate(&app, &["outbox", "lift", "--everything"]);
+    prometheus.is_silent().await;
 
-    // A relay that was stopped for longer than its lease writes too late, once it goes on.
-    let other = hang_while_it_sends(&app, &relay, &kafka).await;
-    watch.fires("CountersignLeaseLapsed", "LEASE_LAPSED").await;
+    // A relay that was suspended for longer than its lease has its next write rejected.
+    let other = suspend_past_the_lease(&app, &relay, &kafka).await;
+    prometheus
+        .fires("CountersignLeaseLapsed", "LEASE_LAPSED")
+        .await;
     drop(other);
-    watch.is_silent().await;
+    prometheus.is_silent().await;
 
-    // Nobody knows what became of events whose broker fell silent; once is no alert.
+    // A broker that stops responding makes deliveries indeterminate. One occurrence does not fire the alert.
     for _ in 0..2 {
-        let before = unanswered(&relay_at).unwrap();
-        let mut session = hand_over(&app, &kafka).await;
-        within(PATIENCE, "the deadline of a window", async || {
-            (unanswered(&relay_at)? > before).then_some(())
+        let before = indeterminate_count(&relay_address).unwrap();
+        let mut session = send_to_hung_broker(&app, &kafka).await;
+        within(TIMEOUT, "a batch times out", async || {
+            (indeterminate_count(&relay_address)? > before).then_some(())
         })
         .await;
-        go_on(kafka.id());
-        all_are_sent(&mut session).await;
+        resume(kafka.id());
+        await_drained(&mut session).await;
     }
-    watch
+    prometheus
         .fires("CountersignIndeterminate", "INDETERMINATE")
         .await;
     kafka.kill().await;
     app.append(0..10).await;
-    watch
+    prometheus
         .fires("CountersignStandsStill", "BROKER_UNAVAILABLE")
         .await;
     kafka.start_again().await;
-    watch.is_silent().await;
+    prometheus.is_silent().await;
 
     drop(relay);
-    watch.fires("CountersignDown", "DOWN").await;
-    watch.has_filled_the_dashboard();
+    prometheus.fires("CountersignDown", "DOWN").await;
+    prometheus.assert_dashboard_has_data();
 }
 
-/// Events of which nobody knows whether the broker has them.
-fn unanswered(relay: &str) -> Option<u32> {
+/// The relay's count of events with an indeterminate outcome.
+fn indeterminate_count(relay: &str) -> Option<u32> {
     let page = get(relay, "/metrics")?;
     let counts = page
         .lines()
@@ -118,16 +120,16 @@ fn unanswered(relay: &str) -> Option<u32> {
     )
 }
 
-/// Decides as a runbook says.
-fn decide(app: &TestApp, what: &[&str]) {
-    app.run(&[what, &["--reference", "INC-1", "--reason", "a test"]].concat());
+/// Runs an operator command with the audit flags.
+fn operate(app: &TestApp, arguments: &[&str]) {
+    app.run(&[arguments, &["--reference", "INC-1", "--reason", "a test"]].concat());
 }
 
-/// The relay is stopped before it can write down what became of a window.
-async fn hang_while_it_sends(app: &TestApp, relay: &Serving, kafka: &Server) -> Serving {
-    let mut session = hand_over(app, kafka).await;
+/// Suspends the relay before it can settle a batch, until a second relay has taken over. Returns the second relay.
+async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) -> Serving {
+    let mut session = send_to_hung_broker(app, kafka).await;
     stop(relay.id()).await;
-    go_on(kafka.id());
+    resume(kafka.id());
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     let (quiet, _) = profile.split_once("[metrics]").unwrap();
     let (_, kafka) = profile.split_once("[relay]").unwrap();
@@ -137,20 +139,20 @@ async fn hang_while_it_sends(app: &TestApp, relay: &Serving, kafka: &Server) -> 
     )
     .unwrap();
     let other = app.serve_profile("other.toml");
-    // It has the lanes of the one that is not heard of, and sends anew what nobody recorded.
-    all_are_sent(&mut session).await;
-    go_on(relay.id());
+    // It takes over the suspended relay's lanes, and redelivers the unsettled batch.
+    await_drained(&mut session).await;
+    resume(relay.id());
     other
 }
 
-/// The relay sends events to a broker that is stopped and does not answer.
-async fn hand_over(app: &TestApp, kafka: &Server) -> PgConnection {
+/// Suspends the broker, appends events, and waits until a batch is in flight.
+async fn send_to_hung_broker(app: &TestApp, kafka: &Server) -> PgConnection {
     stop(kafka.id()).await;
     app.append(0..10).await;
     let mut session = app.connect().await;
     let open = "SELECT count(*) FROM countersign.outbox_window o WHERE phase = 'OPENED'
         AND NOT EXISTS (SELECT FROM countersign.outbox_window s WHERE s.phase = 'SETTLED' AND s.window_id = o.window_id)";
-    eventually("a window is open", async || {
+    eventually("a batch is in flight", async || {
         let open: i64 = sqlx::query_scalar(open)
             .fetch_one(&mut session)
             .await
@@ -161,8 +163,8 @@ async fn hand_over(app: &TestApp, kafka: &Server) -> PgConnection {
     session
 }
 
-async fn all_are_sent(session: &mut PgConnection) {
-    within(PATIENCE, "nothing waits", async || {
+async fn await_drained(session: &mut PgConnection) {
+    within(TIMEOUT, "the outbox is drained", async || {
         let unsent = sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_waiting");
         let unsent: i64 = unsent.fetch_one(&mut *session).await.unwrap();
         (unsent == 0).then_some(())
@@ -175,7 +177,7 @@ fn free_address() -> String {
     free.local_addr().unwrap().to_string()
 }
 
-/// Ends with its test.
+/// A Prometheus process that is killed on drop.
 struct Prometheus {
     child: Child,
     address: String,
@@ -183,10 +185,12 @@ struct Prometheus {
 
 impl Prometheus {
     fn start(app: &TestApp, relay: &str, address: &str) -> Self {
-        let rules = HURRY.iter().fold(RULES.to_owned(), |rules, (slow, quick)| {
-            assert!(rules.contains(slow), "{slow}");
-            rules.replace(slow, quick)
-        });
+        let rules = FASTER_RULES
+            .iter()
+            .fold(RULES.to_owned(), |rules, (slow, quick)| {
+                assert!(rules.contains(slow), "{slow}");
+                rules.replace(slow, quick)
+            });
         let config = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [alerts.yml]\n\
              scrape_configs: [{{job_name: countersign, static_configs: [{{targets: ['{relay}']}}]}}]\n"
@@ -213,20 +217,20 @@ impl Prometheus {
 
     /// The alerts that fire, each with its code.
     fn alerts(&self) -> Option<BTreeSet<(String, String)>> {
-        let answer = get(&self.address, "/api/v1/alerts")?;
-        let answer: serde_json::Value =
-            serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
-        let alerts = answer["data"]["alerts"].as_array()?.iter();
+        let response = get(&self.address, "/api/v1/alerts")?;
+        let response: serde_json::Value =
+            serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
+        let alerts = response["data"]["alerts"].as_array()?.iter();
         let alerts = alerts
             .filter(|alert| alert["state"] == "firing")
             .map(|alert| {
-                let word = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
-                (word("alertname"), word("code"))
+                let label = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
+                (label("alertname"), label("code"))
             });
         Some(alerts.collect())
     }
 
-    fn has_filled_the_dashboard(&self) {
+    fn assert_dashboard_has_data(&self) {
         let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).unwrap();
         let panels = dashboard["panels"].as_array().unwrap().iter();
         let targets = panels.filter_map(|panel| panel["targets"].as_array());
@@ -244,25 +248,25 @@ impl Prometheus {
     fn has_seen(&self, expression: &str) -> bool {
         let query = format!("count_over_time(({expression})[1h:1s])");
         let query: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
-        let answer = get(&self.address, &format!("/api/v1/query?query={query}")).unwrap();
-        let answer = answer.split_once("\r\n\r\n").unwrap().1;
-        let answer: serde_json::Value = serde_json::from_str(answer).unwrap();
-        let values = answer["data"]["result"].as_array();
+        let response = get(&self.address, &format!("/api/v1/query?query={query}")).unwrap();
+        let response = response.split_once("\r\n\r\n").unwrap().1;
+        let response: serde_json::Value = serde_json::from_str(response).unwrap();
+        let values = response["data"]["result"].as_array();
         !values
-            .unwrap_or_else(|| panic!("{expression}: {answer}"))
+            .unwrap_or_else(|| panic!("{expression}: {response}"))
             .is_empty()
     }
 
     async fn fires(&self, alert: &str, code: &str) {
         let wanted = (alert.to_owned(), code.to_owned());
-        within(PATIENCE, alert, async || {
+        within(TIMEOUT, alert, async || {
             self.alerts()?.contains(&wanted).then_some(())
         })
         .await;
     }
 
     async fn is_silent(&self) {
-        within(PATIENCE, "no alert fires", async || {
+        within(TIMEOUT, "no alert fires", async || {
             self.alerts()?.is_empty().then_some(())
         })
         .await;

@@ -1,8 +1,8 @@
-//! Consumers in processes of their own, which make an effect of every event and are killed meanwhile.
+//! Consumer processes that insert a row for every event and are killed at random.
 //!
-//! Invariant: an effect says which event it comes from, so that it can be held against what services committed.
+//! Invariant: each `effect` row has its event's id, so it can be compared with the committed events.
 
-use crate::Choices;
+use crate::Random;
 use crate::app::{PARTITIONS, TestApp, within};
 use crate::evidence::number;
 use countersign::{Contract, Event};
@@ -16,11 +16,11 @@ use sqlx::{ConnectOptions as _, Executor as _};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_mins(10);
-/// Makes a consumer of a test's process: where its database, its brokers and its topic are.
+const TIMEOUT: Duration = Duration::from_mins(10);
+/// If set, the test process runs as a consumer. The value holds the database URL, the brokers and the topic.
 const MEMBER: &str = "COUNTERSIGN_FAULT_CONSUMER";
 
-/// What is wrong with the effects: missing, of an event that nobody committed, or out of order.
+/// These three queries count effects that are missing, have no committed event, or are out of order.
 const MISSING: &str = "SELECT count(*) FROM written w WHERE NOT EXISTS (SELECT FROM effect e WHERE e.event_id = w.event_id)";
 const INVENTED: &str = "SELECT count(*) FROM effect e WHERE NOT EXISTS (SELECT FROM written w WHERE w.event_id = e.event_id)";
 const OUT_OF_ORDER: &str = "SELECT count(*) FROM (SELECT sequence, lag(sequence) OVER (PARTITION BY aggregate ORDER BY number)
@@ -35,21 +35,24 @@ struct OrderPlaced {
 
 impl Event for OrderPlaced {
     fn contract() -> &'static Contract {
-        // The relay has held it against the schema.
+        // The relay has already validated the payload.
         static CONTRACT: Contract = Contract::new("shop.order.placed", 1, "{}");
         &CONTRACT
     }
 }
 
-async fn note(mut tx: Transaction, order: Received<OrderPlaced>) -> Result<Transaction, Error> {
+async fn record_effect(
+    mut tx: Transaction,
+    order: Received<OrderPlaced>,
+) -> Result<Transaction, Error> {
     let event = &order.event;
-    let note = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
+    let insert = "INSERT INTO effect (event_id, aggregate, sequence) SELECT $1, $2, $3
                  WHERE NOT EXISTS (SELECT FROM refused r WHERE r.aggregate = $2 AND r.sequence = $3)";
-    let note = sqlx::query(note)
+    let insert = sqlx::query(insert)
         .bind(event.event_id.as_str())
         .bind(event.aggregate.id().as_str())
         .bind(event.order.sequence().value());
-    match note.execute(&mut *tx).await?.rows_affected() {
+    match insert.execute(&mut *tx).await?.rows_affected() {
         0 => Err("the business refuses it".into()),
         _ => Ok(tx),
     }
@@ -57,8 +60,8 @@ async fn note(mut tx: Transaction, order: Received<OrderPlaced>) -> Result<Trans
 
 const GROUP: &str = "notes";
 
-/// Is a consumer until it is killed, when this process was started as one.
-pub(crate) async fn is_one() -> bool {
+/// If this process was spawned as a consumer, consumes until it is killed. Otherwise returns `false`.
+pub(crate) async fn run_if_child() -> bool {
     let Ok(member) = std::env::var(MEMBER) else {
         return false;
     };
@@ -69,7 +72,7 @@ pub(crate) async fn is_one() -> bool {
     let pool = PgPool::connect_lazy_with(database.disable_statement_logging());
     let mut configuration = Configuration::new(Connection::plaintext(&[brokers]), topic);
     configuration.group = Some(GROUP.to_owned());
-    let consumer = Consumer::new("notes", &pool).on(note);
+    let consumer = Consumer::new("notes", &pool).on(record_effect);
     let consumer = consumer.subscribe(configuration).unwrap();
     consumer.run(std::future::pending()).await.unwrap();
     true
@@ -78,13 +81,13 @@ pub(crate) async fn is_one() -> bool {
 /// The members of one group.
 pub(crate) struct Consumers<'s> {
     app: &'s TestApp,
-    /// The test whose process also makes consumers.
+    /// The test that each child process runs. It must call [`run_if_child`] first.
     test: &'static str,
     members: [Child; 3],
 }
 
 impl<'s> Consumers<'s> {
-    /// The business refuses one event of an aggregate, until it is asked again at the end.
+    /// Starts three consumers. Their handler rejects one event until [`Self::finish`] retries it.
     pub(crate) async fn start(app: &'s TestApp, test: &'static str) -> Self {
         let tables = "
             CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE, aggregate text, sequence bigint);
@@ -95,37 +98,37 @@ impl<'s> Consumers<'s> {
         Self { app, test, members }
     }
 
-    /// Kills one after the other, and starts others in their place; tells how many.
-    pub(crate) async fn fail(&mut self, mut choices: Choices, until: Instant) -> u32 {
+    /// Kills and replaces random consumers until the deadline. Returns the number killed.
+    pub(crate) async fn fail(&mut self, mut random: Random, until: Instant) -> u32 {
         let mut killed = 0;
         while killed == 0 || Instant::now() < until {
-            choices.pause(2_000, 12_000).await;
-            let one = &mut self.members[choices.below(3)];
+            random.pause(2_000, 12_000).await;
+            let one = &mut self.members[random.below(3)];
             one.kill().unwrap();
             one.wait().unwrap();
-            choices.pause(0, 2_000).await;
+            random.pause(0, 2_000).await;
             *one = member(self.app, self.test);
             killed += 1;
         }
         killed
     }
 
-    /// Waits until all that is committed has its effect, once and in order, and no record is left.
+    /// Retries the rejected event, and asserts that every event was applied once and in order, with no lag left.
     pub(crate) async fn finish(mut self) {
         let app = self.app;
-        let wait = async |what, query, wanted| {
-            within(PATIENCE, what, async || {
+        let wait = async |description, query, wanted| {
+            within(TIMEOUT, description, async || {
                 (number(app, query).await == wanted).then_some(())
             })
             .await;
         };
-        let kept_back = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
-        let kept_back = number(app, kept_back).await;
-        assert!(kept_back > 0, "nothing was refused");
+        let blocked = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
+        let blocked = number(app, blocked).await;
+        assert!(blocked > 0, "nothing was refused");
         wait(
-            "everything has its effect but what is refused, and what is behind it",
+            "only the rejected event and its successors are missing",
             MISSING,
-            kept_back,
+            blocked,
         )
         .await;
         app.connect()
@@ -144,16 +147,16 @@ impl<'s> Consumers<'s> {
             "--reason",
             "the business takes it now",
         ]);
-        wait("everything has its effect", MISSING, 0).await;
+        wait("every event is applied", MISSING, 0).await;
         wait("nothing is held", HELD, 0).await;
-        assert_eq!(number(app, INVENTED).await, 0, "effects of nothing");
+        assert_eq!(number(app, INVENTED).await, 0, "effects without an event");
         assert_eq!(number(app, OUT_OF_ORDER).await, 0, "effects out of order");
-        within(PATIENCE, "no partition has a record left", async || {
+        within(TIMEOUT, "no partition has a record left", async || {
             (lag(app) == 0).then_some(())
         })
         .await;
         for member in &mut self.members {
-            assert_eq!(member.try_wait().unwrap(), None, "a consumer gave up");
+            assert_eq!(member.try_wait().unwrap(), None, "a consumer exited");
             member.kill().unwrap();
             member.wait().unwrap();
         }
@@ -179,10 +182,10 @@ fn lag(app: &TestApp) -> i64 {
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&app.topic, 0, PARTITIONS - 1);
-    let committed = consumer.committed_offsets(all, PATIENCE).unwrap();
+    let committed = consumer.committed_offsets(all, TIMEOUT).unwrap();
     let left = committed.elements().into_iter().map(|found| {
         let (first, end) = consumer
-            .fetch_watermarks(&app.topic, found.partition(), PATIENCE)
+            .fetch_watermarks(&app.topic, found.partition(), TIMEOUT)
             .unwrap();
         match found.offset() {
             Offset::Offset(next) => end - next,

@@ -1,8 +1,8 @@
-//! What a run left: rows, windows and records.
+//! Reads the results of a fault run: committed rows, delivery history and topic records.
 
 use crate::account::{Event, Record};
 use crate::app::{PARTITIONS, TestApp, within};
-use crate::writers::is_a_fault;
+use crate::writers::is_injected_fault;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::Message as _;
@@ -12,7 +12,7 @@ use sqlx::{PgConnection, Row as _};
 use std::time::{Duration, Instant};
 use testkit::service::billing::texts;
 
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Copies each discrepancy that reconciliation finds to the table `discrepancy`, where even a brief false alarm stays.
 pub(crate) const KEEP_DISCREPANCIES: &str = "
@@ -29,24 +29,22 @@ pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
     const STEP: &str = "SELECT countersign.reconcile('shop-events', false, 10000)::int::bigint";
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
                                WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
-    within(
-        PATIENCE,
-        "reconciliation examines every event",
-        async || (number(app, STEP).await + number(app, UNFINISHED).await == 0).then_some(()),
-    )
+    within(TIMEOUT, "reconciliation examines every event", async || {
+        (number(app, STEP).await + number(app, UNFINISHED).await == 0).then_some(())
+    })
     .await;
     let found = "SELECT concat_ws(' ', kind, consumer_id, event_id) FROM discrepancy LIMIT 20";
     assert_eq!(texts(app, found).await, [""; 0], "false alarms");
 }
 
-/// One number from a database that may be away for a while.
+/// Runs a query that returns one number, and retries while the database is unavailable.
 pub(crate) async fn number(app: &TestApp, query: &'static str) -> i64 {
     number_of(app, query, "").await
 }
 
-/// The same about something with a name.
+/// Like [`number`], and binds `name` as `$1` unless it is empty.
 pub(crate) async fn number_of(app: &TestApp, query: &'static str, name: &str) -> i64 {
-    let ask = async || {
+    let attempt = async || {
         let mut connection = <PgConnection as sqlx::Connection>::connect(&app.url).await?;
         let query = sqlx::query(query);
         let query = if name.is_empty() {
@@ -56,18 +54,18 @@ pub(crate) async fn number_of(app: &TestApp, query: &'static str, name: &str) ->
         };
         query.fetch_one(&mut connection).await?.try_get(0)
     };
-    within(PATIENCE, query, async || match ask().await {
+    within(TIMEOUT, query, async || match attempt().await {
         Ok(number) => Some(number),
         Err(error) => {
-            assert!(is_a_fault(&error), "{query}: {error}");
+            assert!(is_injected_fault(&error), "{query}: {error}");
             None
         }
     })
     .await
 }
 
-/// Every committed event, with the place that the windows name for it. A row of the business without its event,
-/// or an event without its row, has nothing in the other's place.
+/// Every committed event, with its recorded partition and offset. If a business row or its event is missing, the missing
+/// side has placeholder values.
 pub(crate) async fn committed(app: &TestApp) -> Vec<Event> {
     let all = "
         WITH recorded AS MATERIALIZED (
@@ -84,20 +82,20 @@ pub(crate) async fn committed(app: &TestApp) -> Vec<Event> {
         .await
         .unwrap();
     let event = |row: &sqlx::postgres::PgRow| {
-        let place: (Option<i32>, Option<i64>) = (row.get(5), row.get(6));
+        let location: (Option<i32>, Option<i64>) = (row.get(5), row.get(6));
         Event {
             id: row.get(0),
             aggregate: row.get(1),
             sequence: row.get(2),
             payload: row.get(3),
             document: row.get(4),
-            recorded: place.0.zip(place.1),
+            recorded: location.0.zip(location.1),
         }
     };
     rows.iter().map(event).collect()
 }
 
-/// The whole topic, as any consumer reads it.
+/// All records of the topic.
 pub(crate) async fn topic(app: &TestApp) -> Vec<Record> {
     let (brokers, topic) = (app.brokers.clone(), app.topic.clone());
     tokio::task::spawn_blocking(move || read(&brokers, &topic))
@@ -122,13 +120,13 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
         all.add_partition_offset(topic, partition, Offset::Beginning)
             .unwrap();
         let (first, end) = consumer
-            .fetch_watermarks(topic, partition, PATIENCE)
+            .fetch_watermarks(topic, partition, TIMEOUT)
             .unwrap();
         assert_eq!(first, 0, "nothing was deleted");
         left.push(end);
     }
     consumer.assign(&all).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut records = Vec::new();
     while left.iter().any(|left| *left > 0) {
         assert!(Instant::now() < deadline, "{left:?} records are missing");
@@ -140,7 +138,7 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
         left[usize::try_from(record.partition()).unwrap()] -= 1;
         records.push(Record {
             id: envelope.event_id,
-            place: (record.partition(), record.offset()),
+            location: (record.partition(), record.offset()),
             value,
         });
     }

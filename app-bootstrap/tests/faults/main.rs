@@ -1,10 +1,9 @@
-//! Several `serve` processes, a database and a broker of the test's own, and everything that can happen to
-//! them while services write.
+//! Fault injection: `serve` processes, PostgreSQL and brokers fail while applications keep writing.
 //!
-//! Invariant: what is claimed at the end is read from the database and from the topic, not from the relay, and
-//! a fault that did not take effect fails the test.
+//! Invariant: results are read from the database and the topic, not from the relay. A fault that did not take effect
+//! fails the test.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod account;
 mod addresses;
@@ -13,11 +12,11 @@ mod alerts;
 mod chaos;
 mod consumers;
 mod evidence;
-mod forgotten;
 #[cfg(target_os = "linux")]
-mod full;
+mod full_disk;
+mod lost_commits;
+mod pause;
 mod postgres;
-mod released;
 mod scheduling;
 mod soak;
 mod subscription;
@@ -27,22 +26,22 @@ mod writers;
 use std::time::Duration;
 use testkit::service::app;
 use testkit::wait::pass;
-use testkit::{line, server};
+use testkit::{server, tcp_proxy};
 
-/// How long faults happen, and what decides about them.
+/// The duration and random seed of a fault run.
 #[derive(Debug, Clone, Copy)]
-struct Bounds {
+struct RunSettings {
     faults: Duration,
     seed: u64,
 }
 
-impl Bounds {
-    /// As `cargo xtask faults` sets them; short without it.
-    fn of_environment() -> Self {
+impl RunSettings {
+    /// Reads the variables that `cargo xtask faults` sets. The default is a short run.
+    fn from_environment() -> Self {
         let number = |name, otherwise| {
             std::env::var(name).map_or(otherwise, |text| {
                 text.parse()
-                    .unwrap_or_else(|_| panic!("{name} is no number: {text}"))
+                    .unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
             })
         };
         Self {
@@ -52,11 +51,11 @@ impl Bounds {
     }
 }
 
-/// Reproducible choices (splitmix64; Steele, Lea and Flood, 2014).
+/// A seeded random number generator (splitmix64; Steele, Lea and Flood, 2014).
 #[derive(Debug, Clone)]
-struct Choices(u64);
+struct Random(u64);
 
-impl Choices {
+impl Random {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -65,7 +64,7 @@ impl Choices {
         mixed ^ (mixed >> 31)
     }
 
-    /// Others that do not depend on how often these are asked.
+    /// A new generator whose sequence is independent of later calls to this one.
     fn branch(&mut self) -> Self {
         Self(self.next())
     }
@@ -76,7 +75,7 @@ impl Choices {
         usize::try_from(self.next() % bound).unwrap()
     }
 
-    /// Once in so many times.
+    /// Returns `true` with probability `1 / times`.
     fn one_in(&mut self, times: usize) -> bool {
         self.below(times) == 0
     }
@@ -88,7 +87,7 @@ impl Choices {
         all
     }
 
-    /// Lets a time between these pass, in milliseconds.
+    /// Sleeps for a random number of milliseconds in this range.
     async fn pause(&mut self, least: usize, most: usize) {
         let time = least + self.below(most - least + 1);
         pass(Duration::from_millis(u64::try_from(time).unwrap())).await;

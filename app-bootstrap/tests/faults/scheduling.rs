@@ -5,7 +5,7 @@
 //! calls and the runner's moves in that order, and the topic must have exactly the events that the model has sent.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually};
-use crate::{Bounds, Choices};
+use crate::{Random, RunSettings};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::Message as _;
 use serde_json::Value;
@@ -41,7 +41,7 @@ const RECORD_COMMITS: &str = "
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_the_order_of_commits_in_a_short_seed() {
-    run(Bounds::of_environment().seed, 900).await;
+    run(RunSettings::from_environment().seed, 900).await;
 }
 
 mod release_tier {
@@ -61,14 +61,14 @@ async fn run(seed: u64, transactions: usize) {
     let (mut killed, _survivor) = (app.serve(), app.serve());
     rows(&app, "outbox_worker", 2).await;
 
-    let mut choices = Choices(seed);
+    let mut random = Random(seed);
     let progress = Progress {
         begun: AtomicUsize::new(0),
         total: transactions,
     };
-    let kill_at = transactions / 3 + choices.below(transactions / 3);
+    let kill_at = transactions / 3 + random.below(transactions / 3);
     let writers =
-        (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], choices.branch(), &progress));
+        (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], random.branch(), &progress));
     let writers = futures_util::future::join_all(writers.collect::<Vec<_>>());
     let kill = async {
         eventually("the time of the kill", async || {
@@ -77,7 +77,7 @@ async fn run(seed: u64, transactions: usize) {
         .await;
         killed.kill();
     };
-    let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, choices, &progress));
+    let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, random, &progress));
     let settled = "outbox_scheduled WHERE failure IS NULL";
     rows(&app, settled, 0).await;
     rows(&app, "outbox_waiting", 0).await;
@@ -117,28 +117,23 @@ impl Progress {
 }
 
 /// A third runner, because the relays poll only once a second and would rarely meet a call.
-async fn move_often(app: &TestApp, mut choices: Choices, progress: &Progress) {
+async fn move_often(app: &TestApp, mut random: Random, progress: &Progress) {
     let mut connection = app.connect().await;
     while progress.begun() < progress.total {
         let release = "BEGIN; SELECT countersign.release_scheduled(), pg_sleep(0.003); COMMIT";
         connection.execute(release).await.unwrap();
-        choices.pause(5, 40).await;
+        random.pause(5, 40).await;
     }
 }
 
 /// Runs transactions at one level, and returns the ids that were rejected as duplicates.
-async fn write(
-    app: &TestApp,
-    level: &str,
-    mut choices: Choices,
-    progress: &Progress,
-) -> Vec<String> {
+async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progress) -> Vec<String> {
     let mut connection = app.connect().await;
     let (mut duplicates, mut commits) = (Vec::new(), 0);
     while let Some(number) = progress.next() {
         let id = format!("id-{}", number / TRANSACTIONS_PER_ID);
-        let calls = generate(&mut choices, number, &id);
-        match transact(&mut connection, level, &calls, &mut choices).await {
+        let calls = generate(&mut random, number, &id);
+        match transact(&mut connection, level, &calls, &mut random).await {
             Ok(()) => commits += 1,
             Err(error) => {
                 match error
@@ -162,16 +157,16 @@ async fn transact(
     connection: &mut PgConnection,
     level: &str,
     calls: &[String],
-    choices: &mut Choices,
+    random: &mut Random,
 ) -> sqlx::Result<()> {
     let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT 1");
     for statement in std::iter::once(&begin).chain(calls) {
         connection
             .execute(AssertSqlSafe(statement.as_str()))
             .await?;
-        choices.pause(0, 4).await;
+        random.pause(0, 4).await;
     }
-    let end = if choices.one_in(8) {
+    let end = if random.one_in(8) {
         "ROLLBACK"
     } else {
         "COMMIT"
@@ -180,23 +175,23 @@ async fn transact(
 }
 
 /// The statements of one transaction. It takes its keys in order, so that a deadlock is the product's fault.
-fn generate(choices: &mut Choices, number: usize, id: &str) -> Vec<String> {
+fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     let mut calls = Vec::new();
-    let schedule = |choices: &mut Choices, name: &str, function: &str, options: &str| {
-        let content = format!("{number}-{}", choices.next());
-        let delay = [0, 10, 40, 500][choices.below(4)];
+    let schedule = |random: &mut Random, name: &str, function: &str, options: &str| {
+        let content = format!("{number}-{}", random.next());
+        let delay = [0, 10, 40, 500][random.below(4)];
         format!(
             r#"INSERT INTO call SELECT 'schedule', '{name}', countersign.{function}due, 'shop.order.placed', 'order-{}',
                    '{{"customer": "{content}", "total": "1", "lines": []}}', {options}), '{content}', due
                  FROM (SELECT clock_timestamp() + interval '{delay} ms' AS due) AS chosen"#,
-            choices.below(3)
+            random.below(3)
         )
     };
-    if choices.one_in(3) {
+    if random.one_in(3) {
         calls.push(format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{id}', countersign.cancel_scheduled('{id}')"));
-        if !choices.one_in(3) {
+        if !random.one_in(3) {
             calls.push(schedule(
-                choices,
+                random,
                 id,
                 "schedule(",
                 &format!("event_id => '{id}'"),
@@ -210,15 +205,15 @@ fn generate(choices: &mut Choices, number: usize, id: &str) -> Vec<String> {
         ("k2", "NULL"),
         ("k3", "NULL"),
     ];
-    let mut chosen: Vec<_> = (0..=choices.below(2))
-        .map(|_| keys[choices.below(keys.len())])
+    let mut chosen: Vec<_> = (0..=random.below(2))
+        .map(|_| keys[random.below(keys.len())])
         .collect();
     chosen.sort_unstable();
     for (key, tenant) in chosen {
         let name = format!("{key} of {}", tenant.trim_matches('\''));
-        calls.push(match choices.one_in(3) {
+        calls.push(match random.one_in(3) {
             true => format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})"),
-            false => schedule(choices, &name, &format!("schedule_by_key('{key}', "), &format!("tenant_id => {tenant}")),
+            false => schedule(random, &name, &format!("schedule_by_key('{key}', "), &format!("tenant_id => {tenant}")),
         });
     }
     calls

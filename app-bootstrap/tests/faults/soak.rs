@@ -1,36 +1,36 @@
-//! A relay that works for as long as it is let, while secrets change, leaders move and old events go.
+//! A long relay run with secret reloads, leader changes and retention.
 //!
-//! Invariant checked: what it takes late in the run is what it took early on: memory, files, connections, and room
-//! in the database. Only `outbox_window` grows, since it is kept: the record of who was told what.
+//! Invariant checked: memory, open files, connections and database size do not grow between the early and the late part
+//! of the run. The delivery history (`outbox_window`) is not counted.
 
 use crate::app::{TestApp, leaders, seen_by, within};
 use crate::evidence::number;
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
-use crate::{Bounds, Choices, pass};
+use crate::{Random, RunSettings, pass};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_mins(10);
-const WITH_ROOM: Duration = Duration::from_mins(10);
-/// Some hundred events a second, which two hours have room for.
-const BEAT: Duration = Duration::from_millis(200);
-/// What a day does to retention.
+const TIMEOUT: Duration = Duration::from_mins(10);
+const SIZE_CHECK_AFTER: Duration = Duration::from_mins(10);
+/// Gives a few hundred events a second, so that a two-hour run fits on the disk.
+const WRITE_INTERVAL: Duration = Duration::from_millis(200);
+/// Retention with a period of seconds instead of days.
 const REMOVE: &str = "SELECT countersign.remove_old('10 seconds', 1000000)";
 const CONNECTIONS: &str = "SELECT count(*) FROM pg_stat_activity
     WHERE datname = current_database() AND application_name = 'countersign'";
-const ROOM: &str = "SELECT sum(pg_total_relation_size(oid))::bigint FROM pg_class
+const DATABASE_SIZE: &str = "SELECT sum(pg_total_relation_size(oid))::bigint FROM pg_class
     WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'r' AND relname <> 'outbox_window'";
 const WAITING: &str = "SELECT count(*) FROM countersign.outbox_waiting";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_takes_no_more_late_than_early() {
-    let bounds = Bounds::of_environment();
-    let mut choices = Choices(bounds.seed);
+async fn resource_usage_does_not_grow_over_time() {
+    let run_settings = RunSettings::from_environment();
+    let mut random = Random(run_settings.seed);
     let mut database = Server::start("postgres", &[]);
     let mut first = Server::start("kafka", &[]);
     let mut brokers = vec![first.url().await];
     let controller = (first.address().port() + 1).to_string();
-    // Those that come and go; the first one tells who leads.
+    // These brokers are restarted in turn. The first is the controller and stays up.
     let mut others = [2, 3].map(|id| {
         (
             id,
@@ -45,13 +45,13 @@ async fn a_relay_takes_no_more_late_than_early() {
     app.prepare();
     prepare(&app).await;
     let relay = app.serve();
-    let writers = Writers::start(&app, &mut choices, BEAT);
+    let writers = Writers::start(&app, &mut random, WRITE_INTERVAL);
 
     // Starting a broker keeps a processor busy, so a long run does it some sixty times and no more.
-    let between = (bounds.faults.as_secs() / 60).max(20);
+    let between = (run_settings.faults.as_secs() / 60).max(20);
     let (begun, mut samples, mut moved) = (Instant::now(), Vec::new(), 0);
-    // Never so short that the parts to be compared are empty.
-    while samples.is_empty() || moved == 0 || begun.elapsed() < bounds.faults {
+    // Even a short run needs samples to compare, and at least one leader change.
+    while samples.is_empty() || moved == 0 || begun.elapsed() < run_settings.faults {
         for _ in 0..between {
             pass(Duration::from_secs(1)).await;
             number(&app, REMOVE).await;
@@ -63,14 +63,14 @@ async fn a_relay_takes_no_more_late_than_early() {
         let led = |leaders: Vec<i32>| leaders.iter().filter(|leader| *leader == id).count();
         moved += led(leaders(&admin, &app.topic).unwrap());
         broker.stop().await;
-        within(PATIENCE, "others lead", async || {
+        within(TIMEOUT, "other brokers are the leaders", async || {
             (led(leaders(&admin, &app.topic)?) == 0).then_some(())
         })
         .await;
         broker.start_again().await;
     }
-    let told = writers.stop().await;
-    within(PATIENCE, "nothing waits", async || {
+    let writes = writers.stop().await;
+    within(TIMEOUT, "the outbox is drained", async || {
         (number(&app, WAITING).await == 0).then_some(())
     })
     .await;
@@ -78,29 +78,31 @@ async fn a_relay_takes_no_more_late_than_early() {
 
     let quarter = samples.len() / 4;
     let (early, late) = (
-        middle(&samples[quarter..quarter * 2]),
-        middle(&samples[quarter * 3..]),
+        medians(&samples[quarter..quarter * 2]),
+        medians(&samples[quarter * 3..]),
     );
     println!(
-        "{} s: {early:?} early, {late:?} late; {told:?}; {moved} leaders moved",
+        "{} s: {early:?} early, {late:?} late; {writes:?}; {moved} leaders moved",
         begun.elapsed().as_secs()
     );
     assert!(late.memory <= early.memory * 5 / 4 + 8_192);
     assert!(late.files <= early.files + 8);
     assert!(late.connections <= early.connections + 2);
-    // The database gives room back about once a minute.
-    assert!(bounds.faults < WITH_ROOM || late.room <= early.room * 5 / 4);
+    // PostgreSQL reclaims space about once a minute, so only long runs compare the size.
+    assert!(
+        run_settings.faults < SIZE_CHECK_AFTER || late.database_size <= early.database_size * 5 / 4
+    );
 }
 
-/// What a relay takes at one time.
+/// One measurement of the relay's resource usage.
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     /// Resident, in KiB.
     memory: i64,
     files: i64,
     connections: i64,
-    /// In bytes.
-    room: i64,
+    /// The size of the product's tables in bytes.
+    database_size: i64,
 }
 
 impl Sample {
@@ -117,13 +119,13 @@ impl Sample {
             memory: memory.trim_end_matches("kB").trim().parse().unwrap(),
             files: files.try_into().unwrap(),
             connections: number(app, CONNECTIONS).await,
-            room: number(app, ROOM).await,
+            database_size: number(app, DATABASE_SIZE).await,
         }
     }
 }
 
-/// The median of each.
-fn middle(samples: &[Sample]) -> Sample {
+/// The median of each field.
+fn medians(samples: &[Sample]) -> Sample {
     let median = |of: fn(&Sample) -> i64| {
         let mut all: Vec<_> = samples.iter().map(of).collect();
         all.sort_unstable();
@@ -133,6 +135,6 @@ fn middle(samples: &[Sample]) -> Sample {
         memory: median(|one| one.memory),
         files: median(|one| one.files),
         connections: median(|one| one.connections),
-        room: median(|one| one.room),
+        database_size: median(|one| one.database_size),
     }
 }

@@ -7,7 +7,7 @@
 mod records;
 
 use crate::app::{LIMIT, Serving, TestApp, consumer, eventually};
-use crate::{Bounds, Choices};
+use crate::{Random, RunSettings};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::{BorrowedMessage, Header, Headers as _, Message as _, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -15,10 +15,10 @@ use records::{Shape, Written};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use testkit::line::Line;
 use testkit::service::billing::{Billing, listed, operate, rows, texts};
 use testkit::service::mock_registry::use_mock_with;
 use testkit::service::second_operator::approve_erasure;
+use testkit::tcp_proxy::TcpProxy;
 
 const SETTINGS: &str = r#"start = "latest"
 id = "json:/id"
@@ -46,10 +46,10 @@ struct SubscriptionFaultRun {
     serving: Option<Serving>,
     app: TestApp,
     billing: Billing,
-    choices: Choices,
+    random: Random,
     partitions: i32,
     written: Vec<Written>,
-    _registry: Line,
+    _registry: TcpProxy,
     /// Every request's body, with its headers as `metadata`.
     requests: Arc<Mutex<Vec<Value>>>,
     /// The partitions that the product has reported as truncated.
@@ -58,7 +58,7 @@ struct SubscriptionFaultRun {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_record_of_a_short_seed() {
-    run(Bounds::of_environment().seed, Setup::Default).await;
+    run(RunSettings::from_environment().seed, Setup::Default).await;
 }
 
 /// Twenty seeds in one test would reach its time limit on a busy machine.
@@ -95,7 +95,7 @@ async fn run(seed: u64, setup: Setup) {
     } else {
         "stall"
     };
-    for action in fault_run.choices.shuffled(["kill", "truncate", last]) {
+    for action in fault_run.random.shuffled(["kill", "truncate", last]) {
         fault_run.write(15, None).await;
         match action {
             "kill" => fault_run.kill().await,
@@ -153,7 +153,7 @@ impl SubscriptionFaultRun {
             app,
             billing,
             _registry: registry,
-            choices: Choices(seed),
+            random: Random(seed),
             serving: None,
             partitions: 2,
             written: Vec::new(),
@@ -227,8 +227,8 @@ impl SubscriptionFaultRun {
         config.set("bootstrap.servers", &self.app.brokers);
         let producer: FutureProducer = config.set("linger.ms", "0").create().unwrap();
         for _ in 0..count {
-            let shape = SHAPES[self.choices.below(SHAPES.len())];
-            let any = self.choices.below(self.partitions.try_into().unwrap());
+            let shape = SHAPES[self.random.below(SHAPES.len())];
+            let any = self.random.below(self.partitions.try_into().unwrap());
             let mut record = self.draw(shape, only.unwrap_or(any.try_into().unwrap()));
             let previous = self
                 .written
@@ -260,9 +260,9 @@ impl SubscriptionFaultRun {
             Shape::NotJson | Shape::Apicurio | Shape::Rejected | Shape::Collision | Shape::Twin => {
                 format!("held-{number}")
             }
-            _ => format!("{partition}-{}", self.choices.below(2)),
+            _ => format!("{partition}-{}", self.random.below(2)),
         };
-        let parts = KEYS[self.choices.below(KEYS.len())].split(|byte| *byte == b'#');
+        let parts = KEYS[self.random.below(KEYS.len())].split(|byte| *byte == b'#');
         Written {
             shape,
             number,
@@ -320,7 +320,7 @@ impl SubscriptionFaultRun {
             .grow(self.partitions.try_into().unwrap())
             .await;
         self.write(5, Some(partition)).await;
-        let first = 1 + i64::try_from(self.choices.below(4)).unwrap();
+        let first = 1 + i64::try_from(self.random.below(4)).unwrap();
         self.app.kafka().delete_before(partition, first).await;
         self.serve();
         let known = format!(
@@ -350,7 +350,7 @@ impl SubscriptionFaultRun {
         let requests = self.requests.lock().unwrap().clone();
         let shown = requests.iter().find(|body| body["payload"]["n"] == number);
         let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
-        let kind = ["", " --aggregate-type external"][self.choices.below(2)];
+        let kind = ["", " --aggregate-type external"][self.random.below(2)];
         let preview = operate(
             &self.app,
             &format!("--json events erase --aggregate {aggregate}{kind}"),
@@ -391,9 +391,9 @@ impl SubscriptionFaultRun {
         fact: fn(&BorrowedMessage<'_>) -> T,
     ) -> BTreeSet<T> {
         let consumer = consumer(&self.app.brokers, topic, partitions);
-        let bounds = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
+        let run_settings = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
         let count: i64 = (0..partitions)
-            .map(bounds)
+            .map(run_settings)
             .map(|(start, end)| end - start)
             .sum();
         (0..count)
@@ -422,7 +422,7 @@ impl SubscriptionFaultRun {
         let mut blocked_keys = BTreeSet::new();
         for record in &self.written {
             let about = format!("seed {seed}: {record:?}");
-            let place = format!("{}/{}", record.partition, record.offset);
+            let location = format!("{}/{}", record.partition, record.offset);
             // A tombstone has no number, so it is found by its offset and aggregate.
             let is_its = |body: &Value| match record.shape {
                 Shape::Tombstone => body["aggregate"] == record.aggregate(),
@@ -444,9 +444,9 @@ impl SubscriptionFaultRun {
                     self.truncated.contains(&record.partition),
                     "deleted unread without a report: {about}"
                 );
-            } else if held.contains(&place)
-                || erased.contains(&place)
-                || dead_letters.contains(format!("{topic}/{place}").as_bytes())
+            } else if held.contains(&location)
+                || erased.contains(&location)
+                || dead_letters.contains(format!("{topic}/{location}").as_bytes())
             {
                 let may_be_held = matches!(
                     record.shape,

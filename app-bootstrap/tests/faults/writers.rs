@@ -1,9 +1,9 @@
-//! Services that write while faults happen: plain SQL, in transactions of every kind.
+//! Concurrent SQL writers for fault runs, with short, long, rolled-back and partly rolled-back transactions.
 //!
-//! Invariant: an event and a row of `written` that tells of it are made by one statement, so what has to be in
-//! the topic is what committed there, whatever a writer was told.
+//! Invariant: one statement appends an event and inserts its `written` row. That table therefore lists exactly the
+//! committed events, even if a writer never learned the outcome of its commit.
 
-use crate::Choices;
+use crate::Random;
 use crate::app::TestApp;
 use sqlx::{Connection as _, Executor as _, PgConnection};
 use std::time::Duration;
@@ -13,10 +13,10 @@ use tokio::task::JoinSet;
 const AGGREGATES: usize = 1_000;
 const QUICK: usize = 8;
 const SLOW: usize = 3;
-/// The beat of those who have faults to meet.
+/// The interval between a writer's transactions in fault tests.
 pub(crate) const BUSY: Duration = Duration::from_millis(100);
 
-/// Takes the next number of each aggregate, and its row's lock with it, before it appends.
+/// Locks each aggregate's row, increments its sequence number and appends its event.
 const WRITE: &str = "
     WITH locked AS MATERIALIZED (
         SELECT id FROM aggregate WHERE id = ANY ($1) ORDER BY id FOR UPDATE
@@ -26,23 +26,23 @@ const WRITE: &str = "
     INSERT INTO written (event_id, aggregate, sequence, payload)
     SELECT countersign.append('shop.order.placed', id, $2, sequence), id, sequence, $2 FROM next";
 
-/// What became of transactions, as their writers saw it.
+/// Transaction outcomes as the writers observed them.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub(crate) struct WriteCounts {
     pub(crate) committed: u32,
     pub(crate) rolled_back: u32,
-    /// Statements that a savepoint took back, in transactions that went on.
-    pub(crate) taken_back: u32,
+    /// Statements rolled back to a savepoint in transactions that then committed.
+    pub(crate) savepoint_rollbacks: u32,
     /// Transactions that a fault ended, some of them perhaps after their commit.
     pub(crate) interrupted: u32,
 }
 
 pub(crate) struct Writers {
     stop: watch::Sender<bool>,
-    tasks: JoinSet<Told>,
+    tasks: JoinSet<WriteCounts>,
 }
 
-/// Makes the tables of the business, and one that keeps what the outbox made of each event, since retention goes on.
+/// Creates the business tables, and `appended`, which keeps a copy of each envelope after retention deletes it.
 pub(crate) async fn prepare(app: &TestApp) {
     let tables = "
         CREATE TABLE aggregate (id text PRIMARY KEY, sequence bigint NOT NULL DEFAULT 0);
@@ -75,33 +75,33 @@ fn name(aggregate: usize) -> String {
 }
 
 impl Writers {
-    /// Each begins a transaction at every beat, or later.
-    pub(crate) fn start(app: &TestApp, choices: &mut Choices, beat: Duration) -> Self {
+    /// Each writer starts at most one transaction per `interval`.
+    pub(crate) fn start(app: &TestApp, random: &mut Random, interval: Duration) -> Self {
         let stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
         for number in 0..QUICK + SLOW {
             let writer = Writer {
                 url: app.url.clone(),
                 slow: number >= QUICK,
-                beat,
-                choices: choices.branch(),
-                told: Told::default(),
+                interval,
+                random: random.branch(),
+                counts: WriteCounts::default(),
             };
             tasks.spawn(writer.run(stop.subscribe()));
         }
         Self { stop, tasks }
     }
 
-    /// Ends them after their transactions.
-    pub(crate) async fn stop(mut self) -> Told {
+    /// Stops the writers after their current transactions, and sums their counts.
+    pub(crate) async fn stop(mut self) -> WriteCounts {
         self.stop.send_replace(true);
-        let mut all = Told::default();
-        while let Some(told) = self.tasks.join_next().await {
-            let told = told.unwrap();
-            all.committed += told.committed;
-            all.rolled_back += told.rolled_back;
-            all.taken_back += told.taken_back;
-            all.interrupted += told.interrupted;
+        let mut all = WriteCounts::default();
+        while let Some(counts) = self.tasks.join_next().await {
+            let counts = counts.unwrap();
+            all.committed += counts.committed;
+            all.rolled_back += counts.rolled_back;
+            all.savepoint_rollbacks += counts.savepoint_rollbacks;
+            all.interrupted += counts.interrupted;
         }
         all
     }
@@ -111,21 +111,21 @@ struct Writer {
     url: String,
     /// Keeps its transactions open for seconds.
     slow: bool,
-    beat: Duration,
-    choices: Choices,
-    told: Told,
+    interval: Duration,
+    random: Random,
+    counts: WriteCounts,
 }
 
 impl Writer {
-    async fn run(mut self, stop: watch::Receiver<bool>) -> Told {
-        let mut beat = tokio::time::interval(self.beat);
-        beat.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    async fn run(mut self, stop: watch::Receiver<bool>) -> WriteCounts {
+        let mut interval = tokio::time::interval(self.interval);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut connection = None;
         while !*stop.borrow() {
-            beat.tick().await;
+            interval.tick().await;
             let mut open = match connection.take() {
                 Some(open) => open,
-                // The database may be away.
+                // The database may be unavailable.
                 None => match PgConnection::connect(&self.url).await {
                     Ok(open) => open,
                     Err(_) => continue,
@@ -134,68 +134,71 @@ impl Writer {
             match self.transaction(&mut open).await {
                 Ok(()) => connection = Some(open),
                 Err(error) => {
-                    assert!(is_a_fault(&error), "no fault of ours: {error}");
-                    self.told.interrupted += 1;
+                    assert!(
+                        is_injected_fault(&error),
+                        "not caused by an injected fault: {error}"
+                    );
+                    self.counts.interrupted += 1;
                 }
             }
         }
-        self.told
+        self.counts
     }
 
     async fn transaction(&mut self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-        let together = if self.slow {
+        let per_statement = if self.slow {
             1
         } else {
-            1 + self.choices.below(8)
+            1 + self.random.below(8)
         };
-        let events = together * (1 + self.choices.below(4));
-        // Everybody locks in one order, so that nobody waits in a circle.
+        let events = per_statement * (1 + self.random.below(4));
+        // A consistent lock order prevents deadlocks.
         let mut aggregates: Vec<_> = (0..events)
-            .map(|_| name(self.choices.below(AGGREGATES)))
+            .map(|_| name(self.random.below(AGGREGATES)))
             .collect();
         aggregates.sort_unstable();
-        let mut taken_back = 0;
+        let mut savepoint_rollbacks = 0;
         connection.execute("BEGIN").await?;
-        for together in aggregates.chunks(together) {
-            let taken = self.choices.one_in(12);
-            if taken {
+        for chunk in aggregates.chunks(per_statement) {
+            let roll_back = self.random.one_in(12);
+            if roll_back {
                 connection.execute("SAVEPOINT before").await?;
             }
-            let write = sqlx::query(WRITE).bind(together).bind(self.payload());
+            let write = sqlx::query(WRITE).bind(chunk).bind(self.payload());
             write.execute(&mut *connection).await?;
-            if taken {
+            if roll_back {
                 connection.execute("ROLLBACK TO SAVEPOINT before").await?;
-                taken_back += 1;
+                savepoint_rollbacks += 1;
             }
             if self.slow {
-                self.choices.pause(100, 1_200).await;
+                self.random.pause(100, 1_200).await;
             }
         }
-        if self.choices.one_in(12) {
+        if self.random.one_in(12) {
             connection.execute("ROLLBACK").await?;
-            self.told.rolled_back += 1;
+            self.counts.rolled_back += 1;
         } else {
             connection.execute("COMMIT").await?;
-            self.told.committed += 1;
-            self.told.taken_back += taken_back;
+            self.counts.committed += 1;
+            self.counts.savepoint_rollbacks += savepoint_rollbacks;
         }
         Ok(())
     }
 
-    /// A text that no serializer would make twice the same way.
+    /// JSON with irregular spacing and escapes, so that any re-serialization changes its bytes.
     fn payload(&mut self) -> String {
-        let customer = ["Ada", "Zoë \\u00e9", "한글 \\\" \\/ 😀", ""][self.choices.below(4)];
-        let space = " ".repeat(self.choices.below(4));
-        let more = "x".repeat(self.choices.below(400));
-        let total = self.choices.below(100_000);
+        let customer = ["Ada", "Zoë \\u00e9", "한글 \\\" \\/ 😀", ""][self.random.below(4)];
+        let space = " ".repeat(self.random.below(4));
+        let more = "x".repeat(self.random.below(400));
+        let total = self.random.below(100_000);
         format!(
             "{{\"total\":{space}\"{total}.10\" ,{space}\"lines\":[ ], \"customer\":\"{customer}{more}\"{space}}}"
         )
     }
 }
 
-/// A connection that was cut, or a server that goes, is away, comes, or takes no writes yet.
-pub(crate) fn is_a_fault(error: &sqlx::Error) -> bool {
+/// Whether an injected fault explains the error: a lost connection, or a server that is stopping, starting or read-only.
+pub(crate) fn is_injected_fault(error: &sqlx::Error) -> bool {
     let code = error
         .as_database_error()
         .map(|refused| refused.code().unwrap_or_default());

@@ -1,4 +1,4 @@
-//! What commands say, and how they end.
+//! The output and exit codes of CLI commands.
 
 use crate::app::TestApp;
 use serde_json::Value;
@@ -6,19 +6,19 @@ use std::io::Read as _;
 use std::process::Stdio;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_wrong_with_a_profile_is_one_answer() {
+async fn config_check_reports_every_error_at_once() {
     let app = TestApp::new().await;
     app.edit("brokers = [", "broker = [");
     app.edit("development", "test");
     let output = app.output(&["config", "check"]);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     for part in [
         "countersign.toml:2: environment: must be one of \"production\", \"development\"",
         "countersign.toml:8: kafka.broker: unknown key; did you mean kafka.brokers?",
         "countersign.toml: kafka.brokers: missing",
     ] {
-        assert!(said.contains(part), "{part}\n{said}");
+        assert!(printed.contains(part), "{part}\n{printed}");
     }
 }
 
@@ -43,7 +43,7 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
         app.edit(&format!("# {key} ="), &format!("{key} ="));
     }
     let output = app.output(&["serve"]);
-    let said = String::from_utf8(output.stderr).unwrap();
+    let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
     let cards: Value = serde_json::from_str(&app.run(&["cards", "--json"])).unwrap();
     assert_eq!(cards["evidenceStatus"], "PASS");
@@ -51,18 +51,21 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
     assert_eq!(cards["stamped"], false);
     // The cards of an unstamped build are promoted, so it gets as far as the missing secrets.
     let stops_at = "kafka.password: cannot read the secret file /etc/shop/kafka.password";
-    assert!(said.contains(stops_at), "{said}");
+    assert!(printed.contains(stops_at), "{printed}");
 }
 
-/// An append has to know how many partitions there are.
+/// Appends need the topic's partition count.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_published_while_its_topic_cannot_be_seen() {
+async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
     let app = TestApp::new().await;
     app.run(&["migrate"]);
     let refused = |part: &str| {
         let output = app.output(&["contracts", "publish"]);
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && said.contains(part), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(
+            !output.status.success() && printed.contains(part),
+            "{printed}"
+        );
     };
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, "topic = \"not.there\"");
@@ -80,27 +83,27 @@ async fn nothing_is_published_while_its_topic_cannot_be_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn preflight_tells_everything_that_serve_would_meet() {
+async fn preflight_reports_every_setup_problem() {
     let app = TestApp::new().await;
     let missing = format!("{}-missing", app.topic);
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, &format!("topic = \"{missing}\""));
     let output = app.output(&["preflight"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(7), "{said}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(7), "{printed}");
     for part in [
         "! schema: ".to_owned(),
         format!("! topic {missing}: DESTINATION_MISSING"),
     ] {
-        assert!(said.contains(&part), "{part}\n{said}");
+        assert!(printed.contains(&part), "{part}\n{printed}");
     }
 
     app.edit(&missing, &app.topic);
     app.prepare();
-    let said = app.run(&["preflight"]);
-    assert!(!said.contains('!'), "{said}");
+    let printed = app.run(&["preflight"]);
+    assert!(!printed.contains('!'), "{printed}");
 
-    // What was published is what counts, not what lies in a folder or a profile.
+    // Preflight compares the schema files and the profile with the published catalog.
     let schema = app
         .path()
         .join("messaging/contracts/shop.order.placed.v1.schema.json");
@@ -109,50 +112,52 @@ async fn preflight_tells_everything_that_serve_would_meet() {
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
                     url = \"http://localhost/events\"\nsecret = \"MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\"\n\n[kafka]";
     app.edit("[kafka]", misspelt);
-    let said = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
+    let printed = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     for part in [
         "! shop.order.placed.v1: the schema file differs from the published schema",
         "! subscriptions: contracts not published for shop-events: shop.order.plced",
     ] {
-        assert!(said.contains(part), "{part}\n{said}");
+        assert!(printed.contains(part), "{part}\n{printed}");
     }
     testkit::replace_file(&schema, published);
     app.edit(misspelt, "[kafka]");
 
-    // Whether events name their tenants is for the database to know.
+    // The database enforces the tenant mode, so it has to be published too.
     app.edit(
         "environment = \"development\"",
         "environment = \"development\"\ntenants = \"required\"",
     );
-    let said = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
+    let printed = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     let differs = "! tenants: required in the profile, published as optional for shop-events";
-    assert!(said.contains(differs), "{said}");
+    assert!(printed.contains(differs), "{printed}");
     app.run(&["contracts", "publish"]);
-    let said = app.run(&["preflight"]);
-    assert!(!said.contains('!'), "{said}");
-    let nobodys = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
-    let refused = sqlx::query(nobodys).execute(&mut app.connect().await).await;
+    let printed = app.run(&["preflight"]);
+    assert!(!printed.contains('!'), "{printed}");
+    let without_tenant = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
+    let refused = sqlx::query(without_tenant)
+        .execute(&mut app.connect().await)
+        .await;
     let refused = refused.unwrap_err().into_database_error().unwrap();
     let refused = refused.downcast::<sqlx::postgres::PgDatabaseError>();
     let detail = refused.detail().unwrap();
     assert!(detail.starts_with("tenant_id: missing"), "{detail}");
 
-    // Secrets and roles of all who are at work, each under its key.
+    // Each missing secret or role is reported under its profile key.
     let user = format!("relay_of_{}", app.topic);
     let grant = format!("CREATE ROLE {user} LOGIN PASSWORD 'x'; GRANT countersign_relay TO {user}");
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
     grant.execute(&mut app.connect().await).await.unwrap();
-    let (_, place) = app.url.split_once('@').unwrap();
+    let (_, host_and_database) = app.url.split_once('@').unwrap();
     app.edit(
         "secret://env/DATABASE_URL",
-        &format!("postgres://{user}:x@{place}"),
+        &format!("postgres://{user}:x@{host_and_database}"),
     );
     let output = app.output(&["events", "show", "e-1"]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(10), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(10), "{printed}");
     assert!(
-        said.contains("NOT_SET_UP") && said.contains("operators.database"),
-        "{said}"
+        printed.contains("NOT_SET_UP") && printed.contains("operators.database"),
+        "{printed}"
     );
     let others = "[operators]\ndatabase = \"secret://env/NOT_SET\"\n\n[subscriptions.mail]\n\
                   destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
@@ -160,27 +165,27 @@ async fn preflight_tells_everything_that_serve_would_meet() {
                   dead-letter-topic = \"nobody-made-it\"\n\n[kafka]";
     app.edit("[kafka]", others);
     let output = app.output(&["preflight"]);
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(7), "{said}");
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(7), "{printed}");
     for part in [
         "! database: the database user lacks a role: run `countersign migrate`, then GRANT countersign_consumer",
         "! operators.database: the environment variable NOT_SET is not set",
         "subscriptions.mail.secret: the environment variable NOT_SET_EITHER is not set",
         "! dead-letter topic nobody-made-it: DESTINATION_MISSING",
     ] {
-        assert!(said.contains(part), "{part}\n{said}");
+        assert!(printed.contains(part), "{part}\n{printed}");
     }
 
-    // The relay's user needs no right to publish.
+    // Publishing uses the operators' database user, so the relay's user needs no such privilege.
     app.edit("env/NOT_SET\"", "env/DATABASE_URL\"");
     app.run(&["contracts", "publish"]);
     let output = app.output(&["events", "list", "--aggregate", "a"]);
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("never failed"), "{said}");
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert!(printed.contains("never failed"), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shell_and_man_know_every_command() {
+async fn generates_shell_completions_and_man_pages() {
     let app = TestApp::new().await;
     let script = app.run(&["completions", "bash"]);
     assert!(script.contains("--canary"), "{script}");
@@ -191,7 +196,7 @@ async fn a_shell_and_man_know_every_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_has_seen_enough_is_no_failure() {
+async fn a_closed_stdout_pipe_is_not_an_error() {
     let app = TestApp::new().await;
     for arguments in [
         ["cards"].as_slice(),
@@ -205,30 +210,36 @@ async fn a_reader_that_has_seen_enough_is_no_failure() {
             .spawn()
             .unwrap();
         drop(child.stdout.take());
-        let mut said = String::new();
+        let mut printed = String::new();
         child
             .stderr
             .take()
             .unwrap()
-            .read_to_string(&mut said)
+            .read_to_string(&mut printed)
             .unwrap();
-        assert_eq!((child.wait().unwrap().code(), said.as_str()), (Some(0), ""));
+        assert_eq!(
+            (child.wait().unwrap().code(), printed.as_str()),
+            (Some(0), "")
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn init_writes_over_nothing_and_what_it_writes_is_right() {
+async fn init_writes_a_valid_project_and_never_overwrites() {
     let app = TestApp::new().await;
     let again = app.output(&["init"]);
-    let said = String::from_utf8(again.stderr).unwrap();
+    let printed = String::from_utf8(again.stderr).unwrap();
     assert_eq!(again.status.code(), Some(1));
-    assert!(said.contains("countersign.toml, append.sql"), "{said}");
+    assert!(
+        printed.contains("countersign.toml, append.sql"),
+        "{printed}"
+    );
     assert!(
         app.run(&["config", "check"])
             .contains("shop.order.placed.v1")
     );
-    let nobody = app.output(&["describe"]);
-    assert_eq!(nobody.status.code(), Some(8));
+    let no_process = app.output(&["describe"]);
+    assert_eq!(no_process.status.code(), Some(8));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,7 +256,7 @@ async fn migrate_names_an_ignored_url_parameter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn app_removes_its_database_and_topic() {
+async fn dropping_a_test_app_removes_its_database_and_topic() {
     let app = TestApp::new().await;
     let (admin, topic, url) = (app.admin(), app.topic.clone(), app.url.clone());
     drop(app);

@@ -1,4 +1,4 @@
-//! `countersign journal`, as its user runs it: what it prints where, and how it ends.
+//! The output and exit codes of `countersign journal`.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::instant::OccurredAt;
@@ -10,19 +10,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-struct Ended {
+struct CommandOutput {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-impl Ended {
+impl CommandOutput {
     fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|_| panic!("no JSON: {}", self.out))
     }
 }
 
-fn journal(command: &str, file: &Path, more: &[&str]) -> Ended {
+fn journal(command: &str, file: &Path, more: &[&str]) -> CommandOutput {
     let output = Command::new(env!("CARGO_BIN_EXE_countersign"))
         .args(["journal", command])
         .arg(file)
@@ -30,14 +30,14 @@ fn journal(command: &str, file: &Path, more: &[&str]) -> Ended {
         .output()
         .expect("the binary starts");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
-    Ended {
+    CommandOutput {
         code: output.status.code(),
         out: text(output.stdout),
         err: text(output.stderr),
     }
 }
 
-/// Appends so many envelopes to a broker's file and returns where each record of it ends.
+/// Appends `count` envelopes to a broker journal, and returns each record's end offset.
 fn append(path: &Path, count: i64) -> Vec<u64> {
     let journal = Journal::open(path, broker::registry(), Limits::default()).expect("it opens");
     (0..count)
@@ -58,19 +58,19 @@ fn append(path: &Path, count: i64) -> Vec<u64> {
         .collect()
 }
 
-fn written(folder: &Path, count: i64) -> (PathBuf, Vec<u64>) {
+fn create_journal(folder: &Path, count: i64) -> (PathBuf, Vec<u64>) {
     let path = folder.join("events.journal");
     let ends = append(&path, count);
     (path, ends)
 }
 
 #[test]
-fn a_valid_journal_is_told_from_a_held_a_missing_and_a_wrong_one() {
+fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     let folder = tempfile::tempdir().expect("folder");
-    let (path, ends) = written(folder.path(), 3);
+    let (path, ends) = create_journal(folder.path(), 3);
     let valid = journal("verify", &path, &["--json"]);
     assert_eq!(valid.code, Some(0), "{}", valid.err);
-    assert_eq!(valid.err, "", "no progress where nobody sees it");
+    assert_eq!(valid.err, "", "no progress output without a terminal");
     let found = valid.json();
     assert_eq!(found["valid"], true);
     assert_eq!(found["records"], 3);
@@ -87,7 +87,7 @@ fn a_valid_journal_is_told_from_a_held_a_missing_and_a_wrong_one() {
     drop(held);
 
     assert_eq!(journal("verify", &new, &[]).code, Some(1));
-    assert!(!new.exists(), "nothing is created by looking");
+    assert!(!new.exists(), "verify creates no file");
     assert_eq!(journal("verify", &path, &["--unknown"]).code, Some(2));
     let facts = journal("verify", &path, &["--registry", "facts", "--json"]);
     assert_eq!(facts.code, Some(3));
@@ -99,14 +99,14 @@ fn a_valid_journal_is_told_from_a_held_a_missing_and_a_wrong_one() {
 }
 
 #[test]
-fn a_journal_cut_between_records_is_found_by_its_expected_head_alone() {
+fn only_expect_head_detects_truncation_at_a_record_boundary() {
     let folder = tempfile::tempdir().expect("folder");
-    let (path, ends) = written(folder.path(), 4);
+    let (path, ends) = create_journal(folder.path(), 4);
     let head = journal("head", &path, &[]).out.trim().to_owned();
     let noted = journal("verify", &path, &["--expect-head", &head]);
     assert_eq!(noted.code, Some(0), "{}", noted.err);
 
-    // What was noted stays true while the journal grows.
+    // An earlier head stays valid as the journal grows.
     append(&path, 2);
     let grown = journal("verify", &path, &["--expect-head", &head, "--json"]);
     assert_eq!((grown.code, &grown.json()["records"]), (Some(0), &6.into()));
@@ -115,7 +115,7 @@ fn a_journal_cut_between_records_is_found_by_its_expected_head_alone() {
     for (records, end) in [0].iter().chain(&ends[..3]).enumerate() {
         fs::write(&path, &whole[..*end as usize]).expect("writable");
         let shorter = journal("verify", &path, &["--json"]);
-        assert_eq!(shorter.code, Some(0), "the chain cannot see it");
+        assert_eq!(shorter.code, Some(0), "the hash chain is still valid");
         assert_eq!(shorter.json()["records"], records);
         let missed = journal("verify", &path, &["--expect-head", &head]);
         assert_eq!(missed.code, Some(5), "{}", missed.err);
@@ -123,9 +123,9 @@ fn a_journal_cut_between_records_is_found_by_its_expected_head_alone() {
 }
 
 #[test]
-fn a_torn_journal_is_refused_by_layer_and_offset_and_its_valid_part_exported() {
+fn locates_a_torn_record_and_exports_the_valid_prefix() {
     let folder = tempfile::tempdir().expect("folder");
-    let (path, ends) = written(folder.path(), 3);
+    let (path, ends) = create_journal(folder.path(), 3);
     let whole = fs::read(&path).expect("readable");
     let torn = &whole[..whole.len() - 5];
     fs::write(&path, torn).expect("writable");
@@ -155,7 +155,7 @@ fn a_torn_journal_is_refused_by_layer_and_offset_and_its_valid_part_exported() {
         "not repaired in place"
     );
     assert_eq!(journal("verify", &new, &[]).code, Some(0));
-    assert_eq!(append(&new, 1).len(), 1, "it can be gone on with");
+    assert_eq!(append(&new, 1).len(), 1, "the export accepts appends");
 
     let again = journal("export-valid", &path, &[to]);
     assert_eq!(again.code, Some(1), "an existing file is not written to");
@@ -167,11 +167,11 @@ fn a_torn_journal_is_refused_by_layer_and_offset_and_its_valid_part_exported() {
 }
 
 #[test]
-fn records_are_printed_one_a_line() {
+fn prints_one_record_per_line() {
     let folder = tempfile::tempdir().expect("folder");
-    let (path, ends) = written(folder.path(), 12);
-    let sequences = |ended: &Ended| {
-        let lines = ended.out.lines().map(|line| {
+    let (path, ends) = create_journal(folder.path(), 12);
+    let sequences = |output: &CommandOutput| {
+        let lines = output.out.lines().map(|line| {
             let line: Value = serde_json::from_str(line).expect("an object a line");
             line["sequence"].as_u64().expect("a number")
         });
@@ -179,7 +179,8 @@ fn records_are_printed_one_a_line() {
     };
     let some = journal("dump", &path, &["--json", "--from", "2", "--through", "4"]);
     assert_eq!(sequences(&some), [2, 3, 4]);
-    let first: Value = serde_json::from_str(some.out.lines().next().expect("a line")).expect("it");
+    let first: Value =
+        serde_json::from_str(some.out.lines().next().expect("a line")).expect("JSON");
     assert_eq!(first["offset"], ends[0]);
     assert_eq!(first["eventType"], "EnvelopePublished");
     assert_eq!(first["payload"][0], 1);
@@ -208,7 +209,7 @@ fn a_fact_journal_is_read_by_its_own_registry() {
 }
 
 #[test]
-fn what_another_registry_would_take_is_not_left_out_as_damaged() {
+fn export_with_the_wrong_registry_fails_instead_of_dropping_records() {
     let folder = tempfile::tempdir().expect("folder");
     let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../adapters/outbound/journal/golden/facts.journal");
@@ -220,7 +221,7 @@ fn what_another_registry_would_take_is_not_left_out_as_damaged() {
     let left = fs::read_dir(folder.path()).expect("folder").count();
     assert_eq!(left, 0, "nothing is published or left behind");
 
-    // The hint of a damaged journal names the registry by which its valid part is found.
+    // The suggested `export-valid` command names the journal's registry.
     let whole = fs::read(&golden).expect("readable");
     let torn = folder.path().join("torn.journal");
     fs::write(&torn, &whole[..whole.len() - 1]).expect("writable");

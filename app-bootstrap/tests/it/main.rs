@@ -1,7 +1,7 @@
-//! The product as its users meet it: the binary, a folder, a real PostgreSQL and a real Kafka.
+//! End-to-end tests of the binary, with a project folder, a real PostgreSQL and a real Kafka.
 //! `cargo xtask test` starts both and sets the environment.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod commands;
 mod debezium;
@@ -18,5 +18,5 @@ mod runtime;
 mod status;
 mod wire;
 
-use testkit::line;
 use testkit::service::{app, receiver, second_operator};
+use testkit::tcp_proxy;

@@ -16,7 +16,7 @@ mod sso;
 mod topics;
 
 use testkit::authority;
-use testkit::kafka::{kafka_process, rights};
+use testkit::kafka::{acls, kafka_process};
 use testkit::wait::LIMIT as DEADLINE;
 
 /// Polls until `condition` holds.

@@ -1,8 +1,8 @@
 //! Separate principals with only the documented topic ACLs.
 
+use crate::acls::Operation::{Describe, DescribeConfigs, Read};
+use crate::acls::{PRODUCER, grant, grant_group};
 use crate::deployment::Deployment;
-use crate::rights::Operation::{Describe, DescribeConfigs, Read};
-use crate::rights::{PRODUCER, grant, grant_group};
 use crate::services::{BROKER, POSTGRES, SECRET, execute};
 use crate::wait_until;
 

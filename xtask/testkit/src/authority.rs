@@ -1,6 +1,6 @@
 //! Certificates of one test run.
 //!
-//! Invariant: every private key is made here and dies with the run.
+//! Invariant: every private key is generated here, and is used for one run only.
 
 use crate::shared::Shared;
 use rcgen::{
@@ -9,18 +9,18 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-/// An authority that signs brokers' certificates.
+/// A CA that signs brokers' certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its own certificate.
     pub pem: String,
 }
 
-/// A certificate's time: a day behind, a month ahead.
+/// A validity period from yesterday until next month.
 fn period() -> (OffsetDateTime, OffsetDateTime) {
     let since = std::time::UNIX_EPOCH.elapsed().expect("after 1970");
-    let seconds = i64::try_from(since.as_secs()).expect("a time of this age");
-    let now = OffsetDateTime::from_unix_timestamp(seconds).expect("a time of this age");
+    let seconds = i64::try_from(since.as_secs()).expect("a representable time");
+    let now = OffsetDateTime::from_unix_timestamp(seconds).expect("a representable time");
     (now - Duration::days(1), now + Duration::days(30))
 }
 
@@ -60,7 +60,7 @@ impl Authority {
         }
     }
 
-    /// A broker's key and certificate in one file of PEM. It is for `localhost` and no address.
+    /// A broker's key and certificate in one PEM file, valid for `localhost` but not for an IP address.
     pub fn broker(&self) -> String {
         let (certificate, key) = self.issue("broker", ExtendedKeyUsagePurpose::ServerAuth);
         format!("{key}{certificate}{}", self.pem)

@@ -15,7 +15,6 @@ pub mod authority;
 pub mod debezium;
 #[cfg(feature = "kafka")]
 pub mod kafka;
-pub mod line;
 #[cfg(feature = "kafka")]
 pub mod log;
 pub mod misbehaviour;
@@ -31,6 +30,7 @@ pub mod service;
 pub mod shared;
 pub mod snapshot;
 pub mod stream;
+pub mod tcp_proxy;
 pub mod variables;
 pub mod wait;
 

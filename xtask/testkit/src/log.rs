@@ -1,7 +1,6 @@
-//! Whatever this process logs, in full detail.
+//! Captures this process's log output.
 //!
-//! Invariant: both logging facades are taken from the first case on, this library's and the one of
-//! the client's wrapper, and nothing is filtered out.
+//! Invariant: both `tracing` and `log`, which rdkafka uses, are captured at every level.
 
 use std::io::Write;
 use std::sync::{Mutex, Once, PoisonError};
@@ -48,7 +47,7 @@ impl ::log::Log for Capture {
     fn flush(&self) {}
 }
 
-/// Takes every line from now on.
+/// Starts capturing. Later calls do nothing.
 pub fn capture() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

@@ -1,4 +1,4 @@
-//! What a faulty handler can do to its transaction. Every place that calls a handler is tested with this one table.
+//! Ways for a faulty handler to misuse its transaction. Every caller of handlers is tested with all of them.
 
 use sqlx::{Acquire as _, AssertSqlSafe, Database, Executor, Pool, Transaction};
 use std::pin::pin;
@@ -17,13 +17,13 @@ pub enum Misbehaviour {
     UsesSavepoint,
     /// As a timeout does when it fires during a nested `begin()`.
     CancelsBegin,
-    /// The same before its write, which then commits by itself.
+    /// Cancels a nested `begin()` before its write, which then commits by itself.
     CancelsBeginFirst,
     /// Continues in a new transaction.
     RollsBack,
     /// Continues in a new transaction.
     Commits,
-    /// The same, and it ignores whether the commit failed.
+    /// Continues in a new transaction, and ignores whether the commit failed.
     CommitsBlindly,
     /// Returns an error afterwards.
     CommitsAndFails,
@@ -42,7 +42,7 @@ pub enum Misbehaviour {
 }
 
 impl Misbehaviour {
-    /// The table.
+    /// Every misbehaviour.
     pub const ALL: [Self; 14] = [
         Self::Nothing,
         Self::UsesSavepoint,
@@ -82,7 +82,7 @@ impl Misbehaviour {
     /// Runs the statement `effect`, and misbehaves. New transactions come from `pool`.
     ///
     /// # Errors
-    /// What the handler returns.
+    /// The error that the handler should return.
     #[expect(clippy::disallowed_methods, reason = "one handler blocks on purpose")]
     pub async fn perform<DB: Database>(
         self,

@@ -1,6 +1,6 @@
 //! Copies of the example bundle with edits.
 //!
-//! Invariant: an edit that changes nothing fails the test, so that no fixture passes by a typing error.
+//! Invariant: an edit that changes nothing fails the test, so that a typo cannot make a fixture pass.
 
 use domain_core::hashing::Sha256Digest;
 use outbound_contract_asyncapi::{Bundle, Finding, Options, Proof, Refused};
@@ -27,7 +27,7 @@ const WORKFLOW: &str = "  workflows:
     shifts: {artifact: {path: shifts.yaml, sha256: '0000000000000000000000000000000000000000000000000000000000000001'}, adapter: runner, inputSchema: '#/components/schemas/Site', outputSchema: '#/components/schemas/Verdict'}
   pipelines:";
 
-/// A bundle in a folder of its own.
+/// A temporary copy of `examples/plant`.
 pub struct Plant {
     _home: tempfile::TempDir,
     folder: PathBuf,
@@ -48,6 +48,7 @@ impl Plant {
         &self.folder
     }
 
+    /// A file of the bundle. `P`, `W`, `C` and `S` abbreviate the planner, worker, crew and streams files.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder().join(match name {
             "P" => "planner/asyncapi/asyncapi.yaml",
@@ -58,6 +59,7 @@ impl Plant {
         })
     }
 
+    /// `[file, text]` writes a file, `[file, "->", target]` creates a symlink, and `[file, old, new]` replaces text once.
     pub fn edit(&self, edit: &[&str]) {
         let path = self.path(edit[0]);
         let word = |text: &str| match text {
@@ -80,7 +82,7 @@ impl Plant {
         }
     }
 
-    /// Writes the digests that documents have of each other, but leaves those that are all zeros.
+    /// Updates the digests with which documents pin each other, except those that are all zeros.
     pub fn sign(&self) {
         for name in ["W", "P", "watcher/asyncapi/asyncapi.yaml"] {
             let Ok(mut text) = std::fs::read_to_string(self.path(name)) else {
@@ -111,7 +113,7 @@ impl Plant {
         bundle.check(options).map_err(findings)
     }
 
-    /// Lists all files in the lock, whatever they are.
+    /// Writes a lock file that lists every file, without validating any.
     pub fn relock(&self) {
         let mut files = Vec::new();
         list(self.folder(), "", &mut files);

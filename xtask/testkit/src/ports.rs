@@ -12,7 +12,7 @@ pub fn reserve<const N: usize>() -> [u16; N] {
     reserve_in(&(20_000..30_000))
 }
 
-/// The same for a shared server. It outlives the reservation, so it has a range of its own.
+/// Like [`reserve`], for a shared server. It outlives the reservation, so it has a range of its own.
 pub fn reserve_shared<const N: usize>() -> [u16; N] {
     reserve_in(&(30_000..32_700))
 }

@@ -1,11 +1,11 @@
 //! The figures of a run, as lines and as JSON.
 
-/// What was measured, in order.
+/// A benchmark's figures by name.
 #[derive(Default)]
 pub struct Report(serde_json::Map<String, serde_json::Value>);
 
 impl Report {
-    /// Keeps a figure and shows it, so that a run that fails later has said what it measured.
+    /// Records a figure and prints it at once, in case the run fails later.
     pub fn value(&mut self, name: &str, value: f64, unit: &str) {
         println!("{name:<44} {value:>12.2} {unit}");
         let rounded = (value * 1_000.0).round() / 1_000.0;
@@ -22,7 +22,7 @@ impl Report {
         turns[middle]
     }
 
-    /// A figure that is a ratio by its name.
+    /// Records a ratio.
     pub fn ratio(&mut self, name: &str, ratio: f64) {
         self.value(name, ratio, "x");
     }

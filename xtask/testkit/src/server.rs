@@ -1,7 +1,7 @@
 //! A server that a test may stop, kill and start again.
 //!
-//! Invariant: it ends with its value, or with the test's process; every signal is followed by the kernel's word
-//! that it took effect.
+//! Invariant: the server exits when its [`Server`] is dropped or the test process ends. Stopping, killing and suspending
+//! wait until the process has reached that state.
 
 use crate::wait::{pass, within};
 use std::fs::File;
@@ -30,7 +30,7 @@ impl Server {
         Self::start_on(folder, name, arguments)
     }
 
-    /// Runs it on what is on a disk already.
+    /// Starts the server on an existing data folder.
     pub fn start_on(folder: PathBuf, name: &'static str, arguments: &[&str]) -> Self {
         let [port, _] = crate::ports::reserve();
         Self::start_at(folder, port, name, arguments)
@@ -41,7 +41,7 @@ impl Server {
         Self::kafka_cluster(port, properties, "")
     }
 
-    /// The same with a cluster id other than that of the shared broker.
+    /// Like [`Self::kafka_with`], with a cluster id other than that of the shared broker.
     pub fn kafka_cluster(port: u16, properties: &str, id: &str) -> Self {
         let folder = new_folder("kafka");
         std::fs::create_dir(&folder).unwrap();
@@ -65,7 +65,7 @@ impl Server {
         }
     }
 
-    /// Stops it, copies its disk, and starts it again.
+    /// Stops the server, copies its folder and restarts it. Returns the copy's path.
     pub async fn copy(&mut self) -> PathBuf {
         self.stop().await;
         let copy = new_folder(self.name);
@@ -91,12 +91,12 @@ impl Server {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
-    /// Waits until it answers, and tells where.
+    /// Waits until the server is ready, and returns its address.
     pub async fn url(&mut self) -> String {
-        let what = format!("{} answers", self.name);
+        let condition = format!("{} answers", self.name);
         let file = self.folder.join("url");
-        let url = within(START, &what, async || {
-            // What a killed one left may still have to go.
+        let url = within(START, &condition, async || {
+            // A start can fail while a killed predecessor still holds resources, so retry.
             if self.child.try_wait().unwrap().is_some() {
                 self.child = spawn(self.name, &self.folder, self.port, &self.arguments);
             }
@@ -105,14 +105,14 @@ impl Server {
         url.await.trim().to_owned()
     }
 
-    /// Ends it as a lost machine would.
+    /// Sends SIGKILL and waits for the exit.
     pub async fn kill(&mut self) {
         signal(self.child.id(), "-KILL");
         let ended = self.end().await;
         assert_eq!(ended.signal(), Some(9), "{} ended by itself", self.name);
     }
 
-    /// Ends it in an orderly way.
+    /// Shuts the server down cleanly.
     pub async fn stop(&mut self) {
         assert!(
             self.child.try_wait().unwrap().is_none(),
@@ -125,7 +125,7 @@ impl Server {
         self.end().await;
     }
 
-    /// Lets none of its files grow beyond so many bytes, until it is started again.
+    /// Limits the size of the server's files until its next start.
     #[cfg(target_os = "linux")]
     pub fn limit_files(&self, bytes: u64) {
         use rustix::process::{Pid, Resource, Rlimit, prlimit};
@@ -134,25 +134,25 @@ impl Server {
         prlimit(pid, Resource::Fsize, Rlimit { current, maximum }).unwrap();
     }
 
-    /// Waits until it has ended.
+    /// Waits for the server to exit.
     pub async fn end(&mut self) -> ExitStatus {
-        let what = format!("{} ends", self.name);
-        let ended = within(START, &what, async || self.child.try_wait().unwrap()).await;
+        let condition = format!("{} ends", self.name);
+        let ended = within(START, &condition, async || self.child.try_wait().unwrap()).await;
         std::fs::remove_file(self.folder.join("url")).unwrap();
         ended
     }
 
-    /// Starts an ended one on what is on its disk, and waits until it answers.
+    /// Restarts an exited server on its data, and waits until it is ready.
     pub async fn start_again(&mut self) {
         self.child = spawn(self.name, &self.folder, self.port, &self.arguments);
         self.url().await;
     }
 
-    /// Stops it in its tracks for a time; its connections stay open, as at a machine that hangs.
+    /// Suspends the server for this long. Its connections stay open, as on a hung machine.
     pub async fn hang(&self, time: Duration) {
         stop(self.child.id()).await;
         pass(time).await;
-        go_on(self.child.id());
+        resume(self.child.id());
     }
 }
 
@@ -169,12 +169,12 @@ impl Drop for Server {
                 self.name
             );
         }
-        // What is left of it is removed by whoever starts services next.
+        // xtask removes any leftovers when it next starts the services.
         let _ = std::fs::remove_dir_all(&self.folder);
     }
 }
 
-/// A folder that is not there yet. PostgreSQL runs as another user, who must be able to get there.
+/// An unused folder path. It is under `/var/tmp`, because PostgreSQL runs as another user.
 pub fn new_folder(name: &str) -> PathBuf {
     let (process, name) = (std::process::id(), crate::unique_name(name));
     format!("/var/tmp/countersign-{process}-{name}").into()
@@ -207,7 +207,7 @@ fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
         .unwrap()
 }
 
-/// Stops a process in its tracks.
+/// Sends SIGSTOP, and waits until the process is suspended.
 pub async fn stop(pid: u32) {
     signal(pid, "-STOP");
     within(START, "a process is stopped", async || {
@@ -216,14 +216,13 @@ pub async fn stop(pid: u32) {
     .await;
 }
 
-/// Lets a process go on that was stopped until now.
-pub fn go_on(pid: u32) {
-    assert!(is_stopped(pid), "somebody let it go on");
+/// Sends SIGCONT to a suspended process.
+pub fn resume(pid: u32) {
+    assert!(is_stopped(pid), "the process was resumed unexpectedly");
     signal(pid, "-CONT");
 }
 
-/// Whether the kernel says that a process is stopped. It lets stopped ones go on, after a SIGHUP, when a shell loses
-/// the job that they belong to.
+/// Whether a process is suspended. The kernel resumes it, with SIGHUP and SIGCONT, if its process group is orphaned.
 pub fn is_stopped(pid: u32) -> bool {
     state(pid).unwrap() == 'T'
 }
@@ -231,7 +230,7 @@ pub fn is_stopped(pid: u32) -> bool {
 /// The kernel's state letter for a process, if it exists.
 pub(crate) fn state(pid: u32) -> Option<char> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name before the state stands in parentheses and may hold anything.
+    // The process name precedes the state, in parentheses, and may contain any character.
     let (_, rest) = stat.rsplit_once(") ")?;
     // The main thread of a killed process is a zombie while the other threads still hold its files and ports.
     let threads = rest.split(' ').nth(17)?;

@@ -104,12 +104,12 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
             });
             drop(armed);
             keys.push(key);
-            let ended = until("the command ends", || {
+            let output = until("the command ends", || {
                 trap.lock()
                     .unwrap()
                     .take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
             });
-            if !ended.sprung {
+            if !output.sprung {
                 println!("{fault:?}: {name} has {} commits", revision - 1);
                 assert!(
                     revision > 2,

@@ -1,6 +1,6 @@
 //! The plant example on its own NATS servers and store, with the real binary as its executor.
 
-use crate::ended;
+use crate::capture;
 use crate::plant::Plant;
 use crate::server::{Nats, until, versions};
 use application_core::nats::Invocation;
@@ -16,7 +16,6 @@ use std::cell::OnceCell;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::watch;
 
 pub(super) const PEERS: [&str; 3] = ["east", "north", "south"];
@@ -117,20 +116,15 @@ impl PlantHarness {
     }
 
     pub(super) fn on_postgres(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
         let mut harness = Self::on_sqlite(deployment, edits);
-        let name = format!(
-            "nats_faults_{}_{}",
-            std::process::id(),
-            NEXT.fetch_add(1, Ordering::Relaxed)
-        );
+        let name = testkit::unique_name("nats_faults");
         harness
             .execute(&postgres(), &format!("CREATE DATABASE {name}"))
             .unwrap();
-        let url = format!("{}/{name}", postgres().rsplit_once('/').unwrap().0);
+        let url = testkit::postgres::url(&postgres(), &name);
         harness.write_profile("direct", &harness.nats.urls(), Some(&url));
         harness.database = Some(url);
-        let migrated = ended(&mut harness.command("direct", &["migrate"]));
+        let migrated = capture(&mut harness.command("direct", &["migrate"]));
         assert_eq!(migrated.code, Some(0), "{}", migrated.err);
         harness
     }

@@ -80,7 +80,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             INPUT,
             "--no-wait",
         ];
-        let started = crate::ended(&mut harness.command("proxied", &arguments));
+        let started = crate::capture(&mut harness.command("proxied", &arguments));
         assert_eq!(started.code, Some(0), "{}", started.err);
         let id = serde_json::from_str::<Value>(&started.out).unwrap()["id"]
             .as_str()
@@ -303,7 +303,7 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
         harness.nats.wipe();
         harness.provision();
         harness.lose_leader();
-        // The stream has a request again only after a lease has lapsed.
+        // The stream has a request again only after a lease has expired.
         for peer in ["north", "south"] {
             assert!(harness.approval(peer)["attempt"].as_u64() > Some(1));
         }

@@ -2,7 +2,7 @@
 
 use super::{INPUT, REQUEST, Site};
 use crate::server::{Nats, VERSIONS};
-use crate::{bundle, ended};
+use crate::{bundle, capture};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::hashing::Sha256Digest;
@@ -84,7 +84,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
         states.sort_unstable();
         assert_eq!(states, ["EXHAUSTED", "EXHAUSTED", last], "{failed}");
     }
-    let status = ended(&mut site.command(&["status"]));
+    let status = capture(&mut site.command(&["status"]));
     assert!(
         status.code == Some(0) && !status.err.contains("WARN"),
         "{}",

@@ -213,7 +213,7 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
         );
     }
     worker.abort();
-    until("a peer that stays away loses its job", || {
+    until("a peer that stays disconnected loses its job", || {
         (site.json(0, &["show", &id])["branches"][0]["peer"] == "bob").then_some(())
     });
 }

@@ -2,7 +2,7 @@
 
 use super::{INPUT, REQUEST, Site, get};
 use crate::server::{Nats, VERSIONS, until};
-use crate::{bundle, ended};
+use crate::{bundle, capture};
 use serde_json::json;
 use testkit::service::app::TestApp;
 
@@ -58,7 +58,7 @@ fn a_server_below_the_minimum_version_is_refused() {
     }
     assert_eq!(site.nats.answer("STREAM.NAMES", &json!({}))["total"], 0);
     let start = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
-    let refused = ended(&mut site.command(&start));
+    let refused = capture(&mut site.command(&start));
     assert!(refused.err.contains(refusal), "{}", refused.err);
     assert_eq!(
         (refused.code, site.operation(0, &["list"]).out),
@@ -101,16 +101,16 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
 #[test]
 fn status_needs_only_the_nats_settings() {
     let site = Site::new(&[]);
-    let unprovisioned = ended(&mut site.command(&["status"]));
+    let unprovisioned = capture(&mut site.command(&["status"]));
     assert_eq!(unprovisioned.code, Some(7), "{}", unprovisioned.err);
     assert!(unprovisioned.out.contains("bundle provision"));
     site.provision();
-    let ready = ended(&mut site.command(&["--json", "status"]));
+    let ready = capture(&mut site.command(&["--json", "status"]));
     assert_eq!(
         (ready.code, ready.out.trim()),
         (Some(0), r#"{"healthy":true,"reason":null}"#)
     );
-    let refused = ended(&mut site.command(&["inbox", "list"]));
+    let refused = capture(&mut site.command(&["inbox", "list"]));
     assert!(
         refused.err.contains("configures only NATS"),
         "{}",

@@ -1,7 +1,7 @@
 //! Layout 1, the tables and configuration of commit 13cdc63, is imported whole.
 //!
 //! `13cdc63/` holds that commit's migrations, statements, profiles, manifests and golden envelopes, without their
-//! comments. The tests write their data with those statements, so the old schema's own constraints vouch for it.
+//! comments. The tests write their data with those statements, so the old schema's own constraints validate it.
 
 mod config;
 mod postgres;

@@ -177,8 +177,8 @@ async fn fill(old: &mut Old) {
             "SELECT countersign.partition_of('{key}', 6)::text"
         ))
         .await;
-    let place = format!("{}/{}@4711", old.app.topic, partition[0]);
-    old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&place))
+    let location = format!("{}/{}@4711", old.app.topic, partition[0]);
+    old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&location))
         .await;
     old.attempt(
         "moved-1",

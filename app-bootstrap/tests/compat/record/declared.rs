@@ -59,7 +59,7 @@ fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface
     }
 }
 
-/// Other tests hold each of these tables equal to the code.
+/// Other tests check each of these tables against the code.
 fn registries(interface: &mut Interface) {
     for row in table("configuration") {
         if let [key, _, default, ..] = &row[..] {

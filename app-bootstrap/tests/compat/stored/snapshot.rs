@@ -35,7 +35,7 @@ struct Kafka {
 
 #[derive(Serialize, Deserialize)]
 struct Topic {
-    /// What follows the app's name.
+    /// The topic's name after the application's name.
     suffix: String,
     id: String,
     records: Vec<Value>,

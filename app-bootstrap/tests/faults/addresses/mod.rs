@@ -9,7 +9,7 @@ mod network;
 
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually, leaders, within};
 use crate::server::Server;
-use crate::{Bounds, Choices, pass};
+use crate::{Random, RunSettings, pass};
 use network::{Fault, LISTED, Network};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::message::Message as _;
@@ -40,12 +40,11 @@ enum Scope {
 type Step = (Fault, Scope, u64);
 
 fn draw(seed: u64, faults: usize, longest: u64) -> Vec<Step> {
-    let mut choices = Choices(seed);
+    let mut random = Random(seed);
     let step = |_| {
-        let fault = Fault::ALL[choices.below(Fault::ALL.len())];
-        let scope =
-            [Scope::Listed, Scope::Leader, Scope::Coordinator, Scope::All][choices.below(4)];
-        (fault, scope, 1 + choices.next() % longest)
+        let fault = Fault::ALL[random.below(Fault::ALL.len())];
+        let scope = [Scope::Listed, Scope::Leader, Scope::Coordinator, Scope::All][random.below(4)];
+        (fault, scope, 1 + random.next() % longest)
     };
     (0..faults).map(step).collect()
 }
@@ -78,7 +77,7 @@ mod release_tier {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn recovers_in_five_seeds_of_five_faults() {
-        for seed in (Bounds::of_environment().seed..).take(5) {
+        for seed in (RunSettings::from_environment().seed..).take(5) {
             println!("COUNTERSIGN_FAULT_SEED={seed}");
             run(&draw(seed, 5, 40), time_to_resume).await;
         }

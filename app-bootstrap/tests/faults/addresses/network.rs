@@ -1,7 +1,7 @@
 //! The addresses of a three-broker cluster, and the faults that they can have.
 
-use crate::line::Line;
 use crate::server::Server;
+use crate::tcp_proxy::TcpProxy;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use testkit::kafka::gateway::Gateway;
@@ -37,7 +37,7 @@ impl Fault {
 }
 
 pub(super) struct Network {
-    addresses: Vec<(Line, Arc<Gateway>)>,
+    addresses: Vec<(TcpProxy, Arc<Gateway>)>,
     /// The broker behind the listed address is the first.
     brokers: Vec<String>,
     pub(super) other: Server,
@@ -46,12 +46,12 @@ pub(super) struct Network {
 impl Network {
     pub(super) async fn new(brokers: Vec<String>, other: Server) -> Self {
         let listed = Gateway::to(&brokers[0]).await;
-        let mut addresses = vec![(Line::to(listed.address).await, Arc::clone(&listed))];
+        let mut addresses = vec![(TcpProxy::to(listed.address).await, Arc::clone(&listed))];
         for broker in &brokers {
             let gateway = listed.sibling(broker).await;
-            let line = Line::to(gateway.address).await;
-            gateway.advertise(line.address);
-            addresses.push((line, gateway));
+            let proxy = TcpProxy::to(gateway.address).await;
+            gateway.advertise(proxy.address);
+            addresses.push((proxy, gateway));
         }
         Self {
             addresses,
@@ -67,49 +67,49 @@ impl Network {
     pub(super) fn connections(&self) -> usize {
         self.addresses
             .iter()
-            .map(|(line, _)| line.connections())
+            .map(|(proxy, _)| proxy.connections())
             .sum()
     }
 
     pub(super) async fn begin(&mut self, fault: Fault, index: usize) {
-        let (line, gateway) = &mut self.addresses[index];
+        let (proxy, gateway) = &mut self.addresses[index];
         match fault {
-            Fault::Refuse | Fault::Move | Fault::Reload => line.cut().await,
+            Fault::Refuse | Fault::Move | Fault::Reload => proxy.cut().await,
             Fault::AcceptAndClose => {
                 let [unused] = testkit::ports::reserve();
-                line.cut().await;
-                line.lead_to((Ipv4Addr::LOCALHOST, unused).into()).await;
+                proxy.cut().await;
+                proxy.restore_to((Ipv4Addr::LOCALHOST, unused).into()).await;
             }
             Fault::OtherCluster => {
                 let impostor = Gateway::to(&self.other.url().await).await;
-                impostor.advertise(line.address);
-                line.cut().await;
-                line.lead_to(impostor.address).await;
+                impostor.advertise(proxy.address);
+                proxy.cut().await;
+                proxy.restore_to(impostor.address).await;
             }
-            Fault::GoSilent => line.silence(true),
+            Fault::GoSilent => proxy.silence(true),
             Fault::EmptyMetadata => gateway.hide_brokers(),
             Fault::RebootstrapRequired => gateway.require_rebootstrap(),
         }
     }
 
     pub(super) async fn end(&mut self, fault: Fault, index: usize) {
-        let (line, gateway) = &mut self.addresses[index];
+        let (proxy, gateway) = &mut self.addresses[index];
         match fault {
-            Fault::Refuse | Fault::Reload => line.mend().await,
+            Fault::Refuse | Fault::Reload => proxy.restore().await,
             Fault::Move if index == LISTED => {
                 self.brokers.rotate_left(1);
                 *gateway = gateway.sibling(&self.brokers[0]).await;
-                line.lead_to(gateway.address).await;
+                proxy.restore_to(gateway.address).await;
             }
             Fault::Move => {
-                *line = Line::to(gateway.address).await;
-                gateway.advertise(line.address);
+                *proxy = TcpProxy::to(gateway.address).await;
+                gateway.advertise(proxy.address);
             }
             Fault::AcceptAndClose | Fault::OtherCluster => {
-                line.cut().await;
-                line.lead_to(gateway.address).await;
+                proxy.cut().await;
+                proxy.restore_to(gateway.address).await;
             }
-            Fault::GoSilent => line.silence(false),
+            Fault::GoSilent => proxy.silence(false),
             Fault::EmptyMetadata | Fault::RebootstrapRequired => gateway.edit(|_, _| {}),
         }
     }

@@ -4,7 +4,7 @@
 //! both tables, so they always show which commits have survived.
 
 use super::database::Sql;
-use crate::Choices;
+use crate::Random;
 use crate::app::eventually;
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
@@ -56,12 +56,12 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    pub(super) fn start(&mut self, sql: &Sql, choices: &mut Choices) {
+    pub(super) fn start(&mut self, sql: &Sql, random: &mut Random) {
         for is_slow in [false, true] {
             let writer = Writer {
                 pool: sql.0.clone(),
                 is_slow,
-                choices: choices.branch(),
+                random: random.branch(),
                 commits: self.commits.clone(),
                 submitted: Arc::clone(&self.submitted),
                 unawaited: Arc::clone(&self.unawaited),
@@ -105,7 +105,7 @@ impl Writers {
 struct Writer {
     pool: PgPool,
     is_slow: bool,
-    choices: Choices,
+    random: Random,
     commits: watch::Sender<usize>,
     submitted: Arc<Mutex<Ids>>,
     unawaited: Arc<AtomicUsize>,
@@ -116,7 +116,7 @@ impl Writer {
         let mut last_error = String::new();
         while !*stop.borrow() {
             let delay = 30 * self.unawaited.fetch_add(1, Ordering::Relaxed).min(30);
-            self.choices.pause(100 + delay, 200 + delay).await;
+            self.random.pause(100 + delay, 200 + delay).await;
             // Restores and freezes fail transactions. A lasting failure ends the test in `Writers::commit`.
             if let Err(error) = self.transaction().await
                 && error.to_string() != last_error
@@ -130,9 +130,9 @@ impl Writer {
     async fn transaction(&mut self) -> Result<(), sqlx::Error> {
         let number = match self.is_slow {
             true => 0,
-            false => 1 + self.choices.below(AGGREGATES - 1),
+            false => 1 + self.random.below(AGGREGATES - 1),
         };
-        let contract = if self.choices.one_in(4) { PAID } else { PLACED };
+        let contract = if self.random.one_in(4) { PAID } else { PLACED };
         let mut transaction = self.pool.begin().await?;
         let write = sqlx::query_scalar(WRITE)
             .bind(contract)
@@ -140,9 +140,9 @@ impl Writer {
             .bind(PAYLOAD);
         let id: String = write.fetch_one(&mut *transaction).await?;
         if self.is_slow {
-            self.choices.pause(200, 1_200).await;
+            self.random.pause(200, 1_200).await;
         }
-        if self.choices.one_in(12) {
+        if self.random.one_in(12) {
             return transaction.rollback().await;
         }
         self.submitted.lock().unwrap().insert(id);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused must not be reported.
 
-use crate::Choices;
+use crate::Random;
 use crate::app::{Serving, eventually};
 use serde_json::Value;
 use sqlx::{Connection as _, Executor as _};
@@ -48,8 +48,8 @@ async fn accounts_for_every_event_on_jetstream() {
     };
     system.append().await;
     system.settle().await;
-    let mut choices = Choices(crate::Bounds::of_environment().seed);
-    for action in choices.shuffled([
+    let mut random = Random(crate::RunSettings::from_environment().seed);
+    for action in random.shuffled([
         KillRelay,
         PurgeStream,
         RecreateStream,

@@ -14,7 +14,7 @@ mod soak;
 mod system;
 mod webhook;
 
-use crate::Choices;
+use crate::Random;
 use actions::{ACTIONS, Action};
 use std::time::Instant;
 use system::SystemUnderTest;
@@ -28,13 +28,13 @@ async fn accounts_for_every_event_after_a_short_seed() {
 
 /// Runs `count` generated actions.
 async fn run_seed(seed: u64, count: usize) {
-    let (mut choices, mut left) = (Choices(seed).branch(), 0..count);
+    let (mut random, mut left) = (Random(seed).branch(), 0..count);
     run(seed, |system| {
         left.next()?;
         let allowed = ACTIONS.iter().filter(|action| (action.is_allowed)(system));
         let lots = allowed.flat_map(|action| std::iter::repeat_n(action, action.weight));
         let lots: Vec<_> = lots.collect();
-        Some((lots[choices.below(lots.len())], choices.below(48)))
+        Some((lots[random.below(lots.len())], random.below(48)))
     })
     .await;
 }
@@ -67,7 +67,7 @@ async fn run(
     };
     let start = Instant::now();
     let announce = |step: &str| println!("{:5.1} s {step}", start.elapsed().as_secs_f32());
-    let mut system = SystemUnderTest::start(&mut Choices(seed)).await;
+    let mut system = SystemUnderTest::start(&mut Random(seed)).await;
     while let Some((action, pick)) = next(&system) {
         let step = format!("{}:{pick}", action.name);
         assert!((action.is_allowed)(&system), "{step} is not allowed now");

@@ -9,13 +9,13 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use testkit::service::billing::REASON;
 
-/// Notices that stay for a fixed time after an incident and ask for nothing.
+/// Notices that stay for a fixed time after an incident and need no action.
 const NOTICES: [&str; 2] = ["DEAD_LETTER", "TOPIC_RECREATED"];
 
 /// How long resent events have to arrive before the repair is repeated.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What the product says about itself.
+/// The status that the product reports.
 pub(super) struct Status {
     /// Whether the topic is still being verified, so that a loss may not be listed yet.
     is_verifying: bool,
@@ -65,7 +65,7 @@ impl Status {
         }
     }
 
-    /// Everything that would make an operator look. With `is_idle`, that includes lag and unchecked events.
+    /// Every reported problem. With `is_idle`, that includes lag and unchecked events.
     pub(super) fn alarms(&self, is_idle: bool) -> Vec<String> {
         let mut alarms = Vec::new();
         if self.is_verifying {
@@ -136,17 +136,17 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
     if !unexplained.is_empty() {
         attempt(system, "reconciliation acknowledge --kind UNEXPLAINED");
     }
-    let repaired_at = system.books.repaired_at;
+    let repaired_at = system.oracle_state.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
     if missing
         .iter()
         .any(|one| is_overdue || one["resentAt"].is_null())
     {
         attempt(system, "reconciliation repair");
-        system.books.repaired_at = Some(Instant::now());
+        system.oracle_state.repaired_at = Some(Instant::now());
     }
     let dead_letters = system.kafka.written(&dead_letter_topic(system)).await;
-    if dead_letters > system.books.replayed_dead_letters {
+    if dead_letters > system.oracle_state.replayed_dead_letters {
         replay_dead_letters(system).await;
     }
 }
@@ -172,7 +172,7 @@ pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {
 
 pub(super) async fn replay_dead_letters(system: &mut SystemUnderTest) {
     let topic = dead_letter_topic(system);
-    system.books.replayed_dead_letters = system.kafka.written(&topic).await;
+    system.oracle_state.replayed_dead_letters = system.kafka.written(&topic).await;
     let selection = format!("{} --topic {topic}", system.webhooks[1].name);
     replay(system, &selection).await;
 }

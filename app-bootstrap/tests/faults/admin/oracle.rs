@@ -24,7 +24,7 @@ struct Event {
     sequence: i64,
 }
 
-/// A consumer's obligations and what it has received.
+/// The events that a consumer must receive, and those that it has received.
 struct Account {
     name: String,
     contracts: &'static [&'static str],
@@ -62,16 +62,16 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
             assert!(!claims_completion || is_excusable, "healthy, but {problem}");
             problems.push(problem);
         }
-        if problems.is_empty() && !system.books.topic_has_changed {
+        if problems.is_empty() && !system.oracle_state.topic_has_changed {
             // A purge is noticed at the next reading of the offsets.
             let records = Ids::from_iter(system.kafka.event_ids(&system.app.topic).await);
             let ids: Ids = due.iter().map(|event| event.id.clone()).collect();
-            let absent = &(&ids - &records) - &system.books.erased;
+            let absent = &(&ids - &records) - &system.oracle_state.erased;
             if !absent.is_empty() {
                 problems.push(format!("the topic lacks {}", sample(&absent)));
             }
         }
-        let unlisted = &lost_commits - &system.books.reported_unexplained;
+        let unlisted = &lost_commits - &system.oracle_state.reported_unexplained;
         if !unlisted.is_empty() {
             problems.push(format!(
                 "lost commits are not listed: {}",
@@ -129,7 +129,7 @@ async fn poll(
     loop {
         let status = Status::read(system);
         system
-            .books
+            .oracle_state
             .reported_unexplained
             .extend(status.unexplained());
         check_for_false_alarms(system).await;
@@ -159,7 +159,7 @@ async fn check_for_false_alarms(system: &SystemUnderTest) {
     {
         let is_plausible = match kind.as_str() {
             "UNEXPLAINED" => !exists,
-            _ => system.books.exposed.contains(&id),
+            _ => system.oracle_state.exposed.contains(&id),
         };
         assert!(is_plausible, "false alarm: {id} is {kind} {consumer}");
     }
@@ -209,7 +209,7 @@ async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
         name: webhook.name.clone(),
         contracts: webhook.contracts,
         received: webhook.received(),
-        excused: &webhook.excused | &system.books.erased,
+        excused: &webhook.excused | &system.oracle_state.erased,
         late: webhook.late.clone(),
         before_removal: webhook.before_removal.clone(),
     });
@@ -217,8 +217,8 @@ async fn accounts(system: &SystemUnderTest) -> Vec<Account> {
         name: LEDGER.to_owned(),
         contracts: &[PLACED, PAID],
         received: system.effects().await,
-        excused: system.books.erased.clone(),
-        late: system.books.late_in_ledger.clone(),
+        excused: system.oracle_state.erased.clone(),
+        late: system.oracle_state.late_in_ledger.clone(),
         before_removal: Ids::new(),
     };
     webhooks.chain([ledger]).collect()

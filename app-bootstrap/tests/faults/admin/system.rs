@@ -6,7 +6,7 @@ use super::application::{Ids, LEDGER, Ledger, PAID, PLACED, TABLES, Writers};
 use super::database::{Backup, RestorableServer, Sql};
 use super::kafka::{Kafka, delete_topics};
 use super::webhook::{Behaviour, SECRET_FILE, Webhook};
-use crate::Choices;
+use crate::Random;
 use crate::app::{Serving, TestApp, environment, eventually};
 use crate::evidence::KEEP_DISCREPANCIES;
 use crate::server::Server;
@@ -51,7 +51,7 @@ pub(super) struct SystemUnderTest {
     /// Whether new events may be waiting for a partition handover.
     pub(super) is_handing_over: bool,
     pub(super) losses: Losses,
-    pub(super) books: Books,
+    pub(super) oracle_state: OracleState,
     /// The original definitions of the functions that were replaced to disable a rule.
     pub(super) disabled_rules: Vec<String>,
     topics: Vec<String>,
@@ -65,9 +65,9 @@ pub(super) struct Losses {
     pub(super) repaired: u32,
 }
 
-/// The oracle's notes.
+/// The state that the oracle keeps between checks.
 #[derive(Default)]
-pub(super) struct Books {
+pub(super) struct OracleState {
     /// Events that were committed before the latest loss. The product may report only these as missing.
     pub(super) exposed: Ids,
     pub(super) erased: Ids,
@@ -82,7 +82,7 @@ pub(super) struct Books {
     pub(super) topic_has_changed: bool,
 }
 
-/// What differs between the profiles of production and of a process that is started beside it.
+/// The settings that differ between production's profile and that of a process started beside it.
 pub(super) struct Site<'a> {
     /// A URL of the database, of which only the address and name are used.
     pub(super) database: &'a str,
@@ -94,7 +94,7 @@ pub(super) struct Site<'a> {
 }
 
 impl SystemUnderTest {
-    pub(super) async fn start(choices: &mut Choices) -> Self {
+    pub(super) async fn start(random: &mut Random) -> Self {
         let database = RestorableServer::start().await;
         let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
         let app = TestApp::on(database.server_url.clone(), brokers).await;
@@ -127,7 +127,7 @@ impl SystemUnderTest {
             partitions: 3,
             is_handing_over: false,
             losses: Losses::default(),
-            books: Books::default(),
+            oracle_state: OracleState::default(),
             disabled_rules: Vec::new(),
             topics: vec![app.topic.clone()],
             names: 0,
@@ -137,7 +137,7 @@ impl SystemUnderTest {
         system.webhooks[1].dead_letter_topic = Some(system.create_topic(1).await);
         system.write_profiles();
         system.app.run(&["contracts", "publish"]);
-        system.writers.start(&system.sql, choices);
+        system.writers.start(&system.sql, random);
         system.start_all(1, true);
         system.await_delivery().await;
         system
@@ -313,11 +313,11 @@ consumer-groups = ["{}.{LEDGER}"]
         let exposed = self.writers.submitted();
         let unreceived = |received: Vec<String>| &exposed - &Ids::from_iter(received);
         let late = unreceived(self.effects().await);
-        self.books.late_in_ledger.extend(late);
+        self.oracle_state.late_in_ledger.extend(late);
         for webhook in &mut self.webhooks {
             webhook.late.extend(unreceived(webhook.received()));
         }
-        self.books.exposed = exposed;
+        self.oracle_state.exposed = exposed;
         self.losses.caused += 1;
     }
 

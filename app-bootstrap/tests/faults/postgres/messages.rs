@@ -1,10 +1,10 @@
-//! The set-up commands report what happened and what to run next.
+//! The set-up commands report their result and the next command to run.
 
 use super::{assert_fails, create_user, execute};
 use crate::app::TestApp;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn publish_tells_new_unchanged_and_retired_versions_apart() {
+async fn publish_distinguishes_new_unchanged_and_retired_versions() {
     let app = TestApp::migrated().await;
     let assert_prints = |action: &str, state: &str| {
         let output = app.run(&["contracts", "publish"]);

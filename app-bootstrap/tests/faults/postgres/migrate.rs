@@ -1,4 +1,4 @@
-//! `migrate` converges from restored and partial states, whoever runs it and however often.
+//! `migrate` converges from restored and partial states, under different database users and however often it runs.
 
 use super::{
     app_on, append_numbered, assert_fails, assert_numbered_in_order, create_database, create_user,

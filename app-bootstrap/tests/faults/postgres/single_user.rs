@@ -78,7 +78,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     approve_erasure(&app, "erasure-1").await;
     operate(&app, "erasures apply erasure-1");
     rows(&app, "outbox_event", 0).await;
-    assert_eq!(relay.complaints(), "");
+    assert_eq!(relay.warnings(), "");
 
     // Other users of the server get no access.
     let stranger = create_user(&admin, "stranger", "").await;

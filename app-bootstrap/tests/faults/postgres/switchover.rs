@@ -5,17 +5,17 @@ use super::{
 };
 use crate::app::eventually;
 use crate::server::Server;
-use testkit::line::Line;
+use testkit::tcp_proxy::TcpProxy;
 
-/// `scope` is what follows `ALTER`, with NAME for the database.
+/// `scope` is the target of `ALTER`, with NAME for the database.
 async fn follows_the_address(scope: &str) {
     let mut blue = Server::start("postgres", &[]);
     let mut app = app_on(&mut blue).await;
     app.prepare();
     let mut green = Server::start_on(blue.copy().await, "postgres", &[]);
     green.url().await;
-    let (line, on_blue) = (Line::to(blue.address()).await, app.url.clone());
-    app.url = on_blue.replace(&blue.address().to_string(), &line.address.to_string());
+    let (proxy, on_blue) = (TcpProxy::to(blue.address()).await, app.url.clone());
+    app.url = on_blue.replace(&blue.address().to_string(), &proxy.address.to_string());
     let _relay = app.serve_fast();
     wait_until(&on_blue, "EXISTS (SELECT FROM countersign.outbox_worker)").await;
 
@@ -31,7 +31,7 @@ async fn follows_the_address(scope: &str) {
         status.contains("leave it read-only").then_some(())
     })
     .await;
-    line.redirect(green.address());
+    proxy.redirect(green.address());
     append_numbered(&app.url, 1, 20).await;
     wait_until(&app.url, NOTHING_PENDING).await;
     assert_numbered_in_order(&app, 20).await;

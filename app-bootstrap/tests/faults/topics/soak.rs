@@ -5,7 +5,7 @@
 
 use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};
-use crate::{Bounds, Choices};
+use crate::{Random, RunSettings};
 use fixture::{Billing, grow, listed, recreate, resend_missed, rows, texts};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -18,16 +18,13 @@ const DEADLINE: Duration = Duration::from_mins(4);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes() {
-    let bounds = Bounds::of_environment();
-    let mut choices = Choices(bounds.seed);
+    let run_settings = RunSettings::from_environment();
+    let mut random = Random(run_settings.seed);
     let app = TestApp::ready().await;
     prepare(&app).await;
     let billing = Billing::subscribe(&app, &format!("retry-schedule = {:?}", ["1s"; 15])).await;
-    let (start, rejected, mut coin) = (
-        Instant::now(),
-        Arc::new(AtomicU32::new(0)),
-        choices.branch(),
-    );
+    let (start, rejected, mut coin) =
+        (Instant::now(), Arc::new(AtomicU32::new(0)), random.branch());
     let counter = Arc::clone(&rejected);
     // In every 6 seconds the receiver is down for one and fails half of its requests for another.
     billing.respond(move |_| {
@@ -37,7 +34,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         if fails { 503 } else { 200 }
     });
     let mut processes = [(); 2].map(|()| app.serve());
-    let writers = Writers::start(&app, &mut choices, Duration::from_secs(1));
+    let writers = Writers::start(&app, &mut random, Duration::from_secs(1));
     let progress = async || {
         let before = billing.ids().len();
         within(DEADLINE, "more deliveries", async || {
@@ -50,11 +47,11 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     rows(&app, "outbox_topic", 1).await;
     while recreations == 0
         || rejected.load(Ordering::Relaxed) == 0
-        || start.elapsed() < bounds.faults
+        || start.elapsed() < run_settings.faults
     {
-        for fault in choices.shuffled([Fault::Grow, Fault::Recreate, Fault::Kill]) {
+        for fault in random.shuffled([Fault::Grow, Fault::Recreate, Fault::Kill]) {
             progress().await;
-            choices.pause(0, 3_000).await;
+            random.pause(0, 3_000).await;
             match fault {
                 Fault::Grow => {
                     partitions += 1;
@@ -72,7 +69,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
                     rows(&app, "outbox_topic", recreations + 1).await;
                 }
                 Fault::Kill => {
-                    let process = &mut processes[choices.below(2)];
+                    let process = &mut processes[random.below(2)];
                     process.kill();
                     *process = app.serve();
                 }
@@ -105,7 +102,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     println!(
         "seed {}: {} events, {missed} resent, {rejected:?} rejections, {recreations} recreations",
-        bounds.seed,
+        run_settings.seed,
         written.len()
     );
 }

@@ -1,13 +1,13 @@
 //! `/readyz/append` under conditions that fail appends and leave the relay working.
 
-use super::watch;
+use super::enable_metrics;
 use crate::app::{TestApp, eventually, get};
 use sqlx::{AssertSqlSafe, Executor as _};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn is_not_ready_without_contracts_or_while_read_only() {
     let app = TestApp::migrated().await;
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let _relay = app.serve_fast();
     let answers = async |page: &str, status: &str, code: &str| {
         eventually(&format!("{page} answers {status} {code}"), async || {

@@ -1,6 +1,6 @@
 //! A topic's retention and replication factor.
 
-use super::watch;
+use super::enable_metrics;
 use crate::app::{TestApp, eventually, get};
 use crate::wire::{alter_topic, configure};
 
@@ -22,7 +22,7 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
         &format!("? durability of topic {topic}: retention.ms is 600000,"),
     );
 
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let relay = app.serve_fast();
     let await_readiness = async |status: &str, codes: [bool; 2]| {
         eventually(

@@ -1,4 +1,4 @@
-//! What machines see of a running relay, and the trace that an event carries on.
+//! A running relay's metrics, probes and trace propagation.
 
 mod appends;
 mod durability;
@@ -10,8 +10,8 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Has metrics shown; returns where.
-pub(crate) fn watch(app: &TestApp) -> String {
+/// Adds a metrics listener to the profile, and returns its address.
+pub(crate) fn enable_metrics(app: &TestApp) -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
     app.edit(
@@ -22,9 +22,9 @@ pub(crate) fn watch(app: &TestApp) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_shows_metrics_and_readiness_and_nothing_else() {
+async fn the_metrics_listener_serves_only_metrics_and_probes() {
     let app = TestApp::ready().await;
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let _relay = app.serve();
     app.append(0..7).await;
     let page = eventually("seven events are counted", async || {
@@ -33,11 +33,12 @@ async fn an_address_shows_metrics_and_readiness_and_nothing_else() {
             .lines()
             .filter(|line| line.starts_with("messaging_client_sent_messages_total{"));
         let counts = sent.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok());
-        // The database is asked at the start, and every few seconds then.
-        let asked = page.contains("countersign_outbox_oldest_age_seconds");
-        // So do the clients of the brokers tell what they know.
-        let told = page.contains("\ncountersign_producer_buffer_available_bytes 67108864.0\n");
-        (asked && told && counts.sum::<u32>() == 7).then_some(page)
+        // The database is polled at startup and then every few seconds.
+        let has_backlog = page.contains("countersign_outbox_oldest_age_seconds");
+        // The Kafka clients report their statistics periodically too.
+        let has_client_stats =
+            page.contains("\ncountersign_producer_buffer_available_bytes 67108864.0\n");
+        (has_backlog && has_client_stats && counts.sum::<u32>() == 7).then_some(page)
     });
     let page = page.await;
     assert!(
@@ -54,16 +55,16 @@ async fn an_address_shows_metrics_and_readiness_and_nothing_else() {
         ("/readyz", "200"),
         ("/descriptor", "404"),
     ] {
-        let answer = get(&address, page).unwrap();
+        let response = get(&address, page).unwrap();
         assert!(
-            answer.starts_with(&format!("HTTP/1.0 {status}")),
-            "{page}: {answer}"
+            response.starts_with(&format!("HTTP/1.0 {status}")),
+            "{page}: {response}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trace_of_the_append_goes_on_in_the_record() {
+async fn propagates_trace_context_to_the_record_headers() {
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let app = TestApp::ready().await;
     let _relay = app.serve();
@@ -90,7 +91,7 @@ async fn the_trace_of_the_append_goes_on_in_the_record() {
     assert_eq!(traces.await, [PARENT, "shop=1"]);
 }
 
-/// Answers every `POST`, and keeps what came for `/v1/traces`.
+/// Responds 200 to every `POST`, and collects the bodies sent to `/v1/traces`.
 fn collect(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
     for stream in listener.incoming() {
         let mut reader = BufReader::new(stream.unwrap());
@@ -110,13 +111,13 @@ fn collect(listener: &TcpListener, spans: &Mutex<Vec<u8>>) {
         if head.starts_with("post /v1/traces") {
             spans.lock().unwrap().extend(body);
         }
-        let answer = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
-        reader.into_inner().write_all(answer.as_bytes()).unwrap();
+        let response = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
+        reader.into_inner().write_all(response.as_bytes()).unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
+async fn exports_send_and_process_spans_only_for_sampled_traces() {
     let app = TestApp::ready().await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
@@ -143,12 +144,12 @@ async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
             sqlx::query(append).bind(format!("00-{}-00f067aa0ba902b7-{flags}", trace.repeat(32)));
         append.execute(&mut database).await.unwrap();
     }
-    let has = |what: &[u8]| {
+    let has = |bytes: &[u8]| {
         spans
             .lock()
             .unwrap()
-            .windows(what.len())
-            .any(|part| part == what)
+            .windows(bytes.len())
+            .any(|part| part == bytes)
     };
     for operation in ["send", "process"] {
         let name = format!("{operation} {}", app.topic);
@@ -156,7 +157,7 @@ async fn a_sampled_trace_shows_who_sent_and_who_was_given_the_event() {
     }
     assert!(
         has(&[0xaa; 16]) && !has(&[0xbb; 16]),
-        "the sampled trace alone"
+        "only the sampled trace is exported"
     );
     assert_eq!(serving.stop().await, Some(0));
 }

@@ -3,7 +3,7 @@
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
-use crate::operator::actions::door;
+use crate::operator::actions::operator_api;
 use crate::second_operator::{approve_erasure, operators, why};
 use crate::wire::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
 use application_core::history::ports::erasure::ErasureSubject;
@@ -96,7 +96,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
         _ => 500,
     });
     let relay = app.serve();
-    let server = door(&relay).await;
+    let server = operator_api(&relay).await;
     // Two events are delivered and held by the subscription, one has failed and one is parked behind it.
     order(&app, "held", "person-4711", "Secret Name").await;
     order(&app, "behind", "person-4711", "Secret Name").await;
@@ -230,7 +230,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                     FROM generate_series(1, 2400) AS n";
     sql(&app, events).await;
     operate(&app, "events keep e-2");
-    // What a relay writes before it sends e-1000.
+    // Simulates a relay that has opened a batch with e-1000.
     let open = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
                 VALUES ('w', 'test', 1, now() + interval '1 hour', false); \
                 UPDATE countersign.outbox_lane SET owner = 'w', owned_since = now(); \
@@ -249,8 +249,8 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
         "denied".parse().unwrap(),
         ErasureSubject::Tenant(tenant("acme")),
     );
-    for who in [&limited, &reader] {
-        api.request_erasure(who, &key, why(), &acme)
+    for principal in [&limited, &reader] {
+        api.request_erasure(principal, &key, why(), &acme)
             .await
             .unwrap_err();
     }
@@ -382,7 +382,7 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn erases_rows_of_an_adopted_table_or_says_that_it_could_not() {
+async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let app = TestApp::ready().await;
     let (orders, users) = (
         format!("{}.order", app.topic),

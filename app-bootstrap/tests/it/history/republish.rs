@@ -2,7 +2,7 @@
 
 use crate::app::{PARTITIONS, TestApp, eventually, within};
 use crate::inbox::topics::fixture::{REASON, operate, recreate, rows, texts};
-use crate::operator::actions::{app, door};
+use crate::operator::actions::{app, operator_api};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
 async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
     let app = app().await;
     let relay = app.serve();
-    let server = door(&relay).await;
+    let server = operator_api(&relay).await;
     app.append([1, 2, 1, 2, 3].into_iter()).await;
     rows(&app, "outbox_waiting", 0).await;
     let age =
@@ -196,7 +196,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
 async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     let app = app().await;
     let relay = app.serve();
-    let server = door(&relay).await;
+    let server = operator_api(&relay).await;
     // Each aggregate has three invalid events, and a valid one between them.
     let append = format!(
         "SELECT count(countersign.append('shop.order.placed', 'order-' || n % 100,

@@ -1,7 +1,7 @@
 //! "What happened to order X": event search, timelines, tail, approvals and audit filters, through the binary.
 
 use crate::app::{TestApp, eventually};
-use crate::operator::actions::door;
+use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
 use application_core::history::ports::search::{EventQuery, PageRequest};
 use application_core::operator::{Operators, Principal, Reach};
@@ -166,10 +166,10 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
     app.connect().await.execute(setup).await.unwrap();
     restrict(&mut app, "countersign_operator").await;
     for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
-        let said = String::from_utf8(app.output(&command).stderr).unwrap();
+        let printed = String::from_utf8(app.output(&command).stderr).unwrap();
         assert!(
-            said.contains("erased at") && said.contains("gdpr-1"),
-            "{said}"
+            printed.contains("erased at") && printed.contains("gdpr-1"),
+            "{printed}"
         );
     }
     let listed = run(&app, "events history acme");
@@ -387,7 +387,7 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
     let mut approve = app.command(&approve.split(' ').collect::<Vec<_>>());
     assert!(
         approve
-            .envs(door(&relay).await)
+            .envs(operator_api(&relay).await)
             .output()
             .unwrap()
             .status

@@ -2,7 +2,7 @@
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use crate::inbox::topics::fixture::{audited, recreate, texts};
-use crate::operator::actions::door;
+use crate::operator::actions::operator_api;
 use crate::wire::{
     add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
     wait_until_delivered,
@@ -82,7 +82,7 @@ async fn verifies_as(app: &TestApp, expected: Value) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tells_retention_from_deleted_records_and_deleted_topics() {
+async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
     let relay = app.serve_fast();
@@ -92,10 +92,10 @@ async fn tells_retention_from_deleted_records_and_deleted_topics() {
     sql(&app, events).await;
     wait_until_delivered(&app).await;
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
-    let server = door(&relay).await;
+    let server = operator_api(&relay).await;
     assert_eq!(verify(&app, &server, &[]).0, json!({ "found": 4500 }));
     assert_eq!(audited(&app, "verify_topic").await.len(), 1);
-    assert_eq!(relay.complaints(), "");
+    assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
     let later = ["--since", "2999-01-01T00:00:00Z"];
     assert_eq!(verify(&app, &[], &later).0, json!({}));

@@ -117,7 +117,7 @@ async fn skip_beside_a_peer() -> (TestApp, Billing) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn repairs_what_a_replica_skipped_without_waiting() {
+async fn repairs_events_that_a_replica_skipped_without_waiting() {
     let (app, billing) = skip_beside_a_peer().await;
     app.edit(NARROW, WIDE);
     let _new = app.serve_fast();

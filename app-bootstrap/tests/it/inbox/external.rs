@@ -311,8 +311,8 @@ async fn rejects_invalid_settings() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn needs_only_a_principal_that_can_read() {
+    use testkit::kafka::acls::{Operation, grant, grant_group};
     use testkit::kafka::brokers::{Brokers, Door, USERS};
-    use testkit::kafka::rights::{Operation, grant, grant_group};
     let (brokers, _turn) = Brokers::exclusive().await;
     let app = TestApp::at(brokers.addresses(Door::Plain).join(",")).await;
     app.run(&["migrate"]);
@@ -321,8 +321,7 @@ async fn needs_only_a_principal_that_can_read() {
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     grant_group(brokers.controller(), user, &texts(app, group).await[0]);
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
-    let [plain, safe] =
-        [Door::Plain, Door::Safe].map(|door| brokers.addresses(door).join("\", \""));
+    let [plain, safe] = [Door::Plain, Door::Safe].map(|api| brokers.addresses(api).join("\", \""));
     app.edit(&plain, &safe);
     let ca = app.path().join("ca.pem");
     std::fs::write(&ca, &brokers.authority.pem).unwrap();

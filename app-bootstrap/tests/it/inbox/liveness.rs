@@ -1,4 +1,4 @@
-//! A subscription strands no event that its receiver would accept, and its status tells the truth meanwhile.
+//! A subscription eventually delivers every event that its receiver would accept, and its status stays accurate.
 
 use super::topics::fixture::{listed, operate, rows, texts};
 use crate::app::{TestApp, eventually};
@@ -27,7 +27,7 @@ fn first_retrying(app: &TestApp) -> String {
     first["record"].as_str().unwrap().to_owned()
 }
 
-async fn status_says(app: &TestApp, text: &str) {
+async fn await_status_text(app: &TestApp, text: &str) {
     eventually(text, async || {
         status(app).to_string().contains(text).then_some(())
     })
@@ -68,11 +68,11 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_for_five_poison_messages_names_the_way_out() {
+async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     let (app, receiver) = subscribed("").await;
     five_rejections(&app, &receiver).await;
     let _serving = app.serve_fast();
-    status_says(&app, "countersign inbox skip").await;
+    await_status_text(&app, "countersign inbox skip").await;
     operate(
         &app,
         &format!("inbox skip {} --approval CHG-1", first_retrying(&app)),
@@ -150,13 +150,13 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_page_for_a_dropped_connection_ends_with_its_record() {
+async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     let (app, receiver) = subscribed("retry-schedule = ['10h']").await;
     receiver.answer(|_, _| Receiver::DROP);
     append(&app, "order", 1, 1).await;
     let _serving = app.serve_fast();
     listed(&app, json!({"state": "STALLED", "retrying": 1})).await;
-    status_says(&app, "without a response").await;
+    await_status_text(&app, "without a response").await;
     let record = first_retrying(&app);
     operate(&app, &format!("inbox hold {record}"));
     operate(&app, &format!("inbox skip {record} --approval CHG-1"));

@@ -86,7 +86,7 @@ async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slow_receiver_with_sixty_partitions_pages_nobody() {
+async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(
         60,
@@ -111,7 +111,7 @@ async fn a_slow_receiver_with_sixty_partitions_pages_nobody() {
         !unread.is_empty(),
         "no partition has waited for longer than the stall limit"
     );
-    assert_eq!(serving.complaints(), "");
+    assert_eq!(serving.warnings(), "");
     shows(&app, &[]).await;
 }
 

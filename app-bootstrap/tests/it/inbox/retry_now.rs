@@ -3,9 +3,9 @@
 use super::topics::fixture::{Billing, REASON, audited, operate, rows};
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
-use crate::operator::actions::door;
+use crate::operator::actions::operator_api;
 use crate::receiver::append;
-use crate::relay::scale::look;
+use crate::relay::scale::http_get;
 use crate::wire::sql;
 use serde_json::Value;
 
@@ -31,10 +31,10 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
         .unwrap();
     let columns: Vec<_> = line.split_whitespace().collect();
     assert_eq!(columns[5..], ["3", "3", "h"], "{status}");
-    let server = door(&serving).await;
+    let server = operator_api(&serving).await;
     let form = "/console/actions/retry_now?name=billing";
-    assert!(look(&server, "/console/inbox").contains(&format!("href=\"{form}\"")));
-    assert!(look(&server, form).contains("value=\"billing\""));
+    assert!(http_get(&server, "/console/inbox").contains(&format!("href=\"{form}\"")));
+    assert!(http_get(&server, form).contains("value=\"billing\""));
 
     // A premature retry does not use up the last attempt.
     operate(&app, "subscriptions retry billing");

@@ -9,7 +9,7 @@ mod proxy;
 mod records;
 
 use crate::app::{TestApp, eventually, get};
-use crate::health::watch;
+use crate::health::enable_metrics;
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -54,7 +54,7 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
         listener.local_addr().unwrap()
     );
     app.edit("[destinations.shop-events]", &subscription);
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let accepted = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&accepted);
     tokio::spawn(async move {

@@ -51,7 +51,7 @@ async fn an_append_before_publishing_fails_with_a_hint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_spoiled_id_is_named() {
+async fn names_a_malformed_id() {
     let app = TestApp::migrated().await;
     for (id, expected) in [
         ("", "The ID is empty"),

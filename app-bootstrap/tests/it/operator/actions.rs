@@ -1,5 +1,4 @@
-//! What an operator does at night, on real processes: the whole way from a refused record to an aggregate that
-//! goes on, and the same act on every way.
+//! Incident handling on real processes: from a rejected record to a recovered aggregate, through each operator interface.
 
 use crate::app::{PARTITIONS, Serving, TestApp, eventually};
 use serde_json::{Value, json};
@@ -7,7 +6,7 @@ use sqlx::Row as _;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
-/// The app with operators who are answered over HTTP.
+/// A test application with the operator API enabled.
 pub(crate) async fn app() -> TestApp {
     let app = TestApp::ready().await;
     app.edit(
@@ -17,8 +16,8 @@ pub(crate) async fn app() -> TestApp {
     app
 }
 
-/// Where a relay answers operators, and its token.
-pub(crate) async fn door(relay: &Serving) -> [(String, String); 2] {
+/// The environment variables with the URL and token of a relay's operator API.
+pub(crate) async fn operator_api(relay: &Serving) -> [(String, String); 2] {
     let line = eventually("it prints a token", async || {
         let log = relay.log();
         log.lines()
@@ -33,24 +32,24 @@ pub(crate) async fn door(relay: &Serving) -> [(String, String); 2] {
     [pairs[0], pairs[1]].map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
-/// Runs a command on a running service.
-fn ask(app: &TestApp, door: &[(String, String)], arguments: &[&str]) -> String {
+/// Runs a command through the operator API, and returns its output.
+fn run_remote(app: &TestApp, api: &[(String, String)], arguments: &[&str]) -> String {
     let output = app
         .command(arguments)
-        .envs(door.iter().cloned())
+        .envs(api.iter().cloned())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments:?}: {printed}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-async fn limit(app: &TestApp, bytes: u32) {
+async fn set_size_limit(app: &TestApp, bytes: u32) {
     let limit = ("max.message.bytes", &*bytes.to_string());
     app.kafka().configure(&[limit]).await;
 }
 
-/// Appends to one aggregate; a long one is larger than the topic takes.
+/// Appends one event and returns its id. A `long` event exceeds the topic's size limit.
 async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
     let append = "SELECT countersign.append('shop.order.placed', $1, json_build_object('customer', \
                   (SELECT string_agg(md5(number::text), '') FROM generate_series(1, $2) number), \
@@ -64,9 +63,9 @@ async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_night_call() {
+async fn diagnoses_and_resolves_oversized_events() {
     let app = app().await;
-    // The client would take the record, the topic does not.
+    // A second destination raises the client's size limit, so that the rejection comes from the broker.
     app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
         .await;
     let limited = format!("topic = \"{}\"", app.topic);
@@ -75,33 +74,33 @@ async fn the_night_call() {
         app.topic
     );
     app.edit(&limited, &large);
-    limit(&app, 8_192).await;
+    set_size_limit(&app, 8_192).await;
     let relay = app.serve();
-    let door = door(&relay).await;
-    let mut order = Vec::new();
+    let api = operator_api(&relay).await;
+    let mut event_ids = Vec::new();
     for long in [false, true, false, true, false] {
-        order.push(append(&app, "order-1", long).await);
+        event_ids.push(append(&app, "order-1", long).await);
     }
-    let (first, second) = (order[1].clone(), order[3].clone());
+    let (first, second) = (event_ids[1].clone(), event_ids[3].clone());
     app.append(2..10).await;
     assert_eq!(
         app.records(9).await.len(),
         9,
-        "every other aggregate goes on"
+        "other aggregates are delivered"
     );
 
-    // The log, the process and the list name it, and what waits behind it.
+    // The log, `describe` and the lists report the failed event and those parked behind it.
     relay
         .logged(&format!("event {first} failed (EXHAUSTED)"))
         .await;
-    eventually("the process tells of it", async || {
+    eventually("the process reports the failed event", async || {
         let described = &app.described()[0];
-        let told = described["reasons"].to_string().contains("TROUBLE");
-        (described["inTrouble"] == 1 && told).then_some(())
+        let reported = described["reasons"].to_string().contains("TROUBLE");
+        (described["inTrouble"] == 1 && reported).then_some(())
     })
     .await;
-    let listed = eventually("three events wait behind it", async || {
-        let listed = ask(&app, &door, &["events", "list"]);
+    let listed = eventually("three events are parked", async || {
+        let listed = run_remote(&app, &api, &["events", "list"]);
         listed.contains("  3 parked").then_some(listed)
     });
     let listed = listed.await;
@@ -109,50 +108,54 @@ async fn the_night_call() {
         listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"),
         "{listed}"
     );
-    let scopes = ask(&app, &door, &["scopes", "list"]);
+    let scopes = run_remote(&app, &api, &["scopes", "list"]);
     assert!(
         scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
         "{scopes}"
     );
-    let story = ask(&app, &door, &["events", "show", &first]);
+    let details = run_remote(&app, &api, &["events", "show", &first]);
     assert!(
-        story.contains(&format!("countersign events requeue {first}")),
-        "{story}"
+        details.contains(&format!("countersign events requeue {first}")),
+        "{details}"
     );
-    assert!(story.contains("Message size too large"), "{story}");
-    let behind = ask(&app, &door, &["events", "show", &order[2]]);
+    assert!(details.contains("Message size too large"), "{details}");
+    let behind = run_remote(&app, &api, &["events", "show", &event_ids[2]]);
     assert!(
         behind.ends_with(&format!("countersign events show {first}\n")),
         "{behind}"
     );
-    let look = ["--reference", "INC-1", "--reason", "who is it about"];
-    let payload = ask(
+    let audit_flags = ["--reference", "INC-1", "--reason", "who is it about"];
+    let payload = run_remote(
         &app,
-        &door,
-        &[&["events", "payload", &first][..], &look].concat(),
+        &api,
+        &[&["events", "payload", &first][..], &audit_flags].concat(),
     );
     assert!(payload.starts_with("{\"customer\""), "{payload}");
-    let story = ask(&app, &door, &["events", "show", &first]);
+    let details = run_remote(&app, &api, &["events", "show", &first]);
     assert!(
-        story.contains("read_payload by developer: who is it about (INC-1)"),
-        "{story}"
+        details.contains("read_payload by developer: who is it about (INC-1)"),
+        "{details}"
     );
 
-    // One is skipped with an approval, the other goes once the topic takes it.
-    let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
-    let skip = [&["events", "skip", &first, "--approval", "CHG-1"][..], &why].concat();
-    let refused = app.output(&[&["events", "skip", &first][..], &why].concat());
+    // Skip the first with an approval, and requeue the second after raising the topic's limit.
+    let skip_flags = ["--reference", "INC-1", "--reason", "nobody needs it"];
+    let skip = [
+        &["events", "skip", &first, "--approval", "CHG-1"][..],
+        &skip_flags,
+    ]
+    .concat();
+    let refused = app.output(&[&["events", "skip", &first][..], &skip_flags].concat());
     assert_eq!(refused.status.code(), Some(10));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NO_APPROVAL"));
-    ask(&app, &door, &skip);
+    run_remote(&app, &api, &skip);
     relay
         .logged(&format!("event {second} failed (EXHAUSTED)"))
         .await;
-    limit(&app, 1_048_588).await;
-    ask(
+    set_size_limit(&app, 1_048_588).await;
+    run_remote(
         &app,
-        &door,
-        &[&["events", "requeue", &second][..], &why].concat(),
+        &api,
+        &[&["events", "requeue", &second][..], &skip_flags].concat(),
     );
     let records = app.records(12).await;
     let sent = records
@@ -161,13 +164,16 @@ async fn the_night_call() {
     let sent: Vec<_> = sent
         .map(|record| record["eventId"].as_str().unwrap())
         .collect();
-    assert_eq!(sent, [&order[0], &order[2], &order[3], &order[4]]);
+    assert_eq!(
+        sent,
+        [&event_ids[0], &event_ids[2], &event_ids[3], &event_ids[4]]
+    );
 
-    let told = eventually("the story ends", async || {
-        let story = app.run(&["events", "show", &second]);
-        story.contains("DELIVERY_RECORDED").then_some(story)
+    let history = eventually("the event is delivered", async || {
+        let details = app.run(&["events", "show", &second]);
+        details.contains("DELIVERY_RECORDED").then_some(details)
     });
-    let told = told.await;
+    let history = history.await;
     let login: String = sqlx::query_scalar("SELECT session_user::text")
         .fetch_one(&mut app.connect().await)
         .await
@@ -181,32 +187,36 @@ async fn the_night_call() {
         "offset",
         "not acknowledged",
     ] {
-        assert!(told.contains(part), "{part}\n{told}");
+        assert!(history.contains(part), "{part}\n{history}");
     }
     assert!(app.run(&["events", "list"]).is_empty());
 }
 
-/// What an operator holds back is not sent, is told as such, and goes first and in order afterwards.
+/// A paused aggregate is listed as paused, and its events are delivered in order once it is resumed.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_aggregate_is_held_and_released() {
+async fn pauses_and_resumes_an_aggregate() {
     let app = app().await;
     let relay = app.serve();
-    let door = door(&relay).await;
+    let api = operator_api(&relay).await;
     let event = append(&app, "order-1", false).await;
     app.records(1).await;
-    let story: Value =
+    let details: Value =
         serde_json::from_str(&app.run(&["--json", "events", "show", &event])).unwrap();
-    let key = story["recordKey"].as_str().unwrap();
-    let why = ["--reference", "INC-1", "--reason", "wrong prices"];
-    ask(&app, &door, &[&["scopes", "hold", key][..], &why].concat());
-    let mut order = vec![event];
+    let key = details["recordKey"].as_str().unwrap();
+    let audit_flags = ["--reference", "INC-1", "--reason", "wrong prices"];
+    run_remote(
+        &app,
+        &api,
+        &[&["scopes", "hold", key][..], &audit_flags].concat(),
+    );
+    let mut event_ids = vec![event];
     for _ in 0..2 {
-        order.push(append(&app, "order-1", false).await);
+        event_ids.push(append(&app, "order-1", false).await);
     }
     append(&app, "order-2", false).await;
     app.records(2).await;
-    let held = eventually("both wait", async || {
-        let held = ask(&app, &door, &["scopes", "list"]);
+    let held = eventually("both events are pending", async || {
+        let held = run_remote(&app, &api, &["scopes", "list"]);
         held.contains("  2 pending").then_some(held)
     });
     let held = held.await;
@@ -218,10 +228,10 @@ async fn an_aggregate_is_held_and_released() {
         held.contains(&format!("countersign aggregates unpause {key}")),
         "{held}"
     );
-    ask(
+    run_remote(
         &app,
-        &door,
-        &[&["scopes", "release", key][..], &why].concat(),
+        &api,
+        &[&["scopes", "release", key][..], &audit_flags].concat(),
     );
     let records = app.records(4).await;
     let sent = records
@@ -230,34 +240,33 @@ async fn an_aggregate_is_held_and_released() {
     let sent: Vec<_> = sent
         .map(|record| record["eventId"].as_str().unwrap())
         .collect();
-    assert_eq!(sent, order);
-    assert!(ask(&app, &door, &["scopes", "list"]).is_empty());
+    assert_eq!(sent, event_ids);
+    assert!(run_remote(&app, &api, &["scopes", "list"]).is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_way_leaves_the_same_audit_trail() {
+async fn every_interface_writes_the_same_audit_row() {
     let app = app().await;
     let relay = app.serve();
-    let door = door(&relay).await;
-    // Nobody vouched for them, and they do not satisfy their schema.
+    let api = operator_api(&relay).await;
+    // The payloads are invalid and not prevalidated, so the relay holds the events.
     let mut events: Vec<String> = Vec::new();
     for number in 0..4 {
-        let nonsense =
-            "SELECT countersign.append('shop.order.placed', $1, '{\"nonsense\": \"x\"}')";
-        let nonsense = sqlx::query(nonsense).bind(format!("order-{number}"));
+        let invalid = "SELECT countersign.append('shop.order.placed', $1, '{\"nonsense\": \"x\"}')";
+        let invalid = sqlx::query(invalid).bind(format!("order-{number}"));
         events.push(
-            nonsense
+            invalid
                 .fetch_one(&mut app.connect().await)
                 .await
                 .unwrap()
                 .get(0),
         );
     }
-    eventually("they are in trouble", async || {
+    eventually("all four events have failed", async || {
         (app.run(&["events", "list"]).lines().count() == 4).then_some(())
     })
     .await;
-    let why = [
+    let audit_flags = [
         "--reference",
         "INC-1",
         "--reason",
@@ -267,43 +276,43 @@ async fn every_way_leaves_the_same_audit_trail() {
         "--approval",
         "CHG-1",
     ];
-    ask(
+    run_remote(
         &app,
-        &door,
-        &[&["events", "skip", &events[0]][..], &why].concat(),
+        &api,
+        &[&["events", "skip", &events[0]][..], &audit_flags].concat(),
     );
-    app.run(&[&["events", "skip", &events[1]][..], &why].concat());
-    let order = json!({
+    app.run(&[&["events", "skip", &events[1]][..], &audit_flags].concat());
+    let body = json!({
         "disposition": "SKIP_WITH_GAP", "deliveryGeneration": 1, "rowVersion": 1,
         "reference": "INC-1", "reason": "a test", "reasonCode": "TEST", "approval": "CHG-1",
     });
-    assert!(post(&door, &events[2], &order).starts_with("HTTP/1.1 200"));
+    assert!(post(&api, &events[2], &body).starts_with("HTTP/1.1 200"));
 
-    // Nobody gives up several alone: the last one in bulk, which another person approves.
+    // One operator cannot skip several events. The last is skipped by a bulk action that a second operator approves.
     let several = ["events", "skip", &events[2], &events[3]];
-    let several = app.output(&[&several[..], &why].concat());
+    let several = app.output(&[&several[..], &audit_flags].concat());
     assert_eq!(several.status.code(), Some(10), "{several:?}");
     let all = ["events", "skip", "--all", "--key", "many", "--no-input"];
-    let selected = app.output(&[&all[..], &why].concat());
+    let selected = app.output(&[&all[..], &audit_flags].concat());
     assert_eq!(selected.status.code(), Some(10), "{selected:?}");
-    let listed = ask(&app, &door, &["bulk", "list"]);
+    let listed = run_remote(&app, &api, &["bulk", "list"]);
     assert!(listed.starts_with("many  PREVIEWED"), "{listed}");
-    let early = app.output(&[&["bulk", "apply", "many"][..], &why].concat());
-    let said = String::from_utf8_lossy(&early.stderr);
+    let early = app.output(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
+    let printed = String::from_utf8_lossy(&early.stderr);
     assert!(
-        said.contains("countersign bulk approve many --reference"),
-        "{said}"
+        printed.contains("countersign bulk approve many --reference"),
+        "{printed}"
     );
-    let approved = ask(
+    let approved = run_remote(
         &app,
-        &door,
-        &[&["bulk", "approve", "many"][..], &why].concat(),
+        &api,
+        &[&["bulk", "approve", "many"][..], &audit_flags].concat(),
     );
     assert!(
         approved.contains("approved by developer; a different operator must start it"),
         "{approved}"
     );
-    let applied = app.run(&[&["bulk", "apply", "many"][..], &why].concat());
+    let applied = app.run(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
     assert!(
         applied.contains("1 skipped, 0 changed since the preview, 0 rejected"),
         "{applied}"
@@ -329,10 +338,9 @@ async fn every_way_leaves_the_same_audit_trail() {
     assert!(rows.iter().all(|row| *row == rows[0]), "{rows:#?}");
 }
 
-/// What many events have in common is mended once, and one command releases them all. Whoever kept an export of the
-/// audit sees that somebody took a row of it away.
+/// One bulk requeue releases all events with the same cause. Comparing two audit exports detects a deleted row.
 #[tokio::test(flavor = "multi_thread")]
-async fn one_command_releases_many_and_the_audit_proves_it() {
+async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let app = app().await;
     let limited = format!("topic = \"{}\"", app.topic);
     app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
@@ -342,23 +350,23 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
         app.topic
     );
     app.edit(&limited, &large);
-    limit(&app, 8_192).await;
+    set_size_limit(&app, 8_192).await;
     let relay = app.serve();
-    let door = door(&relay).await;
+    let api = operator_api(&relay).await;
     for number in 0..20 {
         let aggregate = format!("order-{number}");
         append(&app, &aggregate, true).await;
         append(&app, &aggregate, false).await;
     }
     eventually("one cause is named for all", async || {
-        let causes = ask(&app, &door, &["events", "causes"]);
+        let causes = run_remote(&app, &api, &["events", "causes"]);
         causes
             .starts_with("RECORD_TOO_LARGE  20 failed  20 parked")
             .then_some(())
     })
     .await;
-    limit(&app, 1_048_588).await;
-    let why = [
+    set_size_limit(&app, 1_048_588).await;
+    let audit_flags = [
         "--reference",
         "INC-1",
         "--reason",
@@ -371,15 +379,27 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
         "--failure",
         "RECORD_TOO_LARGE",
     ];
-    let shown = ask(&app, &door, &[&all[..], &["--dry-run"], &why].concat());
+    let shown = run_remote(
+        &app,
+        &api,
+        &[&all[..], &["--dry-run"], &audit_flags].concat(),
+    );
     assert!(
         shown.contains("PREVIEWED")
             && shown.contains("20 events of 20 aggregates, with 20 more parked"),
         "{shown}"
     );
-    let unasked = app.output(&[&all[..], &why].concat());
-    assert_eq!(unasked.status.code(), Some(10), "nobody could be asked");
-    let done = ask(&app, &door, &[&all[..], &["--no-input"], &why].concat());
+    let unconfirmed = app.output(&[&all[..], &audit_flags].concat());
+    assert_eq!(
+        unconfirmed.status.code(),
+        Some(10),
+        "confirmation needs a terminal"
+    );
+    let done = run_remote(
+        &app,
+        &api,
+        &[&all[..], &["--no-input"], &audit_flags].concat(),
+    );
     assert!(
         done.contains("20 requeued, 0 changed since the preview, 0 rejected"),
         "{done}"
@@ -391,13 +411,13 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
         std::fs::write(&file, app.run(&["audit", "export"])).unwrap();
     };
     export("old.jsonl");
-    ask(
+    run_remote(
         &app,
-        &door,
-        &[&["outbox", "fence", "--everything"][..], &why].concat(),
+        &api,
+        &[&["outbox", "fence", "--everything"][..], &audit_flags].concat(),
     );
     export("new.jsonl");
-    // What an export leaves that was refused.
+    // A failed export leaves an empty file, which must not verify.
     std::fs::write(app.path().join("none.jsonl"), "").unwrap();
     let nothing = app.output(&["audit", "verify", "none.jsonl", "new.jsonl"]);
     assert_eq!(nothing.status.code(), Some(1));
@@ -405,7 +425,7 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
     assert!(app.run(&verify).contains("is intact"));
     let settings = app.run(&["audit", "list", "--subject", "profile"]);
     assert!(settings.contains("use_profile"), "{settings}");
-    let latest = ask(&app, &door, &["audit", "list", "--limit", "1"]);
+    let latest = run_remote(&app, &api, &["audit", "list", "--limit", "1"]);
     assert!(latest.contains("developer  raise_fence"), "{latest}");
     let first = app.output(&["audit", "list", "--limit", "1"]);
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
@@ -421,9 +441,9 @@ async fn one_command_releases_many_and_the_audit_proves_it() {
     assert!(String::from_utf8_lossy(&broken.stderr).contains("row 7 is missing"));
 }
 
-/// A service that is down and a topic that was changed are told before any figure, though no event is in trouble.
+/// An unreachable webhook and a changed topic head the status, although no event has failed.
 #[tokio::test(flavor = "multi_thread")]
-async fn outages_are_the_first_that_operators_see() {
+async fn status_lists_outages_first() {
     let app = app().await;
     let subscription = format!(
         "[subscriptions.{}]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
@@ -434,49 +454,55 @@ async fn outages_are_the_first_that_operators_see() {
     let relay = app.serve();
     app.append(0..1).await;
     app.records(1).await;
-    // A relay that runs looks at its topics' settings once a minute; one that begins does at once.
+    // A relay checks topic settings at startup and then only once a minute, so restart it.
     assert_eq!(relay.stop().await, Some(0));
-    limit(&app, 8_192).await;
+    set_size_limit(&app, 8_192).await;
     let relay = app.serve();
-    let door = door(&relay).await;
+    let api = operator_api(&relay).await;
     let outages = ["CONSUMER_WAITS", "DESTINATION_CHANGED"];
-    let status = eventually("both are told", async || {
-        let status = ask(&app, &door, &["outbox", "status"]);
-        let told = outages.iter().all(|code| status.contains(code));
-        told.then_some(status)
+    let status = eventually("both outages are reported", async || {
+        let status = run_remote(&app, &api, &["outbox", "status"]);
+        let reported = outages.iter().all(|code| status.contains(code));
+        reported.then_some(status)
     });
     let status = status.await;
     assert!(status.starts_with("! "), "{status}");
     assert!(status.contains("runbooks/CONSUMER_WAITS.md"), "{status}");
 
-    let why = ["--reference", "INC-1", "--reason", "a test"];
-    let frozen = ask(&app, &door, &[&["outbox", "freeze"][..], &why].concat());
+    let audit_flags = ["--reference", "INC-1", "--reason", "a test"];
+    let frozen = run_remote(
+        &app,
+        &api,
+        &[&["outbox", "freeze"][..], &audit_flags].concat(),
+    );
     assert!(frozen.starts_with("appends are rejected"), "{frozen}");
-    // The topic is as wrong as before when the relay ends.
+    // Shutting down must not log the topic's warning as cleared.
     let log = relay.log.clone();
     assert_eq!(relay.stop().await, Some(0));
     let log = std::fs::read_to_string(log).unwrap();
-    let (_, end) = log.split_once("stopping; ").expect("it says that it stops");
+    let (_, end) = log
+        .split_once("stopping; ")
+        .expect("the shutdown is logged");
     assert!(
         end.contains("stopped") && !end.contains("cleared after"),
         "{log}"
     );
 }
 
-/// The request itself, as any client sends it.
-fn post(door: &[(String, String)], event: &str, order: &Value) -> String {
-    let address = door[0].1.strip_prefix("http://").unwrap();
-    let (token, order) = (&door[1].1, order.to_string());
+/// Posts a disposition as raw HTTP, and returns the response.
+fn post(api: &[(String, String)], event: &str, body: &Value) -> String {
+    let address = api[0].1.strip_prefix("http://").unwrap();
+    let (token, body) = (&api[1].1, body.to_string());
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
         "POST /internal/operations/messaging/outbox/{event}/dispositions HTTP/1.1\r\nHost: {address}\r\n\
          Authorization: Bearer {token}\r\nIdempotency-Key: by-hand\r\nContent-Type: application/json\r\n\
-         Content-Length: {}\r\nConnection: close\r\n\r\n{order}",
-        order.len()
+         Content-Length: {}\r\nConnection: close\r\n\r\n{body}",
+        body.len()
     )
     .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }

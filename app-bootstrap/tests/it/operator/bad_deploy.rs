@@ -1,6 +1,6 @@
 //! A bad deploy, resolved with nothing but `countersign status` and the runbook that it names.
 
-use super::actions::door;
+use super::actions::operator_api;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::wire::sql;
@@ -38,7 +38,7 @@ impl Shell<'_> {
         shell.output().unwrap()
     }
 
-    /// Runs the commands of a section, approves and applies its bulk action, and returns what they printed.
+    /// Runs the commands of a section, approves and applies its bulk action, and returns their output.
     fn follow(&mut self, heading: &str) -> String {
         let mut printed = String::new();
         for line in [heading, "Approve and apply"].map(commands).concat() {
@@ -107,7 +107,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let relay = app.serve_fast();
     let mut shell = Shell {
         app: &app,
-        second: door(&relay).await,
+        second: operator_api(&relay).await,
         variables: BTreeMap::new(),
     };
     // During the rollout, old and new instances take turns.
@@ -227,7 +227,7 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
 
     let mut shell = Shell {
         app: &app,
-        second: door(&relay).await,
+        second: operator_api(&relay).await,
         variables: [("CONTRACT", "shop.order.placed".to_owned())].into(),
     };
     let printed = shell.follow("Re-append expired events");

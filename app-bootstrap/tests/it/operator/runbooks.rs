@@ -1,4 +1,4 @@
-//! The commands in `runbooks/` and `docs/`, as somebody would type them.
+//! Checks the commands that `runbooks/` and `docs/` print.
 
 use crate::app::{TestApp, eventually};
 use app_bootstrap::cli::Cli;
@@ -29,10 +29,10 @@ fn without_comment(line: &str) -> &str {
 /// The arguments of a line's first command.
 fn words(line: &str) -> Vec<String> {
     let line = without_comment(line).split(['&', '>', '|']).next().unwrap();
-    // Every second part stood between quotes, and is one word.
+    // Every second part is quoted, and so is one argument.
     let quote = line.chars().find(|one| "\"'".contains(*one)).unwrap_or('"');
-    let parts = line.split(quote).enumerate().flat_map(|(place, part)| {
-        let one = (place % 2 == 1).then(|| part.to_owned());
+    let parts = line.split(quote).enumerate().flat_map(|(index, part)| {
+        let one = (index % 2 == 1).then(|| part.to_owned());
         let many = part.split_whitespace().map(str::to_owned);
         one.map_or_else(|| many.collect(), |one| vec![one])
     });
@@ -64,7 +64,7 @@ fn parse(command: &[String]) -> Result<Cli, clap::Error> {
 }
 
 #[test]
-fn every_command_is_one_that_the_program_takes() {
+fn every_documented_command_parses() {
     let all = FOLDERS.map(commands).concat();
     assert!(all.len() > 75, "{all:?}");
     for command in all {
@@ -127,28 +127,28 @@ fn no_block_continues_after_a_failed_change() {
     assert!(unguarded.is_empty(), "{unguarded:#?}");
 }
 
-/// Those that need nothing of the incident run on any outbox, and say something.
+/// These commands need no values from an incident, so they run on any outbox.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_only_looks_gets_an_answer() {
+async fn read_only_runbook_commands_succeed() {
     let app = TestApp::ready().await;
     let _relay = app.serve();
     eventually("the relay is ready", async || {
         (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
-    let mut looks = commands("../runbooks");
-    looks.retain(|command| {
+    let mut read_only = commands("../runbooks");
+    read_only.retain(|command| {
         let words: Vec<_> = command.iter().map(String::as_str).collect();
         matches!(
             words[1..],
             ["describe" | "preflight"] | ["config", _] | ["outbox", "status"] | ["events", "list"]
         )
     });
-    looks.sort();
-    looks.dedup();
-    assert_eq!(looks.len(), 5, "{looks:?}");
-    for look in looks {
-        let words: Vec<_> = look[1..].iter().map(String::as_str).collect();
+    read_only.sort();
+    read_only.dedup();
+    assert_eq!(read_only.len(), 5, "{read_only:?}");
+    for arguments in read_only {
+        let words: Vec<_> = arguments[1..].iter().map(String::as_str).collect();
         app.run(&words);
     }
 }

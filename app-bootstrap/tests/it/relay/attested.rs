@@ -1,4 +1,4 @@
-//! What the cluster's owner vouches for, from the profile's two keys to the event in the topic.
+//! Signed provisioning evidence (`kafka.evidence`), end to end.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use base64::Engine as _;
@@ -7,15 +7,15 @@ use ring::rand::SystemRandom;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 
-/// What stands before the 32 bytes of an Ed25519 key in `openssl pkey -pubout`.
-const HEAD: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
+/// The DER prefix before the 32 bytes of an Ed25519 key in `openssl pkey -pubout`.
+const DER_PREFIX: [u8; 12] = [48, 42, 48, 5, 6, 3, 43, 101, 112, 3, 33, 0];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
+async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     let app = TestApp::ready().await;
     let owner = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).unwrap();
     let owner = Ed25519KeyPair::from_pkcs8(owner.as_ref()).unwrap();
-    let key = STANDARD.encode([&HEAD, owner.public_key().as_ref()].concat());
+    let key = STANDARD.encode([&DER_PREFIX, owner.public_key().as_ref()].concat());
     let cluster = tokio::task::block_in_place(|| app.admin().inner().fetch_cluster_id(LIMIT));
     let sign = |partitions: i32| {
         let evidence = json!({
@@ -34,19 +34,19 @@ async fn nothing_is_sent_unless_the_clusters_owner_vouches_for_what_is_there() {
     };
     let named = format!("[kafka]\nevidence = \"kafka.json\"\nevidence-keys = [\"{key}\"]");
     app.edit("[kafka]", &named);
-    let told = |what: &str| {
+    let preflight_reports = |expected: &str| {
         let output = app.output(&["preflight"]);
-        let said = String::from_utf8(output.stdout).unwrap();
-        assert!(said.contains(what), "{what}\n{said}");
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert!(printed.contains(expected), "{expected}\n{printed}");
     };
-    told("! brokers: kafka.evidence: ");
+    preflight_reports("! brokers: kafka.evidence: ");
     sign(PARTITIONS + 1);
-    told("partitions is 7 in the evidence, but 6 in the cluster");
+    preflight_reports("partitions is 7 in the evidence, but 6 in the cluster");
 
     app.append(0..3).await;
     let relay = app.serve_fast();
     relay.logged("EVIDENCE_REFUSED").await;
-    // Newer evidence is found as newer secrets are.
+    // The evidence file is reloaded like a secret.
     sign(PARTITIONS);
     assert_eq!(app.records(3).await.len(), 3);
     eventually("the relay is ready", async || {

@@ -1,9 +1,10 @@
-//! Brokers that disappear, move or answer as other services do. A relay and a subscription recover without a person.
+//! Brokers that disappear, move or respond like Kafka-compatible services. A relay and a subscription recover
+//! automatically.
 
 use crate::app::{PARTITIONS, Serving, TestApp, eventually, seen_by};
-use crate::line::Line;
 use crate::receiver::Receiver;
 use crate::status::shows;
+use crate::tcp_proxy::TcpProxy;
 use crate::wire::alter_topic;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use tokio::net::TcpListener;
 struct Cluster {
     app: TestApp,
     gateway: Arc<Gateway>,
-    listed: Line,
-    leader: Line,
+    listed: TcpProxy,
+    leader: TcpProxy,
     receiver: Arc<Receiver>,
     delivered: u32,
 }
@@ -33,8 +34,8 @@ impl Cluster {
         receiver.subscribe(&app, "billing", "");
         let gateway = Gateway::to(&app.brokers).await;
         let (listed, leader) = (
-            Line::to(gateway.address).await,
-            Line::to(gateway.address).await,
+            TcpProxy::to(gateway.address).await,
+            TcpProxy::to(gateway.address).await,
         );
         gateway.advertise(leader.address);
         app.edit(&app.brokers, &listed.address.to_string());
@@ -51,9 +52,9 @@ impl Cluster {
         (cluster, serving)
     }
 
-    /// Advertises a new address. The old one keeps doing what it does.
+    /// Advertises a new address, and leaves the old proxy as it is.
     async fn move_leader(&mut self) {
-        self.leader = Line::to(self.gateway.address).await;
+        self.leader = TcpProxy::to(self.gateway.address).await;
         self.gateway.advertise(self.leader.address);
     }
 
@@ -71,7 +72,7 @@ async fn resumes_after_a_network_outage_although_the_listed_broker_is_gone() {
     cluster.delivers().await;
     cluster.leader.cut().await;
     serving.logged("BROKER_UNAVAILABLE").await;
-    cluster.leader.mend().await;
+    cluster.leader.restore().await;
     cluster.delivers().await;
     shows(&cluster.app, &[]).await;
 }
@@ -88,7 +89,7 @@ async fn new_clients_connect_although_the_listed_broker_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follows_the_listed_address_once_every_broker_is_replaced() {
     let (mut cluster, _serving) = Cluster::serve().await;
-    let replacement = Line::to(cluster.gateway.address).await;
+    let replacement = TcpProxy::to(cluster.gateway.address).await;
     cluster.gateway.advertise(replacement.address);
     // Before a client can learn of the replacement from the old broker.
     cluster.leader.cut().await;
@@ -102,7 +103,7 @@ async fn rejoins_the_group_after_the_broker_restarts_at_a_new_address() {
     cluster.leader.cut().await;
     serving.logged("BROKER_UNAVAILABLE").await;
     cluster.move_leader().await;
-    cluster.listed.mend().await;
+    cluster.listed.restore().await;
     cluster.delivers().await;
     // A member that cannot reach its coordinator keeps fetching until its session times out.
     pass(Duration::from_secs(12)).await;
@@ -122,13 +123,13 @@ async fn ignores_another_cluster_at_the_advertised_address() {
 
     cluster.listed.cut().await;
     cluster.leader.cut().await;
-    cluster.leader.lead_to(impostor.address).await;
+    cluster.leader.restore_to(impostor.address).await;
     cluster.app.append(100..120).await;
     cluster.delivered += 20;
     pass(Duration::from_secs(13)).await;
     assert_eq!(audited(&cluster.app, "change_cluster").await.len(), 0);
     cluster.move_leader().await;
-    cluster.listed.mend().await;
+    cluster.listed.restore().await;
     cluster.delivers().await;
     shows(&cluster.app, &[]).await;
 }
@@ -157,9 +158,9 @@ async fn resumes_after_metadata_without_brokers() {
 async fn backs_off_from_brokers_that_close_every_connection() {
     let (mut cluster, serving) = Cluster::serve().await;
     let (closer, connections) = closer().await;
-    for line in [&mut cluster.listed, &mut cluster.leader] {
-        line.cut().await;
-        line.lead_to(closer).await;
+    for proxy in [&mut cluster.listed, &mut cluster.leader] {
+        proxy.cut().await;
+        proxy.restore_to(closer).await;
     }
     serving.logged("BROKER_UNAVAILABLE").await;
     pass(Duration::from_secs(2)).await;
@@ -178,8 +179,8 @@ async fn backs_off_from_brokers_that_close_every_connection() {
         "{rate}, {clients}"
     );
 
-    for line in [&cluster.listed, &cluster.leader] {
-        line.redirect(cluster.gateway.address);
+    for proxy in [&cluster.listed, &cluster.leader] {
+        proxy.redirect(cluster.gateway.address);
     }
     cluster.delivers().await;
 }
@@ -214,12 +215,12 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     });
     cluster.app.append(100..101).await;
     cluster.delivered += 1;
-    let complaints = eventually("the relay reports the rejection", async || {
-        Some(serving.complaints()).filter(|text| !text.is_empty())
+    let warnings = eventually("the relay reports the rejection", async || {
+        Some(serving.warnings()).filter(|text| !text.is_empty())
     })
     .await;
     for part in ["THROTTLED", "POLICY_VIOLATION", "quota"] {
-        assert!(complaints.contains(part), "{complaints}");
+        assert!(warnings.contains(part), "{warnings}");
     }
     assert!(!serving.log().contains("DESTINATION_CHANGED"));
 

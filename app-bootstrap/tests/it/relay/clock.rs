@@ -24,7 +24,7 @@ async fn takes_over_a_lease_that_was_renewed_in_the_future() {
     let replacement = app.serve();
     app.append(0..60).await;
     assert_eq!(app.records(60).await.len(), 60);
-    assert_eq!(replacement.complaints(), "");
+    assert_eq!(replacement.warnings(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,25 +1,25 @@
-//! What stands still says so at once, and goes on by itself.
+//! The relay reports database, broker and topic outages promptly, and recovers automatically.
 
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, eventually};
-use crate::line::Line;
+use crate::tcp_proxy::TcpProxy;
 use std::collections::HashSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use testkit::server::Server;
 
-/// An app whose relay reaches the database over a line.
-async fn behind_a_line() -> (TestApp, Line) {
+/// A test application whose relay reaches the database through a proxy.
+async fn app_with_database_proxy() -> (TestApp, TcpProxy) {
     let app = TestApp::ready().await;
-    let (_, place) = app.url.rsplit_once('@').unwrap();
-    let (address, _) = place.split_once('/').unwrap();
-    let line = Line::to(address.parse().unwrap()).await;
-    let url = app.url.replace(address, &line.address.to_string());
+    let (_, host_and_database) = app.url.rsplit_once('@').unwrap();
+    let (address, _) = host_and_database.split_once('/').unwrap();
+    let proxy = TcpProxy::to(address.parse().unwrap()).await;
+    let url = app.url.replace(address, &proxy.address.to_string());
     app.edit("secret://env/DATABASE_URL", &url);
-    (app, line)
+    (app, proxy)
 }
 
-/// How the only relay stands, once it is so.
-async fn state(app: &TestApp, state: &str) -> serde_json::Value {
+/// Waits until the only relay has this runtime state, and returns its descriptor.
+async fn await_state(app: &TestApp, state: &str) -> serde_json::Value {
     eventually(state, async || {
         let first = app.described().first().cloned();
         first.filter(|one| one["runtimeState"] == state)
@@ -27,78 +27,81 @@ async fn state(app: &TestApp, state: &str) -> serde_json::Value {
     .await
 }
 
-/// The connections stay, and nobody answers: it once took a quarter of an hour to notice.
+/// The connections stay open but get no response. TCP alone would take about 15 minutes to notice.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_that_falls_silent_is_said_and_waited_for() {
-    let (app, line) = behind_a_line().await;
+async fn reports_an_unresponsive_database_and_recovers() {
+    let (app, proxy) = app_with_database_proxy().await;
     let relay = app.serve();
     app.append(0..5).await;
     app.records(5).await;
 
-    line.silence(true);
+    proxy.silence(true);
     let silent = Instant::now();
     app.append(5..15).await;
-    let described = state(&app, "ACTIVE_NOT_READY").await;
+    let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
-    // A transaction has ten.
-    let said = silent.elapsed();
-    assert!(said < Duration::from_secs(25), "said only after {said:?}");
-    line.silence(false);
+    // A transaction times out after ten seconds.
+    let delay = silent.elapsed();
+    assert!(
+        delay < Duration::from_secs(25),
+        "reported only after {delay:?}"
+    );
+    proxy.silence(false);
     assert_eq!(app.records(15).await.len(), 15);
-    state(&app, "ACTIVE_READY").await;
+    await_state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_database_that_is_away_is_said_and_waited_for() {
-    let (app, mut line) = behind_a_line().await;
-    // It is away at the start already.
-    line.cut().await;
+async fn reports_an_unavailable_database_and_recovers() {
+    let (app, mut proxy) = app_with_database_proxy().await;
+    // The database is already unavailable at startup.
+    proxy.cut().await;
     let relay = app.serve_fast();
     relay.logged("STORE_AWAY").await;
     assert_eq!(app.described()[0]["runtimeState"], "STARTING");
-    line.mend().await;
-    state(&app, "ACTIVE_READY").await;
-    let logged = relay.complaints().lines().count();
+    proxy.restore().await;
+    await_state(&app, "ACTIVE_READY").await;
+    let logged = relay.warnings().lines().count();
 
-    line.cut().await;
-    let described = state(&app, "ACTIVE_NOT_READY").await;
+    proxy.cut().await;
+    let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
     assert_eq!(app.output(&["describe"]).status.code(), Some(7));
     eventually("the second outage is logged", async || {
-        (relay.complaints().lines().count() > logged).then_some(())
+        (relay.warnings().lines().count() > logged).then_some(())
     })
     .await;
     app.append(0..10).await;
-    line.mend().await;
+    proxy.restore().await;
     assert_eq!(app.records(10).await.len(), 10);
-    state(&app, "ACTIVE_READY").await;
+    await_state(&app, "ACTIVE_READY").await;
     relay.logged("database: warning cleared after").await;
     // An outage logs each of its causes once, however often the relay retries.
-    let complaints = relay.complaints();
-    let causes: Vec<_> = (complaints.lines())
+    let warnings = relay.warnings();
+    let causes: Vec<_> = (warnings.lines())
         .map(|line| line.split_once("WARN").map_or(line, |(_time, text)| text))
         .collect();
     for outage in [&causes[..logged], &causes[logged..]] {
         let distinct: std::collections::BTreeSet<_> = outage.iter().collect();
-        assert_eq!(distinct.len(), outage.len(), "{complaints}");
+        assert_eq!(distinct.len(), outage.len(), "{warnings}");
     }
     let all_outages = causes.iter().all(|line| line.contains("STORE_AWAY"));
-    assert!(all_outages, "{complaints}");
+    assert!(all_outages, "{warnings}");
 }
 
 /// A broker of the test's own.
 struct Broker {
     port: u16,
-    /// Another way to it, for clients that are to lose theirs.
-    far: Line,
+    /// A proxy to a second listener, so that a test can cut off only some clients.
+    far: TcpProxy,
     server: Server,
 }
 
 impl Broker {
     async fn start() -> Self {
         let [port, behind, controller] = testkit::ports::reserve();
-        let far = Line::to((Ipv4Addr::LOCALHOST, behind).into()).await;
+        let far = TcpProxy::to((Ipv4Addr::LOCALHOST, behind).into()).await;
         let settings = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
              listeners=CLIENT://127.0.0.1:{port},FAR://127.0.0.1:{behind},CONTROLLER://127.0.0.1:{controller}\n\
@@ -115,7 +118,7 @@ impl Broker {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
+async fn reports_an_unavailable_broker_and_recovers() {
     let mut broker = Broker::start().await;
     let app = TestApp::at(format!("127.0.0.1:{}", broker.port)).await;
     app.prepare();
@@ -124,12 +127,15 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     app.records(10).await;
 
     broker.server.kill().await;
-    let away = Instant::now();
+    let killed_at = Instant::now();
     app.append(10..60).await;
     relay.logged("BROKER_UNAVAILABLE").await;
-    let said = away.elapsed();
-    // A window has thirty.
-    assert!(said < Duration::from_secs(25), "said only after {said:?}");
+    let delay = killed_at.elapsed();
+    // Earlier than a batch's 30-second timeout.
+    assert!(
+        delay < Duration::from_secs(25),
+        "reported only after {delay:?}"
+    );
     let described = &app.described()[0];
     assert_eq!(described["reasons"][0]["about"], "brokers");
     assert_eq!(described["roles"]["append"], true);
@@ -138,7 +144,7 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     })
     .await;
 
-    // While it starts a broker may come and go.
+    // Checked before the restart, because a starting broker can cause further warnings.
     let log = relay.log();
     assert!(log.matches("WARN").count() <= 2, "{log}");
     broker.server.start_again().await;
@@ -148,8 +154,8 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     })
     .await;
     relay.logged("brokers: warning cleared after").await;
-    assert_eq!(relay.complaints(), "");
-    assert!(away.elapsed() < LIMIT * 2);
+    assert_eq!(relay.warnings(), "");
+    assert!(killed_at.elapsed() < LIMIT * 2);
 
     // This broker creates topics on request, and neither the relay nor a command asks it to.
     let admin = app.admin();
@@ -168,9 +174,9 @@ async fn a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing() {
     );
 }
 
-/// Both once blocked thousands of aggregates, behind a relay that said it was well.
+/// A lowered size limit or a deleted topic must make the relay not ready, and must not fail any event.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
+async fn reports_a_changed_or_deleted_topic_and_recovers() {
     let app = TestApp::ready().await;
     let relay = app.serve_fast();
     let topic = app.kafka();
@@ -181,14 +187,14 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     topic.configure(&[("max.message.bytes", "300")]).await;
     assert!(!publishes());
     app.append(20..60).await;
-    let described = state(&app, "ACTIVE_NOT_READY").await;
+    let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_CHANGED");
     topic.configure(&[]).await;
-    let mended = Instant::now();
+    let fixed_at = Instant::now();
     assert!(app.records(60).await.len() >= 60);
-    state(&app, "ACTIVE_READY").await;
-    // While something is wrong the relay looks every second, and not every minute.
-    let noticed = mended.elapsed();
+    await_state(&app, "ACTIVE_READY").await;
+    // During a fault the relay probes every second instead of every minute.
+    let noticed = fixed_at.elapsed();
     assert!(noticed < Duration::from_secs(30), "only after {noticed:?}");
 
     topic.delete().await;
@@ -196,29 +202,29 @@ async fn a_topic_that_is_no_longer_what_it_was_is_said_and_waited_for() {
     app.append(60..80).await;
     // The producer waits for the topic about as long as the relay may be silent, so SILENT can come first.
     let described = eventually("a cause other than silence", async || {
-        let described = state(&app, "ACTIVE_NOT_READY").await;
+        let described = await_state(&app, "ACTIVE_NOT_READY").await;
         (described["reasons"][0]["code"] != "SILENT").then_some(described)
     })
     .await;
     assert_eq!(described["reasons"][0]["code"], "DESTINATION_MISSING");
     app.create_topic(&app.topic, PARTITIONS).await;
     assert_eq!(app.records(20).await.len(), 20);
-    state(&app, "ACTIVE_READY").await;
+    await_state(&app, "ACTIVE_READY").await;
 
-    let complaints = relay.complaints();
+    let warnings = relay.warnings();
     for code in ["DESTINATION_CHANGED", "DESTINATION_MISSING"] {
-        let lines = complaints.lines().filter(|line| line.contains(code));
-        assert_eq!(lines.count(), 1, "{complaints}");
+        let lines = warnings.lines().filter(|line| line.contains(code));
+        assert_eq!(lines.count(), 1, "{warnings}");
     }
-    let in_trouble = app.run(&["events", "list"]);
-    assert!(!in_trouble.contains("shop.order.placed"), "{in_trouble}");
+    let failed = app.run(&["events", "list"]);
+    assert!(!failed.contains("shop.order.placed"), "{failed}");
 }
 
-/// A record with its event's date was refused together with its neighbours, or recorded and then deleted by the broker.
+/// Records carry their send time. With `occurredAt` as the timestamp, the broker could reject them or delete them early.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_rule_of_a_topic_about_time_costs_an_event() {
+async fn delivers_old_and_future_events_despite_timestamp_limits() {
     let app = TestApp::ready().await;
-    // Whatever this topic takes is younger than its retention.
+    // Any record that this topic accepts is within its retention period.
     let rules = [
         ("retention.ms", "86400000"),
         ("message.timestamp.before.max.ms", "600000"),
@@ -237,13 +243,13 @@ async fn no_rule_of_a_topic_about_time_costs_an_event() {
     let records = app.records(60).await;
     let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();
     assert_eq!(dates.len(), 3, "each document keeps its date");
-    state(&app, "ACTIVE_READY").await;
-    assert_eq!(relay.complaints(), "");
+    await_state(&app, "ACTIVE_READY").await;
+    assert_eq!(relay.warnings(), "");
 }
 
-/// It used to keep its share, and what waited there waited for it though another relay could send.
+/// If it kept its leases, those lanes would stall although another relay could deliver them.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_others() {
+async fn a_relay_cut_off_from_the_brokers_releases_its_lanes() {
     let mut broker = Broker::start().await;
     let app = TestApp::at(format!("127.0.0.1:{}", broker.port)).await;
     app.prepare();
@@ -252,7 +258,7 @@ async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_othe
     std::fs::write(app.path().join("far.toml"), far).unwrap();
     let (near, far) = (app.serve(), app.serve_profile("far.toml"));
     let held = async |expected: [i64; 2]| {
-        eventually("partitions are shared like this", async || {
+        eventually("the lanes have the expected owners", async || {
             let held = [lanes_of(&app, &near).await, lanes_of(&app, &far).await];
             (held == expected).then_some(())
         })
@@ -265,9 +271,9 @@ async fn a_relay_that_loses_its_way_to_the_brokers_leaves_its_partitions_to_othe
     app.records(60).await;
     held([6, 0]).await;
     far.logged("BROKER_UNAVAILABLE").await;
-    assert_eq!(near.complaints(), "");
+    assert_eq!(near.warnings(), "");
 
-    broker.far.mend().await;
+    broker.far.restore().await;
     held([3, 3]).await;
     far.logged("brokers: warning cleared after").await;
 }

@@ -1,9 +1,9 @@
-//! Releases beside each other: a relay of the earlier one on the schema of the later one.
+//! Rolling upgrades and downgrades: a relay on the schema of a later release.
 
 use crate::app::TestApp;
 use sqlx::{AssertSqlSafe, PgConnection};
 
-/// What a later release may bring, each in a transaction of its own.
+/// Schema changes that a later release might make. Each runs in its own transaction.
 const LATER: [&str; 4] = [
     "DO $$ DECLARE one regclass; BEGIN
         FOR one IN SELECT oid FROM pg_class \
@@ -20,7 +20,7 @@ const LATER: [&str; 4] = [
      VALUES (1000, 'later', true, '', 0)",
 ];
 
-/// Changes with everything that is done to tables, functions and their rights.
+/// A fingerprint that changes with any DDL on tables, functions or their privileges.
 async fn schema(owner: &mut PgConnection) -> String {
     let all = "SELECT string_agg(format('%s %s', name, version), ', ' ORDER BY name, version) FROM (
                    SELECT relname AS name, xmin::text AS version FROM pg_class
@@ -32,14 +32,14 @@ async fn schema(owner: &mut PgConnection) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_release_goes_on_beside_a_migrated_schema() {
+async fn a_relay_keeps_working_on_a_newer_schema() {
     let app = TestApp::ready().await;
     let relay = app.serve();
     app.append(0..10).await;
     app.records(10).await;
     let mut owner = app.connect().await;
 
-    // The same release again changes nothing.
+    // Migrating again changes nothing.
     let before = schema(&mut owner).await;
     app.run(&["migrate"]);
     assert_eq!(schema(&mut owner).await, before);
@@ -50,15 +50,15 @@ async fn an_earlier_release_goes_on_beside_a_migrated_schema() {
     }
     app.append(10..30).await;
     app.records(30).await;
-    assert_eq!(relay.complaints(), "");
+    assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
 
-    // Whoever goes back begins with the earlier release's commands.
+    // A downgrade runs the earlier release's `migrate` and `contracts publish`.
     let migrated = schema(&mut owner).await;
     app.run(&["migrate"]);
     assert_eq!(schema(&mut owner).await, migrated);
     app.run(&["contracts", "publish"]);
-    // Whoever only relays has no contracts' files.
+    // A relay does not need the contract files.
     std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
     app.run(&["preflight"]);
     let relay = app.serve();
@@ -66,11 +66,11 @@ async fn an_earlier_release_goes_on_beside_a_migrated_schema() {
     app.records(40).await;
     assert_eq!(relay.stop().await, Some(0));
 
-    // The other way round nothing is promised, and preflight says so.
+    // An older schema is not supported, and preflight reports it.
     let earlier = sqlx::raw_sql("DELETE FROM countersign.migration WHERE version > 1");
     earlier.execute(&mut owner).await.unwrap();
-    let said = app.output(&["preflight"]);
-    let text = String::from_utf8(said.stdout).unwrap();
-    assert_eq!(said.status.code(), Some(7), "{text}");
+    let output = app.output(&["preflight"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(output.status.code(), Some(7), "{text}");
     assert!(text.contains("run `countersign migrate`"), "{text}");
 }

@@ -1,7 +1,7 @@
-//! Much of one kind: one aggregate, partitions, aggregates in trouble.
+//! The relay at scale: a busy aggregate, many partitions and many failed events.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
-use crate::operator::actions::{app, door};
+use crate::operator::actions::{app, operator_api};
 use rdkafka::Message as _;
 use sqlx::{AssertSqlSafe, Executor as _, Row as _};
 use std::collections::BTreeMap;
@@ -10,9 +10,9 @@ use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A release brings a destination while relays run: first the profile, then what is published.
+/// The destination is added to the profile and then published, while the relay runs.
 #[tokio::test(flavor = "multi_thread")]
-async fn running_relays_take_in_a_new_destination() {
+async fn running_relays_pick_up_a_new_destination() {
     let app = TestApp::ready().await;
     let relay = app.serve();
     relay.logged("relay started").await;
@@ -126,7 +126,7 @@ async fn one_relay_carries_six_hundred_partitions() {
     assert_eq!(held, usize::try_from(PARTITIONS).ok());
 }
 
-/// Writers and the relay go on. Each aggregate's records were sent in its order, whatever partition they went to.
+/// Adding partitions stops neither writers nor the relay. Each aggregate is sent in order, even if it changes partition.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_grows_under_load() {
     const EVENTS: u32 = 3_000;
@@ -157,12 +157,12 @@ async fn a_topic_grows_under_load() {
             serde_json::from_slice(record.payload().unwrap()).unwrap();
         let aggregate = document["aggregate"]["id"].as_str().unwrap().to_owned();
         let sequence = document["aggregate"]["sequence"].as_u64().unwrap();
-        let place = (
+        let location = (
             record.timestamp().to_millis().unwrap(),
             record.partition(),
             record.offset(),
         );
-        sent.insert((aggregate, sequence), place);
+        sent.insert((aggregate, sequence), location);
     }
     let mut moved = 0;
     for (((before, _), earlier), ((after, _), later)) in sent.iter().zip(sent.iter().skip(1)) {
@@ -181,58 +181,62 @@ async fn a_topic_grows_under_load() {
     );
 }
 
-/// By hand, with `COUNTERSIGN_TEST_LARGE` set, there are a hundred thousand with ten behind each.
+/// With `COUNTERSIGN_TEST_LARGE` set, 100,000 events fail, with ten parked behind each.
 #[tokio::test(flavor = "multi_thread")]
-async fn thousands_in_trouble_keep_nobody_else_back() {
+async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
-    let (scopes, behind, limit) = match large {
+    let (aggregates, behind, limit) = match large {
         true => (100_000, 10, Duration::from_hours(1)),
         false => (2_000, 1, LIMIT),
     };
     let app = TestApp::ready().await;
     let relay = app.serve();
-    // Each has an event that must not be sent, and others behind it.
+    // Each aggregate starts with an invalid event, followed by valid ones.
     let append = "
         SELECT countersign.append('shop.order.placed', 'broken-' || scope,
                                   CASE place WHEN 0 THEN '{\"nonsense\": 1}'
                                   ELSE '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}' END)
           FROM generate_series(1, $1) AS scope, generate_series(0, $2) AS place";
     let mut connection = app.connect().await;
-    let append = sqlx::query(append).bind(scopes).bind(behind);
+    let append = sqlx::query(append).bind(aggregates).bind(behind);
     append.execute(&mut connection).await.unwrap();
     let appended = Instant::now();
     app.append(0..200).await;
-    within(limit, "the others are kept back", async || {
-        let parked = "SELECT count(*) FROM countersign.outbox_parked";
-        let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
-        (parked == i64::from(scopes * (1 + behind))).then_some(())
-    })
+    within(
+        limit,
+        "the failed events and their successors are parked",
+        async || {
+            let parked = "SELECT count(*) FROM countersign.outbox_parked";
+            let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
+            (parked == i64::from(aggregates * (1 + behind))).then_some(())
+        },
+    )
     .await;
-    println!("out of the way after {:?}", appended.elapsed());
+    println!("parked after {:?}", appended.elapsed());
     let late = Instant::now();
     app.append(200..220).await;
     let records = app.records(220).await;
     println!("twenty more are read after {:?}", late.elapsed());
-    let innocent = |id: &str| id.starts_with("order-");
+    let is_valid = |id: &str| id.starts_with("order-");
     assert!(
         records
             .iter()
-            .all(|record| innocent(record["aggregate"]["id"].as_str().unwrap()))
+            .all(|record| is_valid(record["aggregate"]["id"].as_str().unwrap()))
     );
-    eventually("it is told", async || {
-        let told = app.described()[0]["inTrouble"].as_i64()?;
-        (told == i64::from(scopes.min(10_000))).then_some(())
+    eventually("the descriptor counts the failed events", async || {
+        let reported = app.described()[0]["inTrouble"].as_i64()?;
+        (reported == i64::from(aggregates.min(10_000))).then_some(())
     })
     .await;
     relay.logged("ERROR").await;
-    // Many at once are few lines: one a second for each kind at most.
+    // Logging is limited to one line a second for each kind of failure.
     let errors = relay.log().matches("ERROR").count();
     let most = 10 + usize::try_from(appended.elapsed().as_secs()).unwrap();
     assert!((1..most).contains(&errors), "{errors} lines");
 }
 
-/// Copies of the one event that there is: recorded ones, in windows of the last hour, then ones in trouble, and last
-/// another one behind every tenth of these.
+/// Copies the only event: `RECORDED` delivered events with batches over the last hour, then `TROUBLED` failed events, and
+/// then one parked event behind every tenth failed one.
 const COPIES: &str = "
     SET search_path = countersign, pg_temp;
     SET synchronous_commit = off;
@@ -256,32 +260,32 @@ const COPIES: &str = "
       FROM (SELECT position, contract_id, aggregate_sequence AS n FROM outbox_event
              WHERE aggregate_sequence > RECORDED AND aggregate_sequence <= RECORDED + TROUBLED) AS troubled";
 
-/// What a person looks at costs the same however much is in trouble. By hand, with `COUNTERSIGN_TEST_LARGE` set, a
-/// million events are, beside ten million that were recorded, and each answer has 300 ms.
+/// With `COUNTERSIGN_TEST_LARGE` set, there are a million failed and ten million delivered events, and each page's median
+/// response time must be within 300 ms.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_million_in_trouble_are_looked_at_page_by_page() {
+async fn operator_pages_stay_fast_with_many_failed_events() {
     let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
-    let (recorded, troubled, limit) = match large {
+    let (recorded, failed, limit) = match large {
         true => (10_000_000, 1_000_000, Duration::from_millis(300)),
         false => (10_000, 20_000, Duration::from_secs(5)),
     };
     let app = app().await;
     let relay = app.serve();
-    let door = door(&relay).await;
+    let api = operator_api(&relay).await;
     app.append(0..1).await;
     app.records(1).await;
     let copies = COPIES.replace("RECORDED", &recorded.to_string());
-    let copies = copies.replace("TROUBLED", &troubled.to_string());
+    let copies = copies.replace("TROUBLED", &failed.to_string());
     let mut connection = app.connect().await;
     connection.execute(AssertSqlSafe(copies)).await.unwrap();
     connection.execute("VACUUM ANALYZE").await.unwrap();
 
-    let last = recorded + troubled - 1;
+    let last = recorded + failed - 1;
     let mut slow = Vec::new();
     for path in [
         "/console".to_owned(),
         "/console/events".to_owned(),
-        format!("/console/events?cursor={}", recorded + troubled / 2),
+        format!("/console/events?cursor={}", recorded + failed / 2),
         "/console/events?state=HOLD".to_owned(),
         "/console/events?failure=RECORD_REFUSED&tenant=tenant-7".to_owned(),
         "/console/events?failure=TOO_OLD".to_owned(),
@@ -296,10 +300,10 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
         "/internal/operations/messaging/throughput".to_owned(),
     ] {
         let mut times = [(); 5].map(|()| {
-            let asked = Instant::now();
-            let answer = look(&door, &path);
-            assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-            asked.elapsed()
+            let started = Instant::now();
+            let response = http_get(&api, &path);
+            assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+            started.elapsed()
         });
         times.sort();
         println!("{path}: {times:?}");
@@ -310,11 +314,11 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
     assert!(slow.is_empty(), "more than {limit:?}: {slow:?}");
 
     // Following the cursor yields every failed event once, oldest first.
-    let (mut expected, mut cursor) = (recorded + 1..=recorded + troubled, Some("0".to_owned()));
+    let (mut expected, mut cursor) = (recorded + 1..=recorded + failed, Some("0".to_owned()));
     while let Some(after) = cursor {
         let path = format!("/internal/operations/messaging/outbox?limit=1000&cursor={after}");
         let response = eventually("the rate limit admits a request", async || {
-            Some(look(&door, &path)).filter(|response| !response.starts_with("HTTP/1.1 429"))
+            Some(http_get(&api, &path)).filter(|response| !response.starts_with("HTTP/1.1 429"))
         })
         .await;
         let (_, body) = response.split_once("\r\n\r\n").unwrap();
@@ -330,9 +334,9 @@ async fn a_million_in_trouble_are_looked_at_page_by_page() {
     assert_eq!(expected.next(), None);
 }
 
-/// Asks for a page as whoever the token names.
-pub(crate) fn look(door: &[(String, String)], path: &str) -> String {
-    let (address, token) = (door[0].1.strip_prefix("http://").unwrap(), &door[1].1);
+/// Sends an authenticated GET to the API or the console, and returns the raw response.
+pub(crate) fn http_get(api: &[(String, String)], path: &str) -> String {
+    let (address, token) = (api[0].1.strip_prefix("http://").unwrap(), &api[1].1);
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
@@ -340,7 +344,7 @@ pub(crate) fn look(door: &[(String, String)], path: &str) -> String {
          Sec-Fetch-Site: same-origin\r\nConnection: close\r\n\r\n"
     )
     .unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }

@@ -5,7 +5,7 @@ use sqlx::{AssertSqlSafe, PgConnection, Row as _};
 use std::time::{Duration, Instant};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_any_client_appended_is_in_the_topic() {
+async fn delivers_an_event_appended_with_plain_sql() {
     let app = TestApp::ready().await;
     let relay = app.serve();
     // The file that `init` wrote, as psql would run it.
@@ -35,7 +35,7 @@ async fn what_any_client_appended_is_in_the_topic() {
     let event = app.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
     assert!(event.contains("DELIVERY_RECORDED"), "{event}");
 
-    assert_eq!(relay.complaints(), "");
+    assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
     let owned = "SELECT count(*) FROM countersign.outbox_lane WHERE owner IS NOT NULL";
     let owned: i64 = sqlx::query(owned)
@@ -43,11 +43,11 @@ async fn what_any_client_appended_is_in_the_topic() {
         .await
         .unwrap()
         .get(0);
-    assert_eq!(owned, 0, "the partitions were given back");
+    assert_eq!(owned, 0, "the leases were released");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_killed_without_a_word_is_replaced_within_seconds() {
+async fn a_killed_relay_is_replaced_within_seconds() {
     let app = TestApp::ready().await;
     let (mut one, _other) = (app.serve(), app.serve());
     eventually("both hold partitions", async || {
@@ -104,14 +104,14 @@ async fn a_disabled_profile_opens_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
+async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
     let app = TestApp::ready().await;
     let relay = app.serve();
-    // Nobody vouched for it, and it does not satisfy its schema.
+    // The payload is invalid and not prevalidated, so the relay holds the event.
     let mut connection = app.connect().await;
-    let nonsense =
+    let invalid =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}')";
-    let id: String = sqlx::query(nonsense)
+    let id: String = sqlx::query(invalid)
         .fetch_one(&mut connection)
         .await
         .unwrap()
@@ -137,11 +137,11 @@ async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
         "{event}"
     );
     assert!(app.run(&["events", "list"]).starts_with(&id));
-    // Whoever starts later knows it too.
+    // A relay that starts later reports the failed event too.
     drop(relay);
     let relay = app.serve();
     relay.logged("TROUBLE").await;
-    eventually("it is ready all the same", async || {
+    eventually("the relay is ready despite the failed event", async || {
         let described = &app.described()[0];
         (described["ready"] == true && described["inTrouble"] == 1).then_some(())
     })
@@ -149,20 +149,20 @@ async fn an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
+async fn runs_with_only_the_relay_role_and_reloads_its_password() {
     let app = TestApp::ready().await;
     let mut owner = app.connect().await;
     let user = format!("relay_of_{}", app.topic);
-    let become_known = async |owner: &mut PgConnection, change: &str, password: &str| {
+    let set_password = async |owner: &mut PgConnection, change: &str, password: &str| {
         let change = AssertSqlSafe(format!("{change} ROLE {user} LOGIN PASSWORD '{password}'"));
         sqlx::raw_sql(change).execute(owner).await.unwrap();
-        let (_, place) = app.url.split_once('@').unwrap();
+        let (_, host_and_database) = app.url.split_once('@').unwrap();
         testkit::replace_file(
             app.path().join("url"),
-            format!("postgres://{user}:{password}@{place}\n"),
+            format!("postgres://{user}:{password}@{host_and_database}\n"),
         );
     };
-    become_known(&mut owner, "CREATE", "first").await;
+    set_password(&mut owner, "CREATE", "first").await;
     let grant = AssertSqlSafe(format!("GRANT countersign_relay TO {user}"));
     sqlx::raw_sql(grant).execute(&mut owner).await.unwrap();
     let file = format!("secret://file{}", app.path().join("url").display());
@@ -171,13 +171,16 @@ async fn a_relay_needs_its_role_alone_and_takes_up_a_changed_password() {
     app.append(0..5).await;
     app.records(5).await;
 
-    // One that nobody is let in with leaves the old one at work.
-    let right = std::fs::read_to_string(app.path().join("url")).unwrap();
-    testkit::replace_file(app.path().join("url"), right.replace(":first@", ":wrong@"));
+    // A wrong password is rejected on reload, and the old one stays in use.
+    let correct = std::fs::read_to_string(app.path().join("url")).unwrap();
+    testkit::replace_file(
+        app.path().join("url"),
+        correct.replace(":first@", ":wrong@"),
+    );
     relay.logged("SECRETS_REFUSED").await;
     assert!(!relay.log().contains("secrets reloaded"));
     assert!(!relay.log().contains(":wrong@"));
-    become_known(&mut owner, "ALTER", "second").await;
+    set_password(&mut owner, "ALTER", "second").await;
     relay.logged("secrets reloaded").await;
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1";
     sqlx::query(end)
@@ -202,14 +205,14 @@ async fn a_topic_that_was_not_published_is_refused_before_anything_is_sent() {
     let published = app.topic.clone();
     app.create_topic("another", PARTITIONS).await;
     app.edit(&format!("\"{published}\""), "\"another\"");
-    let refused = |arguments: &[&str], what: &str| {
+    let refused = |arguments: &[&str], expected: &str| {
         let output = app.output(arguments);
-        let said = String::from_utf8(output.stderr).unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(1));
-        assert!(said.contains(what), "{said}");
+        assert!(printed.contains(expected), "{printed}");
     };
     refused(&["serve"], "destinations.shop-events.topic is another");
-    // The relay that runs would go on with the old one.
+    // The running relay would keep sending to the old topic.
     refused(&["contracts", "publish"], "relays are running");
     assert_eq!(relay.stop().await, Some(0));
     app.run(&["contracts", "publish"]);

@@ -7,7 +7,7 @@ use testkit::service::billing::rows;
 const SHOP: &str = "countersign.toml";
 const BILLING: &str = "billing.toml";
 
-/// Adds the billing service to the app's shop service, and returns its topic.
+/// Adds a billing service beside the shop service, and returns its topic.
 async fn add_billing_service(app: &TestApp) -> String {
     let topic = format!("{}.billing", app.topic);
     app.create_topic(&topic, 6).await;
@@ -69,13 +69,13 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
 
     // Only its own relay has to stop for a service to move to another topic.
     let [shop, billing] = relays;
-    assert_eq!(billing.complaints(), "");
+    assert_eq!(billing.warnings(), "");
     assert_eq!(billing.stop().await, Some(0));
     let moved = format!("{billing_topic}.v2");
     app.create_topic(&moved, 6).await;
     copy_with(&app, BILLING, BILLING, &[(&billing_topic, &moved)]);
     app.run(&["--profile", BILLING, "contracts", "publish"]);
-    assert_eq!(shop.complaints(), "");
+    assert_eq!(shop.warnings(), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,9 +2,9 @@
 
 use super::reload::secret;
 use crate::app::{PARTITIONS, TestApp, environment, eventually, seen_by};
-use crate::line::Line;
 use crate::receiver::Receiver;
 use crate::runtime::dev::execute;
+use crate::tcp_proxy::TcpProxy;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use testkit::server::Server;
@@ -23,8 +23,8 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     // One broker, with two more listeners that can be cut off.
     let [port, first, second, controller, unused] = testkit::ports::reserve();
     let (mut old, new) = (
-        Line::to(loopback(first)).await,
-        Line::to(loopback(second)).await,
+        TcpProxy::to(loopback(first)).await,
+        TcpProxy::to(loopback(second)).await,
     );
     let settings = format!(
         "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
@@ -102,7 +102,7 @@ async fn starts_relaying_once_a_wrong_broker_address_is_corrected() {
 async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broken() {
     let app = TestApp::ready().await;
     let [old, replacement, moved, other] = [(); 4].map(|()| Receiver::start(Duration::ZERO));
-    let mut address = Line::to(old.address).await;
+    let mut address = TcpProxy::to(old.address).await;
     let headers = secret(&app, "headers", "X-Team: archive");
     other.subscribe(&app, "archive", &format!("headers = '{headers}'"));
     old.subscribe(&app, "billing", "");

@@ -1,4 +1,4 @@
-//! The demo accounts for everything, also after it was killed.
+//! `countersign demo` delivers and applies every event, even after a kill.
 
 use crate::app::{LIMIT, TestApp};
 use serde_json::{Value, json};
@@ -19,13 +19,13 @@ fn demo(folder: &Path, input: Option<&Path>) -> Command {
     command
 }
 
-fn account(command: &mut Command) -> Value {
+fn run_for_summary(command: &mut Command) -> Value {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-fn counts(account: &Value) -> Value {
+fn counts(summary: &Value) -> Value {
     let names = [
         "committed",
         "recorded",
@@ -35,21 +35,21 @@ fn counts(account: &Value) -> Value {
         "applied",
         "refused",
     ];
-    json!(names.map(|name| &account[name]))
+    json!(names.map(|name| &summary[name]))
 }
 
 #[test]
-fn a_dozen_events_are_seen_through_and_refusals_leave_nothing() {
+fn delivers_twelve_events_and_stores_no_rejected_input() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(
-        counts(&account(&mut demo(folder.path(), None))),
+        counts(&run_for_summary(&mut demo(folder.path(), None))),
         json!([12, 12, 1, 0, 0, 12, 0])
     );
     let refusals = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../examples/portfolio/data/portfolio-with-refusals.ndjson");
-    let account = account(&mut demo(folder.path(), Some(&refusals)));
-    assert_eq!(counts(&account), json!([15, 15, 2, 0, 0, 15, 15]));
-    let refusal = account["refusals"][0].as_str().unwrap();
+    let summary = run_for_summary(&mut demo(folder.path(), Some(&refusals)));
+    assert_eq!(counts(&summary), json!([15, 15, 2, 0, 0, 15, 15]));
+    let refusal = summary["refusals"][0].as_str().unwrap();
     assert!(
         refusal.starts_with("line 2: /title: ") && refusal.contains("80"),
         "{refusal}"
@@ -57,7 +57,7 @@ fn a_dozen_events_are_seen_through_and_refusals_leave_nothing() {
 }
 
 #[test]
-fn killed_anywhere_it_finishes_on_the_same_folder() {
+fn resumes_in_the_same_folder_after_a_kill() {
     const LINES: usize = 100;
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("input.ndjson");
@@ -91,23 +91,23 @@ fn killed_anywhere_it_finishes_on_the_same_folder() {
         killed.kill().unwrap();
         killed.wait().unwrap();
     }
-    let account = account(&mut demo(folder.path(), Some(&input)));
+    let summary = run_for_summary(&mut demo(folder.path(), Some(&input)));
     for name in ["committed", "recorded", "applied"] {
-        assert_eq!(account[name], LINES, "{name}: {account}");
+        assert_eq!(summary[name], LINES, "{name}: {summary}");
     }
 }
 
-/// Linux ends a killed process's write at a page's boundary, wherever the record is.
+/// A kill can cut a write at a page boundary, in the middle of a record.
 #[test]
-fn half_a_record_that_a_kill_left_is_no_loss() {
+fn recovers_from_a_torn_last_record() {
     let folder = tempfile::tempdir().unwrap();
-    account(&mut demo(folder.path(), None));
+    run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
     for copy in ["events.journal.torn-1", "events.journal.torn-2"] {
         let mut bytes = std::fs::read(&journal).unwrap();
         bytes.extend_from_within(..100);
         std::fs::write(&journal, &bytes).unwrap();
-        let after = counts(&account(&mut demo(folder.path(), None)));
+        let after = counts(&run_for_summary(&mut demo(folder.path(), None)));
         assert_eq!(after, json!([12, 12, 1, 0, 0, 12, 0]));
         assert_eq!(std::fs::read(folder.path().join(copy)).unwrap(), bytes);
     }
@@ -116,7 +116,7 @@ fn half_a_record_that_a_kill_left_is_no_loss() {
 #[test]
 fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     let folder = tempfile::tempdir().unwrap();
-    account(&mut demo(folder.path(), None));
+    run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
     let mut bytes = std::fs::read(&journal).unwrap();
     let length = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]);
@@ -140,7 +140,7 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_server_the_topic_is_read_back() {
+async fn runs_on_postgresql_and_kafka() {
     let app = TestApp::new().await;
     app.edit(
         "[destinations.shop-events]",
@@ -148,8 +148,8 @@ async fn on_a_server_the_topic_is_read_back() {
     );
     let output = app.output(&["demo", "--json", "--profile", "countersign.toml"]);
     assert!(output.status.success(), "{output:?}");
-    let account: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(counts(&account), json!([12, 12, 1, 0, 0, 12, 0]));
+    let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(counts(&summary), json!([12, 12, 1, 0, 0, 12, 0]));
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn subscribe(app: &TestApp, settings: &str) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn says_whether_the_operator_endpoint_is_served() {
+async fn reports_whether_the_operator_endpoint_is_served() {
     let app = TestApp::ready().await;
     let serving = app.serve();
     assert_eq!(described(&app).await["operatorEndpoint"], false);

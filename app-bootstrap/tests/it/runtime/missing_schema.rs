@@ -1,9 +1,9 @@
-//! What `serve` and `preflight` report after the outbox's schema was dropped.
+//! The reports of `serve` and `preflight` after the outbox's schema was dropped.
 
 use crate::app::{TestApp, eventually};
 use crate::runtime::dev::execute;
 
-/// What an ORM's schema tool does.
+/// Simulates an ORM's schema tool.
 const DROP_TABLES: &str = "DO $$ BEGIN EXECUTE (
     SELECT 'DROP TABLE ' || string_agg('countersign.' || tablename, ', ') || ' CASCADE'
       FROM pg_tables WHERE schemaname = 'countersign'); END $$";

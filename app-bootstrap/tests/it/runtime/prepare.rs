@@ -69,7 +69,7 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn says_when_it_starts_using_added_partitions() {
+async fn reports_when_it_starts_using_added_partitions() {
     let app = TestApp::ready().await;
     app.kafka().grow(8).await;
     for is_change in [true, false] {

@@ -1,9 +1,9 @@
 //! `serve` reloads a secret although its old value is dead, and although other secrets are broken.
 
 use crate::app::TestApp;
-use crate::line::Line;
 use crate::receiver::Receiver;
 use crate::runtime::dev::execute;
+use crate::tcp_proxy::TcpProxy;
 use std::time::Duration;
 use url::Url;
 
@@ -81,7 +81,7 @@ async fn starts_once_the_profile_has_the_right_password() {
 async fn recovers_after_the_database_address_is_gone() {
     let app = TestApp::ready().await;
     let mut url = Url::parse(&app.url).unwrap();
-    let mut proxy = Line::to(url.socket_addrs(|| None).unwrap()[0]).await;
+    let mut proxy = TcpProxy::to(url.socket_addrs(|| None).unwrap()[0]).await;
     url.set_port(Some(proxy.address.port())).unwrap();
     app.edit(
         "secret://env/DATABASE_URL",

@@ -1,7 +1,7 @@
 //! A task that dies stops `serve` and `dev` with its cause. The faults are those of `src/runtime/fault.rs`.
 
 use crate::app::{TestApp, eventually, get, signal};
-use crate::health::watch;
+use crate::health::enable_metrics;
 use crate::receiver::Receiver;
 use crate::runtime::dev::count;
 use std::fs::{self, File};
@@ -105,7 +105,7 @@ async fn dev_releases_its_lanes_and_exits_when_a_task_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_survives_a_panic_in_an_http_request() {
     let app = TestApp::ready().await;
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let mut process = Process::start(&app, SERVE).await;
 
     assert_eq!(get(&address, "/panic").unwrap_or_default(), "");

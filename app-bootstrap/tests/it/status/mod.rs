@@ -7,8 +7,8 @@ mod recovery;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{operate, texts};
-use crate::operator::actions::door;
-use crate::relay::scale::look;
+use crate::operator::actions::operator_api;
+use crate::relay::scale::http_get;
 use crate::wire::{append, sql};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader};
@@ -53,7 +53,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     assert!(app.run(&["outbox", "status"]).starts_with("! DOWN"));
 
     let mut serving = app.serve_fast();
-    let door = door(&serving).await;
+    let api = operator_api(&serving).await;
     let healthy = shows(&app, &[]).await;
     let name = healthy["relays"][0]["name"].as_str().unwrap();
     assert!(name.ends_with(&format!(":{}", serving.id())), "{healthy}");
@@ -80,21 +80,21 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     append(&app, "shop.order.placed", "bad", "a", "{}").await;
     let failed = shows(&app, &["TROUBLE"]).await;
     assert_eq!(failed["destinations"][0]["failed"], 1);
-    let mut remote = app.command(&["status", "--server", &door[0].1]);
-    let remote = remote.env(&door[1].0, &door[1].1).output().unwrap();
+    let mut remote = app.command(&["status", "--server", &api[0].1]);
+    let remote = remote.env(&api[1].0, &api[1].1).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
     println!("{text}");
     assert_eq!(remote.status.code(), Some(7), "{text}");
     for part in [
         "! Failed events need an operator. (TROUBLE",
-        &format!("next: countersign events causes --server {}", door[0].1),
+        &format!("next: countersign events causes --server {}", api[0].1),
         "runbook: runbooks/TROUBLE.md",
         name,
     ] {
         assert!(text.contains(part), "{part}: {text}");
     }
     for path in ["/console", "/console/deployment"] {
-        let page = look(&door, path);
+        let page = http_get(&api, path);
         assert!(
             page.contains("<strong>Failed events need an operator.</strong>"),
             "{page}"
@@ -105,7 +105,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         );
         assert!(!page.contains("countersign events list"), "{page}");
     }
-    let page = look(&door, "/console/deployment");
+    let page = http_get(&api, "/console/deployment");
     for part in [name, &app.topic, "shop.order.placed"] {
         assert!(page.contains(part), "{part}: {page}");
     }

@@ -1,4 +1,4 @@
-//! Whatever has work and makes no progress is named, although it reports no outage.
+//! The status names any job, lane or subscription that has work but makes no progress, even without an outage.
 
 use super::{shows, status};
 use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
@@ -158,7 +158,7 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
         sql(&app, &replace).await;
     };
     times_out_above(0).await;
-    let address = crate::health::watch(&app);
+    let address = crate::health::enable_metrics(&app);
     let serving = serve(&app, "200", "2000");
     names(&app, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
     let line = "retention: a background job failed";

@@ -16,7 +16,7 @@ struct OnCall<'a> {
     app: &'a TestApp,
     /// The relay that a step has started.
     relay: Option<Serving>,
-    /// What the steps printed.
+    /// The output of the steps.
     output: String,
 }
 

@@ -224,7 +224,7 @@ impl CdcOutbox {
         text
     }
 
-    /// The same with `--json`; returns the first document.
+    /// Like [`Self::expect`], with `--json`; returns the first document.
     pub fn json(&self, code: i32, command: &str) -> Value {
         let text = self.expect(code, &format!("--json {command}"));
         serde_json::from_str(text.lines().next().unwrap()).expect(&text)

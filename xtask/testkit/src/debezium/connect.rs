@@ -50,7 +50,7 @@ impl Connect {
         Self::at(app, url().await)
     }
 
-    /// The same on a worker that the test started.
+    /// Like [`Self::new`], on a worker that the test started.
     pub fn at(app: &TestApp, url: String) -> Self {
         Self {
             client: ConnectClient::new(&url).unwrap(),
@@ -161,8 +161,8 @@ pub async fn read(app: &TestApp, topic: &str, from: ReadFrom) -> Vec<TopicRecord
 
 /// All records of a topic, once it exists and has at least `count`.
 pub async fn records(app: &TestApp, topic: &str, count: usize) -> Vec<TopicRecord> {
-    let what = format!("{topic} has {count} records");
-    within(CONNECT_LIMIT, &what, async || {
+    let condition = format!("{topic} has {count} records");
+    within(CONNECT_LIMIT, &condition, async || {
         let ends = reader(app).end_offsets(topic).await.ok()?;
         (usize::try_from(ends.values().sum::<i64>()).unwrap() >= count).then_some(())
     })

@@ -1,4 +1,4 @@
-//! An outbox that is ready for cutovers, writers that keep appending, and the check of what reached the topic.
+//! An outbox that is ready for cutovers, writers that keep appending, and a check of the topic's records.
 
 use super::cdc_fixture::configure;
 use super::connect::{CONNECT_LIMIT, Connect, read};
@@ -233,7 +233,7 @@ pub fn sqlstate(error: &sqlx::Error) -> String {
     code.unwrap_or_else(|| panic!("{error}")).into_owned()
 }
 
-/// What the writers committed.
+/// The events that the writers committed.
 #[derive(Default)]
 pub struct Appended {
     pub ids: BTreeSet<String>,

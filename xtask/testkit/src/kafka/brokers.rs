@@ -1,11 +1,11 @@
-//! Three brokers that can hang, die and come back, each with a plain listener, one whose connections are
-//! cut, and one with TLS, SCRAM users and access rules.
+//! Three brokers that can be suspended, killed and restarted. Each has a plaintext listener, one behind a proxy that cuts
+//! connections, and one with TLS, SCRAM and ACLs.
 //!
 //! Invariant: one test at a time has the cluster, and gets it with every broker running and the original
 //! certificates and passwords.
 
 use super::kafka_process;
-use super::severing::{self, Shears};
+use super::severing::{self, ConnectionCutter};
 use crate::authority::Authority;
 use crate::server::signal;
 use crate::shared::Shared;
@@ -23,16 +23,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
-/// How long brokers may take to come, to go, and to follow each other again.
+/// The deadline for brokers to start, stop or get back in sync.
 pub const SOON: Duration = Duration::from_secs(120);
 
-/// Users of the safe listener; no other text of a run holds their passwords.
+/// The SCRAM users. Their passwords are distinctive, so that tests can search logs for them.
 pub const USERS: [(&str, &str); 2] = [
     ("relay-4af1", "pa55-of-the-relay-c0de"),
     ("stranger-4af1", "pa55-of-the-stranger-c0de"),
 ];
 
-/// The doors of a broker.
+/// A broker's listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Door {
     Plain,
@@ -44,11 +44,11 @@ pub enum Door {
 
 pub struct Brokers {
     doors: BTreeMap<(Door, i32), SocketAddr>,
-    shears: Arc<Shears>,
+    cutter: Arc<ConnectionCutter>,
     /// Started when this process first has the cluster, because the brokers advertise fixed proxy ports.
     proxies: OnceLock<tokio::runtime::Runtime>,
     shared: Shared,
-    /// Whom the safe listener's certificates come from.
+    /// The CA of the TLS listeners' certificates.
     pub authority: Authority,
 }
 
@@ -72,14 +72,14 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     }
     Brokers {
         doors,
-        shears: Shears::new(),
+        cutter: ConnectionCutter::new(),
         proxies: OnceLock::new(),
         authority: Authority::shared(&shared),
         shared,
     }
 });
 
-/// A broker's plain, proxied and safe listeners, and its proxy. The fixture's first port is the controller's.
+/// A broker's plaintext, proxied and TLS listeners, and its proxy. The fixture's first port is the controller's.
 fn ports(shared: &Shared, id: i32) -> [u16; 4] {
     let [_, all @ ..] = shared.ports::<13>();
     all.as_chunks().0[usize::try_from(id - 1).expect("a broker")]
@@ -90,7 +90,7 @@ fn local(port: u16) -> SocketAddr {
 }
 
 impl Brokers {
-    /// The brokers, all of them well, until the guard is dropped.
+    /// Exclusive use of the healthy cluster, until the guard is dropped.
     pub async fn exclusive() -> (&'static Self, Turn) {
         let take = || {
             let brokers = &*BROKERS;
@@ -135,7 +135,7 @@ impl Brokers {
             .expect("runtime");
         for id in IDS {
             let [_, cut, _, proxy] = ports(&self.shared, id).map(local);
-            runtime.block_on(severing::start(Arc::clone(&self.shears), proxy, cut));
+            runtime.block_on(severing::start(Arc::clone(&self.cutter), proxy, cut));
         }
         runtime
     }
@@ -186,7 +186,7 @@ impl Brokers {
         }
     }
 
-    /// First brokers to ask.
+    /// The bootstrap addresses of a listener.
     pub fn addresses(&self, door: Door) -> Vec<String> {
         let addresses = self.doors.iter().filter(|((one, _), _)| *one == door);
         addresses
@@ -202,11 +202,11 @@ impl Brokers {
         self.doors[&(Door::Plain, 1)]
     }
 
-    /// Waits until so many more connections were cut.
+    /// Waits until this many more connections have been cut.
     pub async fn cut_more(&self, connections: usize) {
-        let enough = self.shears.cuts() + connections;
+        let enough = self.cutter.cuts() + connections;
         self.wait("connections are cut", |_| {
-            (self.shears.cuts() >= enough).then_some(())
+            (self.cutter.cuts() >= enough).then_some(())
         })
         .await;
     }
@@ -231,7 +231,7 @@ impl Brokers {
         name
     }
 
-    /// The same by name.
+    /// Like [`Self::topic`], with a given name.
     pub async fn create(&self, name: &str, partitions: i32, replicas: impl Fn(i32) -> Vec<i32>) {
         let replicas: Vec<Vec<i32>> = (0..partitions).map(replicas).collect();
         let slices: Vec<&[i32]> = replicas.iter().map(Vec::as_slice).collect();
@@ -239,10 +239,15 @@ impl Brokers {
         let new = NewTopic::new(name, partitions, TopicReplication::Variable(&slices))
             .set("min.insync.replicas", in_sync);
         let (admin, options) = self.admin();
-        let made = admin.create_topics([&new], &options).await.expect("asked");
+        let made = admin
+            .create_topics([&new], &options)
+            .await
+            .expect("a response");
         assert_eq!(made, [Ok(name.to_owned())]);
-        self.until(name, "every partition is led", |(_, leader)| leader > 0)
-            .await;
+        self.until(name, "every partition has a leader", |(_, leader)| {
+            leader > 0
+        })
+        .await;
     }
 
     pub async fn delete(&self, topic: &str) {
@@ -250,7 +255,7 @@ impl Brokers {
         let deleted = admin
             .delete_topics(&[topic], &options)
             .await
-            .expect("asked");
+            .expect("a response");
         assert_eq!(deleted, [Ok(topic.to_owned())]);
     }
 
@@ -260,7 +265,7 @@ impl Brokers {
         let grown = admin
             .create_partitions(&[new], &options)
             .await
-            .expect("asked");
+            .expect("a response");
         assert_eq!(grown, [Ok(topic.to_owned())]);
     }
 
@@ -278,11 +283,11 @@ impl Brokers {
         let altered = admin
             .alter_configs(&[change], &options)
             .await
-            .expect("asked");
+            .expect("a response");
         assert!(altered.iter().all(Result::is_ok), "{altered:?}");
     }
 
-    /// Gives the safe listeners certificates of another authority, which new connections meet.
+    /// Gives the TLS listeners certificates from this CA. Only new connections see them.
     pub async fn reissue(&self, name: &str, authority: &Authority) {
         self.install(name, &authority.broker()).await;
     }
@@ -321,9 +326,9 @@ impl Brokers {
         tokio::task::spawn_blocking(change).await.expect("a change");
     }
 
-    /// Waits until this holds for every partition and its leader's number.
-    pub async fn until(&self, topic: &str, what: &str, wanted: impl Fn((i32, i32)) -> bool) {
-        self.wait(what, |consumer| {
+    /// Waits until the condition holds for every (partition, leader id).
+    pub async fn until(&self, topic: &str, description: &str, wanted: impl Fn((i32, i32)) -> bool) {
+        self.wait(description, |consumer| {
             let metadata = consumer
                 .fetch_metadata(Some(topic), Duration::from_secs(5))
                 .ok()?;
@@ -349,26 +354,28 @@ impl Brokers {
         .await;
     }
 
-    async fn wait<T>(&self, what: &str, look: impl Fn(&BaseConsumer) -> Option<T>) -> T {
+    async fn wait<T>(&self, description: &str, check: impl Fn(&BaseConsumer) -> Option<T>) -> T {
         let consumer: BaseConsumer = self.client().create().expect("client");
-        let probe = async || tokio::task::block_in_place(|| look(&consumer));
-        within(SOON, what, probe).await
+        let probe = async || tokio::task::block_in_place(|| check(&consumer));
+        within(SOON, description, probe).await
     }
 
-    /// Stops a broker in its tracks; its connections stay open, as at a machine that hangs.
+    /// Suspends a broker. Its connections stay open, as on a hung machine.
     pub fn freeze(&self, broker: i32) {
         signal(
-            self.shared.pid(&broker.to_string()).expect("it runs"),
+            self.shared
+                .pid(&broker.to_string())
+                .expect("a running process"),
             "-STOP",
         );
     }
 
-    /// Ends a broker at once.
+    /// Sends SIGKILL to a broker.
     pub fn kill(&self, broker: i32) {
         self.shared.kill(&broker.to_string());
     }
 
-    /// Whatever was done to it, it runs again.
+    /// Resumes a suspended broker, or restarts a killed one.
     pub fn resume(&self, broker: i32) {
         let (name, port) = (
             broker.to_string(),

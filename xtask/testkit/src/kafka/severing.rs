@@ -1,8 +1,7 @@
 //! A TCP proxy in front of one broker that cuts each connection at a random byte.
 //!
-//! Invariant: up to the cut, bytes are passed on unchanged and in order; the cut falls at the drawn byte
-//! of requests or of answers, wherever in a frame that is. It is counted when it happened, and the seed
-//! of every draw is printed.
+//! Invariant: bytes are forwarded unchanged and in order until the cut, which can fall anywhere in a request or response
+//! frame. Only cuts that happened are counted, and the random seed is printed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,18 +9,18 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Bytes of requests that a connection passes at most.
-const REQUESTS: u64 = 400_000;
-/// The same of answers, which are shorter.
-const ANSWERS: u64 = 6_000;
+/// The most request bytes that a connection forwards.
+const MAX_REQUEST_BYTES: u64 = 400_000;
+/// The most response bytes that a connection forwards. Responses are shorter.
+const MAX_RESPONSE_BYTES: u64 = 6_000;
 
-/// Draws for all proxies of a cluster, and what became of them.
-pub(super) struct Shears {
+/// Chooses the cut points for all proxies of a cluster, and counts the cuts.
+pub(super) struct ConnectionCutter {
     state: AtomicU64,
     cuts: AtomicUsize,
 }
 
-impl Shears {
+impl ConnectionCutter {
     /// `COUNTERSIGN_TEST_CLUSTER_SEED` repeats the draws of an earlier run.
     pub(super) fn new() -> Arc<Self> {
         const NAME: &str = "COUNTERSIGN_TEST_CLUSTER_SEED";
@@ -39,7 +38,7 @@ impl Shears {
         })
     }
 
-    /// Connections that were cut at their byte.
+    /// The number of connections cut so far.
     pub(super) fn cuts(&self) -> usize {
         self.cuts.load(Ordering::Acquire)
     }
@@ -56,44 +55,44 @@ impl Shears {
         drawn ^ (drawn >> 31)
     }
 
-    /// How many bytes of requests and of answers the next connection passes.
+    /// How many request and response bytes the next connection forwards.
     fn lengths(&self) -> (u64, u64) {
         match self.draw() % 2 {
-            0 => (1 + self.draw() % REQUESTS, u64::MAX),
-            _ => (u64::MAX, 1 + self.draw() % ANSWERS),
+            0 => (1 + self.draw() % MAX_REQUEST_BYTES, u64::MAX),
+            _ => (u64::MAX, 1 + self.draw() % MAX_RESPONSE_BYTES),
         }
     }
 }
 
 /// Listens on `address` until the process ends, and forwards to `broker`.
-pub(super) async fn start(shears: Arc<Shears>, address: SocketAddr, broker: SocketAddr) {
+pub(super) async fn start(cutter: Arc<ConnectionCutter>, address: SocketAddr, broker: SocketAddr) {
     // The previous test's process may still hold the port.
     let bind = async || TcpListener::bind(address).await.ok();
     let listener = crate::wait::eventually("the proxy's port is free", bind).await;
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(pass(Arc::clone(&shears), client, broker));
+            tokio::spawn(forward(Arc::clone(&cutter), client, broker));
         }
     });
 }
 
-async fn pass(shears: Arc<Shears>, client: TcpStream, broker: SocketAddr) {
+async fn forward(cutter: Arc<ConnectionCutter>, client: TcpStream, broker: SocketAddr) {
     let Ok(server) = TcpStream::connect(broker).await else {
         return;
     };
-    let (requests, answers) = shears.lengths();
+    let (requests, responses) = cutter.lengths();
     let (client_in, client_out) = client.into_split();
     let (server_in, server_out) = server.into_split();
     let cut = tokio::select! {
         cut = copy(client_in, server_out, requests) => cut,
-        cut = copy(server_in, client_out, answers) => cut,
+        cut = copy(server_in, client_out, responses) => cut,
     };
     if cut {
-        shears.cuts.fetch_add(1, Ordering::AcqRel);
+        cutter.cuts.fetch_add(1, Ordering::AcqRel);
     }
 }
 
-/// Passes at most so many bytes on; tells whether there were more.
+/// Forwards bytes up to the limit, and returns whether there were more.
 async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

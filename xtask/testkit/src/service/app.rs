@@ -51,7 +51,7 @@ impl TestApp {
         Self::on(environment("COUNTERSIGN_TEST_POSTGRES_URL"), brokers).await
     }
 
-    /// The same on a server of the test's own.
+    /// Like [`Self::new`], on the given PostgreSQL server and brokers.
     pub async fn on(server: String, brokers: String) -> Self {
         let name = crate::unique_name("boot");
         postgres::create(&server, &name, "template1").await;
@@ -113,7 +113,7 @@ impl TestApp {
         self.topic_named(name).create(partitions, &[]).await;
     }
 
-    /// Changes the app's topic.
+    /// The application's topic, for administering it.
     pub fn kafka(&self) -> Topic {
         self.topic_named(&self.topic)
     }
@@ -167,11 +167,11 @@ impl TestApp {
         crate::wait::output(COMMAND_LIMIT, &mut self.command(arguments))
     }
 
-    /// Runs a command that has to succeed; returns what it printed.
+    /// Runs a command that must succeed, and returns its standard output.
     pub fn run(&self, arguments: &[&str]) -> String {
         let output = self.output(arguments);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{arguments:?}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments:?}: {stderr}");
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -183,7 +183,7 @@ impl TestApp {
         self.serve_with(profile, &[])
     }
 
-    /// The same with variables in its environment.
+    /// Starts `serve` with this profile and additional environment variables.
     pub fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if variables
@@ -211,7 +211,7 @@ impl TestApp {
         PgConnection::connect(&self.url).await.unwrap()
     }
 
-    /// Appends events of aggregates of their own, each in a transaction of its own.
+    /// Appends one event to each aggregate `order-N`, in separate transactions.
     pub async fn append(&self, aggregates: impl Iterator<Item = u32>) {
         let mut connection = self.connect().await;
         for number in aggregates {
@@ -226,7 +226,7 @@ impl TestApp {
         }
     }
 
-    /// The envelopes in the topic, once there are so many.
+    /// Waits for `count` records, and returns their envelopes.
     pub async fn records(&self, count: usize) -> Vec<Value> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
         tokio::task::spawn_blocking(move || read(&brokers, &topic, count))
@@ -234,7 +234,7 @@ impl TestApp {
             .unwrap()
     }
 
-    /// What the running processes say of themselves.
+    /// The descriptor of each running process, from `describe --json`.
     pub fn described(&self) -> Vec<Value> {
         let output = self.output(&["describe", "--json"]);
         let text = String::from_utf8(output.stdout).unwrap();
@@ -285,7 +285,7 @@ fn read(brokers: &str, topic: &str, count: usize) -> Vec<Value> {
     records
 }
 
-/// A relay; it does not outlive its test.
+/// A `countersign serve` process that is killed on drop.
 pub struct Serving {
     child: Child,
     pub log: PathBuf,
@@ -310,20 +310,20 @@ impl Serving {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Warnings and errors. On a busy machine a broker may take its time for one answer, which is said and no defect.
-    pub fn complaints(&self) -> String {
+    /// The logged warnings and errors, except `BROKER_UNAVAILABLE`, which a slow broker on a busy machine can cause.
+    pub fn warnings(&self) -> String {
         let log = self.log();
-        let complaints = log.lines().filter(|line| {
+        let warnings = log.lines().filter(|line| {
             (line.contains("WARN") || line.contains("ERROR"))
                 && !line.contains("BROKER_UNAVAILABLE")
         });
-        complaints.collect::<Vec<_>>().join("\n")
+        warnings.collect::<Vec<_>>().join("\n")
     }
 
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         let ended = self.child.wait().unwrap();
-        assert_eq!(ended.signal(), Some(9), "it had ended by itself");
+        assert_eq!(ended.signal(), Some(9), "the process had already exited");
     }
 
     pub fn signal(&self, name: &str) {
@@ -338,8 +338,8 @@ impl Serving {
             .code()
     }
 
-    pub async fn logged(&self, what: &str) {
-        eventually(what, async || self.log().contains(what).then_some(())).await;
+    pub async fn logged(&self, text: &str) {
+        eventually(text, async || self.log().contains(text).then_some(())).await;
     }
 }
 
@@ -361,23 +361,23 @@ pub async fn seen_by<'a>(
 
 impl Drop for Serving {
     fn drop(&mut self) {
-        // One that has ended already needs neither.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            // Its app may be gone, and a second panic would abort and leave the other processes running.
+            // The log's folder may be gone, and a second panic would abort and leave the other processes running.
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             eprintln!("log of {}:\n{log}", self.child.id());
         }
     }
 }
 
-/// Asks as a scraper or a probe does, for an answer in one piece.
+/// Sends a GET and returns the raw response. HTTP/1.0 avoids chunked encoding.
 pub fn get(address: &str, page: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(LIMIT)).ok()?;
     write!(stream, "GET {page} HTTP/1.0\r\nHost: relay\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    Some(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    Some(response)
 }

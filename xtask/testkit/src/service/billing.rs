@@ -203,7 +203,7 @@ pub async fn audited(app: &TestApp, action: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Repairs what reconciliation finds, until the subscription has every event of its replaced topics.
+/// Repairs reconciliation's discrepancies, until the subscription has every event of its replaced topics.
 pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     let missed = "SELECT event_id FROM countersign.inbox_missed_event";

@@ -1,4 +1,4 @@
-//! Removes an app's database and topics from the shared servers. A test's own servers end with their data.
+//! Removes a test application's database and topics from the shared servers. A test's own servers are deleted whole.
 
 use crate::wait::LIMIT;
 use rdkafka::ClientConfig;

@@ -27,7 +27,7 @@ impl JetStreamApp {
         Self { app, nats }
     }
 
-    /// The same with a stream on every server and published contracts: everything is ready for `serve`.
+    /// Like [`Self::new`], with a stream on every server and published contracts, ready for `serve`.
     pub async fn ready(nodes: usize) -> Self {
         let this = Self::new(nodes).await;
         this.create_stream();

@@ -1,7 +1,7 @@
 //! A schema registry whose answers a test scripts.
 
 use super::app::TestApp;
-use crate::line::Line;
+use crate::tcp_proxy::TcpProxy;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -16,21 +16,21 @@ pub fn use_registry(app: &TestApp, url: &str) {
 pub async fn use_mock_with(
     app: &TestApp,
     respond: impl Fn(&str, &Value) -> Option<Value> + Send + Sync + 'static,
-) -> Line {
+) -> TcpProxy {
     let respond = Arc::new(respond);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let line = Line::to(listener.local_addr().unwrap()).await;
+    let proxy = TcpProxy::to(listener.local_addr().unwrap()).await;
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(answer(BufReader::new(stream), Arc::clone(&respond)));
+            tokio::spawn(respond_to(BufReader::new(stream), Arc::clone(&respond)));
         }
     });
-    use_registry(app, &format!("http://{}", line.address));
+    use_registry(app, &format!("http://{}", proxy.address));
     app.edit("[registry]", "[registry]\nbasic-auth = 'ada:sesame'");
-    line
+    proxy
 }
 
-async fn answer(
+async fn respond_to(
     mut stream: BufReader<TcpStream>,
     respond: Arc<impl Fn(&str, &Value) -> Option<Value>>,
 ) -> Option<()> {
@@ -44,7 +44,7 @@ async fn answer(
     }
     let length = head
         .lines()
-        .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        .find_map(|proxy| proxy.strip_prefix("content-length: ")?.parse().ok());
     let mut request = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut request).await.ok()?;
     let request = serde_json::from_slice(&request).unwrap_or_default();

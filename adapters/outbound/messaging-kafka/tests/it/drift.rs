@@ -95,7 +95,10 @@ async fn never_asks_the_broker_to_create_a_topic() {
 async fn await_partitions(kafka: &Kafka, count: i32) {
     let deadline = Instant::now() + SOON;
     while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
-        assert!(Instant::now() < deadline, "never {count} partitions");
+        assert!(
+            Instant::now() < deadline,
+            "timed out waiting for {count} partitions"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -1,5 +1,5 @@
-//! What brokers and topics do to a relay, and what comes of it: everything innocent is published in order,
-//! nobody has to act, and readiness tells the truth meanwhile.
+//! The relay under broker and topic faults. Every valid event must be published in order without operator action, and
+//! lane readiness must reflect the fault while it lasts.
 
 use crate::brokers::{Brokers, Door, SOON, Turn};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
@@ -10,13 +10,17 @@ use domain_core::failure::FailureClass;
 use outbound_messaging_kafka::{Evidence, Kafka, Security, TopicBinding};
 use std::time::{Duration, Instant};
 
-/// Every partition on all three brokers, led by each in turn.
-fn everywhere(partition: i32) -> Vec<i32> {
-    (0..3).map(|place| (partition + place) % 3 + 1).collect()
+/// Replicates a partition on all three brokers, and rotates the leader by partition.
+fn on_all_brokers(partition: i32) -> Vec<i32> {
+    (0..3)
+        .map(|replica| (partition + replica) % 3 + 1)
+        .collect()
 }
 
-/// A relay that has sent something on a topic of its own, with the brokers that it went to.
-async fn at_work(replicas: impl Fn(i32) -> Vec<i32>) -> (&'static Brokers, Turn, RelayHarness) {
+/// Starts a relay on a new topic, and waits until it has delivered 500 events.
+async fn running_relay(
+    replicas: impl Fn(i32) -> Vec<i32>,
+) -> (&'static Brokers, Turn, RelayHarness) {
     let (brokers, turn) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, replicas).await;
     let mut harness = RelayHarness::start(brokers, Door::Plain, &topic);
@@ -26,9 +30,9 @@ async fn at_work(replicas: impl Fn(i32) -> Vec<i32>) -> (&'static Brokers, Turn,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaders_move_and_connections_are_cut() {
+async fn survives_leader_changes_and_cut_connections() {
     let (brokers, _turn) = Brokers::exclusive().await;
-    let topic = brokers.topic(PARTITIONS, everywhere).await;
+    let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
     let mut harness = RelayHarness::start(brokers, Door::Cut, &topic);
     harness.append(3_000);
     for broker in [2, 3] {
@@ -37,15 +41,15 @@ async fn leaders_move_and_connections_are_cut() {
         } else {
             brokers.freeze(broker);
         }
-        let others = brokers.until(&topic, "others lead", |(_, leader)| {
+        let others = brokers.until(&topic, "other brokers are the leaders", |(_, leader)| {
             leader > 0 && leader != broker
         });
         harness.append_during(others).await;
         brokers.resume(broker);
     }
-    // How much a connection passes is drawn, so events go on until enough of them were cut.
+    // Connections are cut after a random amount of traffic, so keep appending until six have been cut.
     harness.append_during(brokers.cut_more(6)).await;
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 /// The leader stays up throughout, so `acks=1` would acknowledge the second record.
@@ -68,23 +72,23 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
-    let (brokers, _turn, mut harness) = at_work(|_| vec![1, 2]).await;
+    let (brokers, _turn, mut harness) = running_relay(|_| vec![1, 2]).await;
     brokers.freeze(2);
     // Until the follower has left the in-sync replicas, a send would time out instead of being rejected.
     brokers.until_in_sync(&harness.topic, &[1]).await;
     harness.append(500);
-    let pending = harness.waiting_lanes();
+    let pending = harness.pending_lanes();
     harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    assert_eq!(harness.waiting_lanes(), pending);
+    assert_eq!(harness.pending_lanes(), pending);
     brokers.resume(2);
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_longer_than_every_deadline_costs_nothing() {
-    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+async fn recovers_from_an_outage_longer_than_every_timeout() {
+    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
@@ -92,35 +96,37 @@ async fn an_outage_longer_than_every_deadline_costs_nothing() {
     harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    // Longer than a window may take, and than its records may wait in the client.
+    // Longer than the batch deadline and the client's message timeout.
     harness.append_for(TIMEOUT * 7).await;
     assert!(harness.unready(0).is_some());
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
-    // The brokers find each other again first.
+    // The cluster has to elect leaders first.
     brokers
-        .until(&harness.topic, "every partition is led", |(_, leader)| {
-            leader > 0
-        })
+        .until(
+            &harness.topic,
+            "every partition has a leader",
+            |(_, leader)| leader > 0,
+        )
         .await;
-    let back = Instant::now();
+    let recovered_at = Instant::now();
     harness
-        .until("it goes on", || harness.unready(0).is_none())
+        .until("the lane is ready again", || harness.unready(0).is_none())
         .await;
-    // Who is calm looks only once a minute.
+    // Recovery must not wait for the once-a-minute probe of a healthy cluster.
     assert!(
-        back.elapsed() < Duration::from_secs(30),
+        recovered_at.elapsed() < Duration::from_secs(30),
         "{:?}",
-        back.elapsed()
+        recovered_at.elapsed()
     );
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     use application_core::relay::best_effort::{BestEffortBroker as _, Outcome};
-    let (brokers, _turn, harness) = at_work(everywhere).await;
+    let (brokers, _turn, harness) = running_relay(on_all_brokers).await;
     let kafka = outbound_messaging_kafka::Kafka::start(plain(brokers, Door::Plain, &harness.topic))
         .expect("valid");
     kafka.partitions().await.expect("the topic is usable");
@@ -130,9 +136,11 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     let second = Outcome::from(kafka.send_once(&destination, &record).await);
     (1..=3).for_each(|broker| brokers.resume(broker));
     brokers
-        .until(&harness.topic, "every partition is led", |(_, leader)| {
-            leader > 0
-        })
+        .until(
+            &harness.topic,
+            "every partition has a leader",
+            |(_, leader)| leader > 0,
+        )
         .await;
     assert_eq!(
         [first.name(), second.name()],
@@ -141,10 +149,10 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     );
 }
 
-/// The reload itself asks the brokers, and what was under way belongs to the old producer.
+/// The reload cannot validate the new settings, and in-flight batches belong to the old producer.
 #[tokio::test(flavor = "multi_thread")]
-async fn secrets_that_are_read_while_brokers_hang_cost_nothing() {
-    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+async fn reloading_secrets_while_brokers_hang_loses_no_event() {
+    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
@@ -153,39 +161,43 @@ async fn secrets_that_are_read_while_brokers_hang_cost_nothing() {
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
     let renewed = plain(brokers, Door::Plain, &harness.topic);
-    harness.kafka.renew(renewed).await.expect("taken unseen");
+    harness
+        .kafka
+        .renew(renewed)
+        .await
+        .expect("accepted without validation");
     harness.append(500);
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn looking_for_dead_brokers_takes_no_processor() {
-    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+async fn probing_dead_brokers_does_not_spin() {
+    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.kill(broker);
     }
     harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    let before = processor_time();
+    let before = cpu_time();
     harness.append_for(Duration::from_secs(10)).await;
-    let used = processor_time() - before;
-    // It once kept a processor busy.
+    let used = cpu_time() - before;
+    // A busy retry loop would use about ten seconds.
     assert!(used < Duration::from_secs(5), "{used:?} in 10 s");
     for broker in [1, 2, 3] {
         brokers.resume(broker);
     }
     harness.append(100);
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
-/// What this process has used so far; Linux counts hundredths of a second.
-fn processor_time() -> Duration {
+/// This process's CPU time so far. Linux reports it in hundredths of a second.
+fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
-    let (_, fields) = stat.rsplit_once(") ").expect("its name ends");
+    let (_, fields) = stat.rsplit_once(") ").expect("the end of the process name");
     let ticks = fields
         .split(' ')
         .skip(11)
@@ -195,60 +207,69 @@ fn processor_time() -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_partition_without_a_leader_keeps_no_other_waiting() {
-    // The first partition lives on the third broker alone.
-    let alone = |partition| vec![if partition == 0 { 3 } else { 1 }];
-    let (brokers, _turn, mut harness) = at_work(alone).await;
+async fn a_leaderless_partition_does_not_block_the_others() {
+    // Partition 0 has its only replica on broker 3.
+    let single_replica = |partition| vec![if partition == 0 { 3 } else { 1 }];
+    let (brokers, _turn, mut harness) = running_relay(single_replica).await;
     brokers.kill(3);
     harness.append(1_000);
     harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    let waits = harness.lane(0).number;
-    let others = || harness.waiting_lanes().iter().all(|lane| *lane == waits);
-    harness.until("the others go on", others).await;
+    let stalled_lane = harness.lane(0).number;
+    let others = || {
+        harness
+            .pending_lanes()
+            .iter()
+            .all(|lane| *lane == stalled_lane)
+    };
+    harness.until("the other lanes drain", others).await;
     harness
-        .until("another one is ready", || harness.unready(1).is_none())
+        .until("another partition is ready", || {
+            harness.unready(1).is_none()
+        })
         .await;
     brokers.resume(3);
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_record_that_is_too_large_costs_no_other() {
+async fn an_oversized_record_fails_alone() {
     const LIMIT: u32 = 50_000;
     let (brokers, _turn) = Brokers::exclusive().await;
-    let topic = brokers.topic(PARTITIONS, everywhere).await;
+    let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
     brokers
         .set(&topic, &[("max.message.bytes", &LIMIT.to_string())])
         .await;
-    let roomy = brokers.topic(1, everywhere).await;
-    // The client's own limit is that of the other topic, so that the broker is who refuses.
+    let large_topic = brokers.topic(1, on_all_brokers).await;
+    // The other topic raises the client's size limit, so that the rejection comes from the broker.
     let topics = [
         ("shop-events", topic.as_str(), LIMIT),
-        ("customer-events", &roomy, TopicBinding::MESSAGE_BYTES),
+        ("customer-events", &large_topic, TopicBinding::MESSAGE_BYTES),
     ];
     let plain = configuration(brokers.addresses(Door::Plain), Security::Plaintext, &topics);
     let mut harness = RelayHarness::with(plain);
-    // Several batches of each lane are under way at once, and the refused one is in their middle.
+    // Each lane has several batches in flight, with the oversized record among them.
     harness.append(4_000);
-    let refused_there = harness.append_one("large", 60_000);
+    let rejected_by_broker = harness.append_one("large", 60_000);
     harness.append(4_000);
-    let refused_here = harness.append_one("larger", 1_100_000);
+    let rejected_by_client = harness.append_one("larger", 1_100_000);
     harness.append(4_000);
-    harness.settled_but(2).await;
-    let troubles = harness.troubles();
-    assert_eq!(troubles.len(), 2, "{troubles:?}");
-    for (_, failure) in &troubles {
+    harness.settled_except(2).await;
+    let failed = harness.failed_events();
+    assert_eq!(failed.len(), 2, "{failed:?}");
+    for (_, failure) in &failed {
         assert_eq!(failure.class, FailureClass::RecordTooLarge);
         assert!(failure.reason.contains("too large"), "{failure}");
     }
-    harness.judge(brokers, &[refused_there, refused_here]).await;
+    harness
+        .assert_delivered(brokers, &[rejected_by_broker, rejected_by_client])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_limit_that_is_lowered_for_a_while_exhausts_nothing() {
-    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+async fn a_temporarily_lowered_size_limit_fails_no_event() {
+    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
     brokers
         .set(&harness.topic, &[("max.message.bytes", "400")])
         .await;
@@ -258,30 +279,30 @@ async fn a_limit_that_is_lowered_for_a_while_exhausts_nothing() {
         .await;
     harness.append_for(TIMEOUT).await;
     brokers.set(&harness.topic, &[]).await;
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_that_grows_or_is_made_anew_is_gone_on_with() {
-    let (brokers, _turn, mut harness) = at_work(everywhere).await;
+async fn continues_after_a_topic_is_expanded_or_recreated() {
+    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
     let topic = harness.topic.clone();
     brokers.grow(&topic, 15).await;
     harness.append(500);
     harness.settled().await;
     brokers.delete(&topic).await;
-    harness.forget();
+    harness.forget_appended();
     harness.append(500);
     harness
         .becomes_unready(0, FailureClass::DestinationMissing)
         .await;
-    brokers.create(&topic, PARTITIONS, everywhere).await;
+    brokers.create(&topic, PARTITIONS, on_all_brokers).await;
     harness.append(500);
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
 }
 
-/// The signed file names this topic and the cluster that the brokers here call themselves.
+/// The signed evidence file names this topic and the test cluster's id.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_clusters_owner_vouches_for_is_held_against_the_brokers() {
+async fn checks_provisioning_evidence_against_the_brokers() {
     const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../library/kafka/golden");
     let read = |name: &str| std::fs::read(format!("{FOLDER}/provisioning-evidence.{name}"));
     let [document, signature, key] =
@@ -291,29 +312,31 @@ async fn what_the_clusters_owner_vouches_for_is_held_against_the_brokers() {
     let evidence = Evidence::verify(&document, &signature, &trusted, "production");
 
     let (brokers, _turn) = Brokers::exclusive().await;
-    brokers.create("shop.events", PARTITIONS, everywhere).await;
-    let mut vouched = plain(brokers, Door::Plain, "shop.events");
-    vouched.evidence = Some(evidence.expect("signed"));
-    let kafka = Kafka::start(vouched).expect("a configuration");
-    // A change reaches one broker after the other.
-    let sees = async |class: Option<FailureClass>| {
-        let until = Instant::now() + SOON;
+    brokers
+        .create("shop.events", PARTITIONS, on_all_brokers)
+        .await;
+    let mut attested = plain(brokers, Door::Plain, "shop.events");
+    attested.evidence = Some(evidence.expect("signed"));
+    let kafka = Kafka::start(attested).expect("a configuration");
+    // Polls, because a configuration change reaches the brokers asynchronously.
+    let probe_until_class = async |class: Option<FailureClass>| {
+        let deadline = Instant::now() + SOON;
         loop {
             let seen = kafka.look().await.err();
             if seen.as_ref().map(|failure| failure.class) == class {
                 return seen.map_or_else(String::new, |failure| failure.reason);
             }
-            assert!(Instant::now() < until, "{seen:?} and not {class:?}");
+            assert!(Instant::now() < deadline, "{seen:?} and not {class:?}");
         }
     };
-    sees(None).await;
+    probe_until_class(None).await;
     brokers
         .set("shop.events", &[("min.insync.replicas", "1")])
         .await;
-    let reason = sees(Some(FailureClass::EvidenceRefused)).await;
+    let reason = probe_until_class(Some(FailureClass::EvidenceRefused)).await;
     assert!(reason.contains("min.insync.replicas"), "{reason}");
     brokers
         .set("shop.events", &[("min.insync.replicas", "2")])
         .await;
-    sees(None).await;
+    probe_until_class(None).await;
 }

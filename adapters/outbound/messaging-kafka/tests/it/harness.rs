@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-/// How long a broker may take for an answer. A window may take three times as long.
+/// The broker request timeout. A batch may take three times as long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Partitions of the destination that these cases send to.
@@ -46,9 +46,9 @@ impl Timer for RealTime {
 }
 
 #[derive(Default)]
-struct Notes(Mutex<Vec<Observation>>);
+struct Observations(Mutex<Vec<Observation>>);
 
-impl Observer for Notes {
+impl Observer for Observations {
     fn observe(&self, observation: Observation) {
         if !matches!(
             observation,
@@ -67,17 +67,17 @@ pub(crate) struct RelayHarness {
     pub(crate) topic: String,
     pub(crate) kafka: Arc<Kafka>,
     store: Arc<FakeStore>,
-    notes: Arc<Notes>,
-    /// By aggregate: the sequences of its events, in order.
+    observations: Arc<Observations>,
+    /// Each aggregate's sequence numbers, in append order.
     appended: BTreeMap<String, Vec<i64>>,
     events: i64,
-    /// By position: the lane.
+    /// The lane of each position.
     lanes: BTreeMap<i64, i32>,
     stop: Option<oneshot::Sender<()>>,
     relaying: JoinHandle<()>,
 }
 
-/// How the brokers are reached, with these topics.
+/// An adapter configuration. Each topic is given as (destination, topic, maximum message bytes).
 pub(crate) fn configuration(
     brokers: Vec<String>,
     security: Security,
@@ -106,14 +106,13 @@ pub(crate) fn configuration(
     }
 }
 
-/// The same for one topic, without protection.
+/// A plaintext configuration for one topic.
 pub(crate) fn plain(brokers: &Brokers, door: Door, topic: &str) -> Configuration {
     let topics = [("shop-events", topic, TopicBinding::MESSAGE_BYTES)];
     configuration(brokers.addresses(door), Security::Plaintext, &topics)
 }
 
 impl RelayHarness {
-    /// A relay on a topic.
     pub(crate) fn start(brokers: &Brokers, door: Door, topic: &str) -> Self {
         Self::with(plain(brokers, door, topic))
     }
@@ -127,14 +126,14 @@ impl RelayHarness {
         let time = Arc::new(RealTime(Instant::now()));
         let store = FakeStore::new(time.clone(), None);
         let kafka = Arc::new(Kafka::start(configuration).expect("a configuration"));
-        let notes = Arc::new(Notes::default());
+        let observations = Arc::new(Observations::default());
         let relay = Relay {
             store: store.clone(),
             broker: kafka.clone(),
             contracts: Arc::new(FixtureContracts),
             clock: time.clone(),
             timer: time,
-            observer: notes.clone(),
+            observer: observations.clone(),
             worker: "test".to_owned(),
             workers: 1,
             token: ClaimToken::from_random([7; 16]),
@@ -160,7 +159,7 @@ impl RelayHarness {
             topic,
             kafka,
             store,
-            notes,
+            observations,
             appended: BTreeMap::new(),
             events: 0,
             lanes: BTreeMap::new(),
@@ -169,7 +168,7 @@ impl RelayHarness {
         }
     }
 
-    /// Appends so many events, round and round over 97 aggregates.
+    /// Appends events round-robin over 97 aggregates.
     pub(crate) fn append(&mut self, events: i64) {
         for _ in 0..events {
             let aggregate = format!("a-{}", self.events % 97);
@@ -177,7 +176,7 @@ impl RelayHarness {
         }
     }
 
-    /// Appends one event with a payload of about so many bytes, and tells its identity.
+    /// Appends one event with a payload of about `bytes`, and returns its id.
     pub(crate) fn append_one(&mut self, aggregate: &str, bytes: usize) -> String {
         self.events += 1;
         let mut transaction = self.store.begin();
@@ -188,49 +187,49 @@ impl RelayHarness {
         transaction.commit().expect("committed");
         let key = PartitionKey::derive(SYSTEM_SCOPE, "shop-events", "order", aggregate);
         let lane = self.lane(partition_of(key.as_bytes(), PARTITIONS)).number;
-        // Nobody else appends, so positions count on like events.
+        // This is the only writer, so an event's position equals its number.
         self.lanes.insert(self.events, lane);
         let sequences = self.appended.entry(aggregate.to_owned()).or_default();
         sequences.push(self.events);
         id
     }
 
-    /// Appends in small steps, as long as something else is under way.
-    pub(crate) async fn append_during<T>(&mut self, under_way: impl Future<Output = T>) -> T {
-        let mut under_way = std::pin::pin!(under_way);
+    /// Keeps appending small batches until `operation` completes.
+    pub(crate) async fn append_during<T>(&mut self, operation: impl Future<Output = T>) -> T {
+        let mut operation = std::pin::pin!(operation);
         loop {
             self.append(20);
             tokio::select! {
-                done = &mut under_way => return done,
+                done = &mut operation => return done,
                 () = tokio::time::sleep(Duration::from_millis(50)) => {}
             }
         }
     }
 
-    /// The same for a time, which itself is what happens.
+    /// Keeps appending small batches for this long.
     pub(crate) async fn append_for(&mut self, time: Duration) {
         self.append_during(tokio::time::sleep(time)).await;
     }
 
-    /// Waits until nothing waits any more.
+    /// Waits until no event is pending.
     pub(crate) async fn settled(&self) {
-        self.settled_but(0).await;
+        self.settled_except(0).await;
     }
 
-    /// Waits until only so many events are left, which a person has to decide about.
-    pub(crate) async fn settled_but(&self, troubles: usize) {
+    /// Waits until exactly `failed` events remain, all of which have failed.
+    pub(crate) async fn settled_except(&self, failed: usize) {
         let settled =
-            || self.store.waiting().len() == troubles && self.troubles().len() == troubles;
+            || self.store.waiting().len() == failed && self.failed_events().len() == failed;
         self.until("everything is settled", settled).await;
     }
 
-    pub(crate) async fn until(&self, what: &str, wanted: impl Fn() -> bool) {
-        let until = Instant::now() + SOON;
-        while !wanted() {
+    pub(crate) async fn until(&self, description: &str, condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + SOON;
+        while !condition() {
             let waiting = self.store.waiting().len();
             assert!(
-                Instant::now() < until,
-                "never: {what}; {waiting} events wait"
+                Instant::now() < deadline,
+                "timed out waiting until {description}; {waiting} events are pending"
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -244,34 +243,40 @@ impl RelayHarness {
         }
     }
 
-    /// Why a partition cannot be sent to now.
+    /// The failure that currently blocks a partition, if any.
     pub(crate) fn unready(&self, partition: i32) -> Option<Failure> {
         self.kafka.ready(&self.lane(partition)).err()
     }
 
-    /// Waits until a partition cannot be sent to for this reason.
+    /// Waits until a partition is blocked by a failure of this class.
     pub(crate) async fn becomes_unready(&self, partition: i32, class: FailureClass) {
-        let is_so = || {
+        let has_class = || {
             self.unready(partition)
                 .is_some_and(|failure| failure.class == class)
         };
-        self.until(class.as_str(), is_so).await;
+        self.until(class.as_str(), has_class).await;
     }
 
-    /// Events that a person has to decide about.
-    pub(crate) fn troubles(&self) -> Vec<(String, Failure)> {
-        let notes = self.notes.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let troubles = notes.iter().filter_map(|note| match note {
-            Observation::Trouble {
-                event_id, failure, ..
-            } => Some((event_id.clone(), failure.clone())),
-            _ => None,
-        });
-        troubles.collect()
+    /// The id and failure of each event that the relay has reported as failed.
+    pub(crate) fn failed_events(&self) -> Vec<(String, Failure)> {
+        let observations = self
+            .observations
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let failed = observations
+            .iter()
+            .filter_map(|observation| match observation {
+                Observation::Trouble {
+                    event_id, failure, ..
+                } => Some((event_id.clone(), failure.clone())),
+                _ => None,
+            });
+        failed.collect()
     }
 
-    /// The lanes in which events wait.
-    pub(crate) fn waiting_lanes(&self) -> BTreeSet<i32> {
+    /// The lanes that have pending events.
+    pub(crate) fn pending_lanes(&self) -> BTreeSet<i32> {
         let waiting = self.store.waiting();
         let lanes = waiting
             .iter()
@@ -279,16 +284,15 @@ impl RelayHarness {
         lanes.copied().collect()
     }
 
-    /// Forgets what was sent so far: its topic is gone.
-    pub(crate) fn forget(&mut self) {
+    /// Stops expecting the events appended so far, after their topic has been deleted.
+    pub(crate) fn forget_appended(&mut self) {
         self.appended.clear();
     }
 
-    /// Stops the relay, and holds what lies in the topic against what was appended: every event is there,
-    /// first seen in the order of its scope, on the partition of its key, and nothing else. Tells how many
-    /// records more than once.
-    pub(crate) async fn judge(mut self, brokers: &Brokers, missing: &[String]) -> usize {
-        self.settled_but(missing.len()).await;
+    /// Drains and stops the relay. Asserts that the topic holds exactly the appended events except `missing`, each on its
+    /// key's partition and first seen in its aggregate's order. Returns the number of duplicate records.
+    pub(crate) async fn assert_delivered(mut self, brokers: &Brokers, missing: &[String]) -> usize {
+        self.settled_except(missing.len()).await;
         drop(self.stop.take());
         (&mut self.relaying).await.expect("the relay ends");
         let (servers, topic) = (brokers.addresses(Door::Plain), self.topic.clone());
@@ -297,7 +301,7 @@ impl RelayHarness {
             let (mut ids, mut records) = (BTreeSet::new(), 0);
             let read = read_back_topic(&servers, &topic, SOON, |record| {
                 let document = std::str::from_utf8(record.value).expect("UTF-8");
-                let envelope = Envelope::read(document).expect("a document of ours");
+                let envelope = Envelope::read(document).expect("a valid envelope");
                 assert_eq!(record.id, Some(envelope.event_id));
                 assert_eq!(record.contract_id, Some("shop.order.placed"));
                 let key = record.key.expect("a key");
@@ -317,7 +321,7 @@ impl RelayHarness {
             let found = seen.remove(&aggregate).unwrap_or_default();
             assert_eq!(found, sequences, "aggregate {aggregate}");
         }
-        assert!(seen.is_empty(), "nobody appended {seen:?}");
+        assert!(seen.is_empty(), "unexpected events: {seen:?}");
         println!("{} events, {repeated} records repeated", self.events);
         repeated
     }

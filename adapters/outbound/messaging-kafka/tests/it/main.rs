@@ -1,10 +1,10 @@
-//! The adapter on real brokers, most of it under the shipped relay.
+//! The Kafka adapter on real brokers, mostly driven by the production relay.
 //!
-//! Invariant: a broker that cannot be started fails the case, never skips it. What innocent events went
-//! through is judged by what lies in the topics, read by a client that is not ours.
+//! Invariant: a test fails, and is never skipped, if a broker cannot start. Delivery is verified by reading the topics
+//! with a separate consumer.
 #![expect(
     clippy::disallowed_methods,
-    reason = "a fault lasts for a while, and there is a pause between two looks at a condition"
+    reason = "tests sleep to prolong a fault and between polls"
 )]
 
 mod broker_suite;
@@ -16,5 +16,5 @@ mod security;
 mod sending;
 mod shared_topic;
 
-use testkit::kafka::{brokers, rights};
+use testkit::kafka::{acls, brokers};
 use testkit::{authority, log};

@@ -29,11 +29,11 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     let sent = kafka.send_once(&lane(0).destination, &old).await;
     assert_eq!(sent, Err(expected.clone()));
     for alone in [false, true] {
-        let shipment = Batch {
+        let request = Batch {
             alone,
             ..batch(0, vec![event(1, 10)])
         };
-        let published = kafka.publish_formatted(shipment, [(1, old.clone())].into());
+        let published = kafka.publish_formatted(request, [(1, old.clone())].into());
         assert_eq!(published.await.end, BatchOutcome::Refused(expected.clone()));
     }
     assert_eq!(topic.records(0), []);

@@ -1,10 +1,10 @@
-//! Whom the brokers let in, and what changes under a running relay.
+//! TLS, SASL and ACL failures, and credential rotation under a running relay.
 
+use crate::acls::{self, Operation, PRODUCER};
 use crate::authority::Authority;
 use crate::brokers::{Brokers, Door, SOON, USERS};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration};
 use crate::log;
-use crate::rights::{self, Operation, PRODUCER};
 use crate::shared_topic::probe_until;
 use domain_core::failure::{Certainty, Failure, FailureClass};
 use domain_core::instant::DatabaseInstant;
@@ -18,7 +18,7 @@ fn now() -> DatabaseInstant {
         .elapsed()
         .expect("after 1970")
         .as_micros();
-    DatabaseInstant::from_epoch_micros(i64::try_from(micros).expect("a time of this age"))
+    DatabaseInstant::from_epoch_micros(i64::try_from(micros).expect("fits in i64"))
 }
 
 fn secure(
@@ -35,29 +35,29 @@ fn secure(
     configuration(brokers.addresses(Door::Safe), security, &topics)
 }
 
-/// What the brokers say; on a busy machine they may not be heard in time at first.
-async fn refused(ask: impl AsyncFn() -> Failure) -> Failure {
+/// Retries while the failure is `BrokerUnavailable`, because a busy machine can time out before the broker rejects.
+async fn rejection(attempt: impl AsyncFn() -> Failure) -> Failure {
     for _ in 0..9 {
-        let failure = ask().await;
+        let failure = attempt().await;
         if failure.class != FailureClass::BrokerUnavailable {
             return failure;
         }
     }
-    ask().await
+    attempt().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
+async fn classifies_access_failures_and_rotates_secrets_under_load() {
     let (brokers, _turn) = Brokers::exclusive().await;
     let topic = brokers
         .topic(PARTITIONS, |partition| {
             vec![partition % 3 + 1, (partition + 1) % 3 + 1]
         })
         .await;
-    let [(user, password), (stranger, strangers)] = USERS;
+    let [(user, password), (other_user, other_password)] = USERS;
     let trusted = brokers.authority.pem.as_str();
     let other = Authority::create("another authority");
-    rights::grant(brokers.controller(), user, &topic, &PRODUCER);
+    acls::grant(brokers.controller(), user, &topic, &PRODUCER);
 
     let mut by_address = secure(brokers, &topic, user, password, trusted);
     for broker in &mut by_address.connection.brokers {
@@ -77,12 +77,12 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
         ("host name", by_address, FailureClass::TlsFailed),
         (
             "rights",
-            secure(brokers, &topic, stranger, strangers, trusted),
+            secure(brokers, &topic, other_user, other_password, trusted),
             FailureClass::Unauthorized,
         ),
     ] {
         let kafka = Kafka::start(wrong).expect("a configuration");
-        let failure = refused(async || kafka.look().await.expect_err(case)).await;
+        let failure = rejection(async || kafka.look().await.expect_err(case)).await;
         assert_eq!(failure.class, class, "{case}: {failure}");
     }
 
@@ -90,29 +90,29 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
     harness.append(1_000);
     harness.settled().await;
 
-    // A right that is taken back and given again.
-    rights::revoke(brokers.controller(), user, &topic, &[Operation::Write]);
+    // Revoke the write ACL, and grant it again.
+    acls::revoke(brokers.controller(), user, &topic, &[Operation::Write]);
     harness.append(500);
     harness.becomes_unready(0, FailureClass::Unauthorized).await;
-    rights::grant(brokers.controller(), user, &topic, &[Operation::Write]);
+    acls::grant(brokers.controller(), user, &topic, &[Operation::Write]);
     harness.settled().await;
 
-    // A new password and a new authority, while events are appended.
+    // Rotate the password and the CA while events are appended.
     const CHANGED: &str = "pa55-of-the-next-month-c0de";
     let both = format!("{trusted}{}", other.pem);
     let guessed = secure(brokers, &topic, user, "guessed", trusted);
-    // A refusal that comes too late refuses nothing; then the right one goes on, and it is asked again.
+    // A reload accepts the wrong password if validation times out. In that case, restore the correct one and retry.
     let renew = async || match harness.kafka.renew(guessed.clone()).await {
         Err(refusal) => refusal,
         Ok(()) => {
-            let right = secure(brokers, &topic, user, password, trusted);
-            let renewed = harness.kafka.renew(right).await;
-            renewed.expect("the right one is taken");
+            let correct = secure(brokers, &topic, user, password, trusted);
+            let renewed = harness.kafka.renew(correct).await;
+            renewed.expect("the correct password is accepted");
             Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, "")
         }
     };
     assert_eq!(
-        refused(renew).await.class,
+        rejection(renew).await.class,
         FailureClass::AuthenticationFailed
     );
     harness
@@ -125,21 +125,21 @@ async fn who_is_not_let_in_is_told_why_and_secrets_change_under_load() {
         .kafka
         .renew(secure(brokers, &topic, user, CHANGED, &both))
         .await;
-    renewed.expect("the new ones are taken");
-    // Whoever connects anew needs both.
+    renewed.expect("the new password and CA are accepted");
+    // Restarting a broker forces new connections, which need the new password and the new CA.
     harness.append(500);
     brokers.kill(2);
     harness.append_for(TIMEOUT).await;
     brokers.resume(2);
-    harness.judge(brokers, &[]).await;
+    harness.assert_delivered(brokers, &[]).await;
     brokers.set_password(user, password).await;
     restore_certificates(brokers, &topic).await;
 
     assert!(
         log::count("kafka client") > 0,
-        "what the client says is logged"
+        "the Kafka client's messages are logged"
     );
-    for secret in [password, strangers, CHANGED, "guessed", "xxxxxxxx"] {
+    for secret in [password, other_password, CHANGED, "guessed", "xxxxxxxx"] {
         assert_eq!(log::count(secret), 0, "{secret} was logged");
     }
 }
@@ -158,7 +158,7 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let (brokers, _turn) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1]).await;
     let [(user, password), _] = USERS;
-    rights::grant(brokers.controller(), user, &topic, &PRODUCER);
+    acls::grant(brokers.controller(), user, &topic, &PRODUCER);
     // Both CAs are trusted and the two certificates differ only in their dates, so those are the only possible cause.
     let authority = Authority::create("the renewing authority");
     let trusted = format!("{}{}", brokers.authority.pem, authority.pem);

@@ -1,4 +1,4 @@
-//! What a window is on the wire, and how much of it goes.
+//! How a batch is sent: its records on the wire, partial sends, and the choice of producer.
 
 use crate::brokers::{Brokers, Door};
 use crate::harness::configuration;
@@ -31,7 +31,7 @@ pub(crate) fn event(number: i64, bytes: usize) -> OutboxEvent {
         aggregate_id: Cow::Borrowed("a-1"),
         sequence: number,
         index: 0,
-        // A record's time is that of its sending.
+        // The record's timestamp must be the send time, not this one.
         occurred_at: "2999-01-01T00:00:00.000Z",
         correlation_id: "c",
         causation_id: None,
@@ -59,7 +59,7 @@ struct Sender {
 impl Sender {
     fn send(
         &self,
-        window: u8,
+        id: u8,
         follows: Option<u8>,
         alone: bool,
         events: Vec<OutboxEvent>,
@@ -70,8 +70,8 @@ impl Sender {
                 destination: LogicalDestinationId::parse("shop-events").expect("valid"),
                 partition: self.partition,
             },
-            window: [window; 16],
-            follows: follows.map(|window| [window; 16]),
+            window: [id; 16],
+            follows: follows.map(|id| [id; 16]),
             alone,
             events: Arc::new(events),
         })
@@ -114,7 +114,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
+async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let (brokers, _turn) = Brokers::exclusive().await;
     let topic = brokers.topic(2, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
@@ -125,7 +125,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
         partition: 1,
     };
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
-    let partitions = sender.kafka.partitions().await.expect("all is well");
+    let partitions = sender.kafka.partitions().await.expect("a usable topic");
     assert_eq!(partitions, [(destination.clone(), 2)].into());
     let events = |numbers: std::ops::Range<i64>, bytes| {
         numbers
@@ -133,7 +133,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
             .collect::<Vec<_>>()
     };
 
-    // Who follows an unknown window, or one that did not go whole, is not sent.
+    // A batch is not sent if its predecessor is unknown or was only partly sent.
     let stray = sender.send(1, Some(9), false, events(0..3, 10)).await;
     assert_eq!((stray.offsets, stray.end), (vec![], BatchOutcome::Short));
     let (first, follower) = tokio::join!(
@@ -150,7 +150,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
     let follower = sender.send(5, Some(4), false, events(4..6, 10));
     let calls = called.elapsed();
     let (whole, follower) = tokio::join!(whole, follower);
-    // The client gets a window when the one before has ended, and that counts as sending, not as the broker's time.
+    // A batch reaches the client only after its predecessor ends. That wait counts as send time, not broker time.
     assert!(calls + follower.send >= whole.took);
     assert!(follower.took > follower.send);
     assert_eq!(
@@ -163,7 +163,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
     );
     assert_eq!(whole.producer, follower.producer);
 
-    // More than there is room for: what fits is the beginning.
+    // A batch that exceeds the buffer is cut to the prefix that fits.
     let large = sender.send(6, None, false, events(6..16, 500_000)).await;
     assert_eq!(large.end, BatchOutcome::Short);
     assert!(
@@ -173,7 +173,7 @@ async fn a_producers_first_record_goes_alone_and_the_rest_as_it_is() {
     );
     let next = 6 + i64::try_from(large.offsets.len()).expect("few");
 
-    // One that the client refuses: what stood before it is acknowledged, what stood behind was not sent.
+    // When the client rejects a record, earlier records are acknowledged and later ones are not sent.
     let mut with_giant = events(next..next + 3, 10);
     with_giant[1] = event(next + 1, 1_100_000);
     for alone in [false, true] {

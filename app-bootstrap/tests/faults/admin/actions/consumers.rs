@@ -13,7 +13,7 @@ pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) 
         .while_stopped(async |system| system.webhooks.push(webhook))
         .await;
     system.await_delivery().await;
-    if system.books.topic_has_changed {
+    if system.oracle_state.topic_has_changed {
         system.webhooks[2].excused = system.writers.submitted();
     }
 }
@@ -28,7 +28,7 @@ pub(super) async fn rename_subscription(system: &mut SystemUnderTest, _: usize) 
     }
     system.former_names.insert(old.clone(), Some(name.clone()));
     system.while_stopped(async |_| {}).await;
-    if system.books.topic_has_changed {
+    if system.oracle_state.topic_has_changed {
         // The new name cannot find the stored records in the topic, so they wait for their transfer.
         let received = Ids::from_iter(system.webhooks[0].received());
         let unreceived = &system.writers.submitted() - &received;

@@ -46,7 +46,7 @@ async fn restore_now(system: &mut SystemUnderTest) {
     system.database.restore(backup, &system.database_name).await;
     assert!(!before.is_subset(&system.committed().await));
     // The backup may have a handover that has ended since.
-    system.is_handing_over = system.books.topic_has_changed;
+    system.is_handing_over = system.oracle_state.topic_has_changed;
     // The restore also undoes the repairs that were made after the backup.
     if system.losses.caused > repaired {
         system.expect_loss().await;

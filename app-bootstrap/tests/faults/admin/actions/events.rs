@@ -21,7 +21,7 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     assert_eq!(&before & &system.sql.texts(stored).await, Ids::new());
     // Events that were appended until the erasure started are erased too.
     let erased: Ids = system.sql.texts(&events).await;
-    system.books.erased.extend(erased);
+    system.oracle_state.erased.extend(erased);
 }
 
 /// Erases an event that was dead-lettered. A replay must not post it.
@@ -35,7 +35,7 @@ pub(super) async fn erase_dead_letter(system: &mut SystemUnderTest, pick: usize)
 
     let received = |system: &SystemUnderTest| Ids::from_iter(system.webhooks[1].received());
     let dead = &Ids::from_iter(system.kafka.event_ids(&topic).await) - &earlier;
-    let erased = &dead & &system.books.erased;
+    let erased = &dead & &system.oracle_state.erased;
     assert!(!erased.is_empty(), "no dead letter was erased");
     // A rebalance can deliver it again from the topic, which an erasure does not prevent.
     let erased = &erased - &received(system);

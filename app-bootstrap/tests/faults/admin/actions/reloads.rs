@@ -4,7 +4,7 @@
 
 use crate::admin::system::SystemUnderTest;
 use crate::app::{eventually, seen_by};
-use crate::line::Line;
+use crate::tcp_proxy::TcpProxy;
 use std::time::Duration;
 use testkit::service::receiver::Receiver;
 
@@ -24,10 +24,10 @@ pub(super) async fn revoke_database_passwords(system: &mut SystemUnderTest, _: u
 /// Gives the brokers another bootstrap address, which then stops answering.
 pub(super) async fn move_brokers(system: &mut SystemUnderTest, _: usize) {
     let original = system.app.brokers.clone();
-    let mut line = Line::to(original.parse().unwrap()).await;
-    let moved = line.address.to_string();
+    let mut proxy = TcpProxy::to(original.parse().unwrap()).await;
+    let moved = proxy.address.to_string();
     reload(system, &original, &moved).await;
-    line.cut().await;
+    proxy.cut().await;
     reload(system, &moved, &original).await;
 }
 
@@ -38,17 +38,17 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
         .address;
     let old = Receiver::start(Duration::ZERO);
     old.answer(|_, _| "503 Service Unavailable");
-    let mut line = Line::to(old.address).await;
-    let (original, moved) = (format!("//{receiver}/"), format!("//{}/", line.address));
+    let mut proxy = TcpProxy::to(old.address).await;
+    let (original, moved) = (format!("//{receiver}/"), format!("//{}/", proxy.address));
     system.await_startup().await;
     system.app.edit(&original, &moved);
     eventually("the old server refuses a request", async || {
         (!old.requests().is_empty()).then_some(())
     })
     .await;
-    line.redirect(receiver);
+    proxy.redirect(receiver);
     system.await_delivery().await;
-    line.cut().await;
+    proxy.cut().await;
     system.app.edit(&moved, &original);
     system.await_delivery().await;
 }

@@ -54,7 +54,7 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
         "{report}"
     );
     assert_no_page(system);
-    system.books.topic_has_changed = true;
+    system.oracle_state.topic_has_changed = true;
     // Consumers that a restore rewinds would find their records gone.
     system.backup = None;
 }

@@ -10,7 +10,7 @@ use testkit::service::billing::{grow, recreate};
 
 pub(super) async fn recreate_topic(system: &mut SystemUnderTest, _: usize) {
     recreate(&system.app, system.partitions.into()).await;
-    system.books.topic_has_changed = true;
+    system.oracle_state.topic_has_changed = true;
     system.expect_loss().await;
 }
 
@@ -31,7 +31,7 @@ pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
         format!("EXISTS (SELECT FROM countersign.outbox_lane WHERE partition = {partition})");
     assert!(system.sql.is_true(&has_lane).await);
     system.is_handing_over = true;
-    system.books.topic_has_changed = true;
+    system.oracle_state.topic_has_changed = true;
 }
 
 /// Moves the destination to a new topic, as the runbook `DESTINATION_CHANGED` says.
@@ -50,7 +50,7 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
     system.operate("outbox unfreeze");
     // The relay may wait for the consumers to finish the old topic.
     system.is_handing_over = true;
-    system.books.topic_has_changed = true;
+    system.oracle_state.topic_has_changed = true;
     // A backup from before the move names the old topic, and cannot be served with this profile.
     system.backup = None;
     if system.is_publishing() {

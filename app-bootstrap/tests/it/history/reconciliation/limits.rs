@@ -68,7 +68,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let serving = app.serve_fast();
     balances(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
-    // What `cdc_activate` leaves in the database.
+    // Simulates `cdc_activate`.
     let activate = "SET search_path = countersign; \
                     UPDATE outbox_gate SET authority = 'CDC'; \
                     INSERT INTO outbox_cdc_connector (name, role, config, allow_ordered, allow_unvalidated, epoch) \
@@ -148,7 +148,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
         assert_eq!(states.await, ["PENDING"], "{change}");
     }
 
-    // What a process leaves that is killed during a run.
+    // Simulates a process that was killed during a verification.
     let killed = "UPDATE countersign.outbox_verification \
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
     sql(&app, killed).await;

@@ -11,8 +11,8 @@ mod verdicts;
 use super::verify::use_least_privilege;
 use crate::app::{TestApp, eventually, get};
 use crate::inbox::topics::fixture::{Billing, REASON, audited, operate, recreate, rows, texts};
-use crate::operator::actions::door;
-use crate::relay::scale::look;
+use crate::operator::actions::operator_api;
+use crate::relay::scale::http_get;
 use crate::wire::{sql, wait_for};
 use serde_json::Value;
 use sqlx::{Executor as _, PgConnection};
@@ -129,7 +129,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     let billing = Billing::subscribe(&app, "").await;
     sql(&app, &events(1, 2)).await;
     append_and_dequeue(&app, 3).await;
-    let metrics = crate::health::watch(&app);
+    let metrics = crate::health::enable_metrics(&app);
     let serving = app.serve_fast();
     lists(&app, "NOT_PUBLISHED", &ids([3])).await;
     describes(&app, Some("EVENTS_MISSING")).await;
@@ -140,7 +140,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
         get(&metrics, "/metrics")?.contains(gauge).then_some(())
     })
     .await;
-    let page = look(&door(&serving).await, "/console/recovery");
+    let page = http_get(&operator_api(&serving).await, "/console/recovery");
     for part in ["/console/events/e-3", "Resend missing events"] {
         assert!(page.contains(part), "{page}");
     }
@@ -148,7 +148,7 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     let mut repair = app.command(&["--json", "reconciliation", "repair"]);
     let repaired = repair
         .args(REASON)
-        .envs(door(&serving).await)
+        .envs(operator_api(&serving).await)
         .output()
         .unwrap();
     assert!(repaired.status.success(), "{repaired:?}");

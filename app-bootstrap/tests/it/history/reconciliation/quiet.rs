@@ -156,7 +156,7 @@ async fn owes_a_new_subscription_nothing_from_before_a_move() {
 async fn shows_subscriptions_that_cannot_be_checked() {
     let app = app().await;
     let topic = &app.topic;
-    // What a consumer of an earlier release, and one of another outbox, leave in the database.
+    // Simulates a consumer of an earlier release, and a consumer of another outbox.
     let attach = format!(
         "INSERT INTO countersign.inbox_subscription (consumer_id, topic, group_id) \
          VALUES ('released', '{topic}', 'a'), ('foreign', 'elsewhere', 'b')"

@@ -120,7 +120,7 @@ async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn age_and_compaction_explain_what_a_mirror_lacks() {
+async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     let mut app = app().await;
     configure(&app, "compaction = \"allowed\"");
     deliver(&app, &events(1, 20)).await;

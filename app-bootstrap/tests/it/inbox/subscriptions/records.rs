@@ -4,9 +4,9 @@ use super::pause::assert_rejected;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, audited, listed, operate, rows, texts};
-use crate::operator::actions::door;
+use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
-use crate::relay::scale::look;
+use crate::relay::scale::http_get;
 use crate::wire::{assert_fails, sql};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -115,8 +115,8 @@ async fn filters_and_counts_beyond_the_first_thousand() {
         "must be one of",
     );
     let serving = app.serve();
-    let page = look(
-        &door(&serving).await,
+    let page = http_get(
+        &operator_api(&serving).await,
         "/console/inbox?subscription=shipping",
     );
     assert!(
@@ -152,7 +152,10 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     let id = &texts(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
     for text in [
         preview,
-        look(&door(&serving).await, &format!("/console/bulk/{id}")),
+        http_get(
+            &operator_api(&serving).await,
+            &format!("/console/bulk/{id}"),
+        ),
     ] {
         assert!(
             text.contains("out of order at billing")

@@ -3,7 +3,7 @@
 use super::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
 use super::{app, client};
 use crate::app::{LIMIT, TestApp, eventually, get};
-use crate::health::watch;
+use crate::health::enable_metrics;
 use application_core::inbox::ports::{
     AttachOutcome, Consumer, Headers, Inbox as _, Record, TopicStore as _,
 };
@@ -90,7 +90,7 @@ fn produce(producer: &BaseProducer, app: &TestApp, key: &str, value: &str) {
 async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     let app = app(1).await;
     let billing = Billing::subscribe(&app, "").await;
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let producer: BaseProducer = client(&app)
         .set("transactional.id", &app.topic)
         .create()
@@ -147,7 +147,7 @@ async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
     let receiver = crate::receiver::Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "timeout = \"60s\"");
     receiver.stalled.send_replace(true);
-    let address = watch(&app);
+    let address = enable_metrics(&app);
     let producer: BaseProducer = client(&app).create().unwrap();
     produce(
         &producer,
@@ -302,7 +302,7 @@ async fn retries_and_skips_held_records_in_bulk() {
         ..grace.clone()
     };
     assert!(operators.bulks(&limited).await.unwrap().is_empty());
-    let deed = OperatorAction::Bulk {
+    let action = OperatorAction::Bulk {
         bulk: "s".parse().unwrap(),
         step: BulkStep::Approve,
     };
@@ -312,7 +312,7 @@ async fn retries_and_skips_held_records_in_bulk() {
             ActionRequest {
                 id: "approve".parse().unwrap(),
                 why,
-                deed,
+                deed: action,
             },
         )
         .await
@@ -360,9 +360,9 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         ..owner
     };
     let (record, id) = ("billing:t:1:0".parse().unwrap(), "key".parse().unwrap());
-    let read = async |who| {
+    let read = async |principal| {
         operators
-            .failed_attempts(who, &record, &id, why.clone())
+            .failed_attempts(principal, &record, &id, why.clone())
             .await
     };
     assert!(matches!(
@@ -374,7 +374,11 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         SubscriptionAction::Reset("billing".parse().unwrap()),
         SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
     ] {
-        let act = async |who| operators.administer(who, &id, why.clone(), &action).await;
+        let act = async |principal| {
+            operators
+                .administer(principal, &id, why.clone(), &action)
+                .await
+        };
         assert!(matches!(
             act(&reader).await,
             Err(Denial::Missing(Permission::Control))

@@ -16,7 +16,7 @@ use testkit::service::billing::{Billing, RELAY_ONLY, audited, listed, operate, r
 const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
 /// Appends events whose ids are `AGGREGATE-NAME`.
-async fn place(app: &TestApp, ids: &[&str]) {
+async fn append_orders(app: &TestApp, ids: &[&str]) {
     for id in ids {
         let aggregate = id.split_once('-').unwrap().0;
         append(app, "shop.order.placed", id, aggregate, ORDER).await;
@@ -37,10 +37,10 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     let mut terminal = Terminal::open(&app).await;
     let billing = Billing::subscribe(&app, "").await;
     let relay = app.serve_fast();
-    place(&app, &["a-evidence"]).await;
+    append_orders(&app, &["a-evidence"]).await;
     rows(&app, "inbox_consumption", 1).await;
     relay.stop().await;
-    place(&app, &["a-skipped", "a-pending", "gone-erased"]).await;
+    append_orders(&app, &["a-skipped", "a-pending", "gone-erased"]).await;
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
@@ -55,7 +55,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     operate(&app, "events erase --aggregate gone --key original");
     approve_erasure(&app, "original").await;
     operate(&app, "erasures apply original");
-    place(&app, &["b-lost"]).await;
+    append_orders(&app, &["b-lost"]).await;
     let relay = app.serve_fast();
     rows(&app, "inbox_consumption", 3).await;
     relay.stop().await;
@@ -70,7 +70,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
         if step.text.contains("Start `serve`") {
             let holds = texts(&app, "SELECT '' FROM countersign.outbox_legal_hold").await;
             relay = Some(app.serve_fast());
-            place(&app, &["a-later"]).await;
+            append_orders(&app, &["a-later"]).await;
             wait_until_delivered(&app).await;
             let sent = sent(&app).await;
             assert_eq!(sent, ["a-evidence", "a-later", "a-pending"]);
@@ -153,7 +153,7 @@ async fn restore_deleted_topic(is_old: bool) {
     let mut terminal = Terminal::open(&app).await;
     let billing = Billing::subscribe(&app, "").await;
     let _relay = app.serve_with(RELAY_ONLY, &[TestApp::SHORT_INTERVALS]);
-    place(&app, &["a-1", "a-2", "b-1"]).await;
+    append_orders(&app, &["a-1", "a-2", "b-1"]).await;
     wait_until_delivered(&app).await;
     app.await_topic_check("shop-events").await;
     if is_old {
@@ -167,7 +167,7 @@ async fn restore_deleted_topic(is_old: bool) {
 
     for step in steps("topics.md", "DESTINATION_MISSING") {
         if step.block.contains("outbox verify") {
-            place(&app, &["a-3", "b-2"]).await;
+            append_orders(&app, &["a-3", "b-2"]).await;
             let printed = terminal.expect(7, &step.block);
             terminal.set(
                 "REPORT",
@@ -217,7 +217,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let topic = |app: &TestApp| format!("\"{}\"", app.topic);
     production.edit(&topic(&production), &topic(&staging));
     let billing = Billing::subscribe(&production, "").await;
-    place(&production, &["a-1", "a-2"]).await;
+    append_orders(&production, &["a-1", "a-2"]).await;
     let _relay = production.serve_fast();
     finding(&production, "DATABASE_COPY").await;
 
@@ -225,7 +225,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let block = |cue| &steps.iter().find(|it| it.text.contains(cue)).unwrap().block;
     terminal.expect(0, block("only on production"));
     finding(&staging, "DATABASE_COPY").await;
-    place(&production, &["a-3"]).await;
+    append_orders(&production, &["a-3"]).await;
     billing.receives(3).await;
     billing.assert_order();
     assert!(audited(&production, "detach_outbox").await.is_empty());
@@ -234,7 +234,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     staging.edit(&topic(&staging), &topic(&production));
     staging_terminal.expect(0, block("To detach a staging"));
     let _staging_relay = staging.serve_fast();
-    place(&staging, &["a-test"]).await;
+    append_orders(&staging, &["a-test"]).await;
     eventually("staging gets its own event", async || {
         staged.ids().contains("a-test").then_some(())
     })

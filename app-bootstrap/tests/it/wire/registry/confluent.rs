@@ -64,8 +64,8 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
             ["orders"] => order(&body["references"][0]["version"]),
             ["ids", id] => order(&id.parse().ok()?),
             ["currency"] => {
-                let place = versions.iter().position(|text| body["schema"] == **text)?;
-                json!({"id": 9, "version": place + 1})
+                let index = versions.iter().position(|text| body["schema"] == **text)?;
+                json!({"id": 9, "version": index + 1})
             }
             ["currency", "versions", number] => {
                 json!({"schema": versions.get(number.parse::<usize>().ok()? - 1)?})

@@ -37,7 +37,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     );
     rows(app, "inbox_hold", 0).await;
 
-    registry.mend().await;
+    registry.restore().await;
     wait_for_offset(app, 5).await;
     rows(
         app,

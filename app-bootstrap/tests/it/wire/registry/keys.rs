@@ -8,14 +8,14 @@ use crate::inbox::topics::fixture::rows;
 use crate::wire::assert_fails;
 use crate::wire::consumers::{accept, wait_for_offset};
 use serde_json::{Value, json};
-use testkit::line::Line;
+use testkit::tcp_proxy::TcpProxy;
 
 const DECODING: &str = "id = 'offset'\nkey-format = 'registry'";
 /// `{"id": 1001}`.
 const ROW_KEY: &[u8] = b"\0\0\0\0\x01\xd2\x0f";
 
 /// The ids exist only in the context of the topic's key subject.
-async fn use_key_schemas(reader: &Reader) -> Line {
+async fn use_key_schemas(reader: &Reader) -> TcpProxy {
     let subject = format!("?subject={}-key", reader.app.topic);
     use_mock_with(&reader.app, move |target, _| {
         let row =

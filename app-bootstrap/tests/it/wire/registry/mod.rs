@@ -12,9 +12,9 @@ mod types;
 use crate::app::{LIMIT, TestApp, consumer};
 use rdkafka::Message as _;
 use serde_json::json;
-use testkit::line::Line;
 use testkit::service::mock_registry::{use_mock_with, use_registry};
 use testkit::service::registry::write_schema;
+use testkit::tcp_proxy::TcpProxy;
 
 const PUBLISH: [&str; 2] = ["contracts", "publish"];
 const REGISTER: [&str; 3] = ["contracts", "publish", "--register"];
@@ -70,7 +70,7 @@ fn values(app: &TestApp, topic: &str, count: usize) -> Vec<Vec<u8>> {
 }
 
 /// Configures a mock registry that requires a login, and has version 1 of the Avro schema as id 1 and a recursive one as id 2.
-async fn use_mock(app: &TestApp) -> Line {
+async fn use_mock(app: &TestApp) -> TcpProxy {
     let schema = std::fs::read_to_string(app.path().join(write_schema(app, "avro", 1))).unwrap();
     let recursive = r#"{"type": "record", "name": "Node", "fields": [{"name": "next", "type": ["null", "Node"]}]}"#;
     use_mock_with(app, move |target, _| match target.split('?').next()? {

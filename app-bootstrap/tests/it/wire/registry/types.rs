@@ -8,14 +8,14 @@ use crate::inbox::topics::fixture::{Billing, rows, texts};
 use crate::wire::consumers::{resolve, wait_for_offset};
 use crate::wire::{append, assert_fails};
 use serde_json::{Value, json};
-use testkit::line::Line;
 use testkit::service::mock_registry::{bank_union, bank_value};
+use testkit::tcp_proxy::TcpProxy;
 
 const AUDIT: &str = "syntax = 'proto3'; package bank; import 'google/protobuf/any.proto';
     message Audit { google.protobuf.Any detail = 1; }";
 
 /// The union refers to its records' own subjects, as Confluent advises.
-async fn use_bank_schemas(app: &TestApp) -> Line {
+async fn use_bank_schemas(app: &TestApp) -> TcpProxy {
     use_mock_with(app, |target, _| {
         let names = ["bank.Deposited", "bank.Withdrawn"];
         let record = |branch: usize| json!({"id": branch + 2, "version": 1, "schema": bank_union()[branch].to_string()});

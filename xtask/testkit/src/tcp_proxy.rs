@@ -1,4 +1,4 @@
-//! A line in front of a server that a test can cut or silence, and mend to the same one or another.
+//! A TCP proxy that a test can cut, silence, restore or redirect to another server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-pub struct Line {
+pub struct TcpProxy {
     pub address: SocketAddr,
     server: watch::Sender<SocketAddr>,
     task: JoinHandle<()>,
@@ -15,15 +15,15 @@ pub struct Line {
     accepted: Arc<AtomicUsize>,
 }
 
-impl Line {
+impl TcpProxy {
     pub async fn to(server: SocketAddr) -> Self {
-        // An ephemeral port could be taken by a client while the line is cut.
+        // An ephemeral port could be taken by a client while the proxy is cut.
         let [port] = crate::ports::reserve();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let listener = TcpListener::bind(address).await.unwrap();
         let (server, silent) = (watch::Sender::new(server), watch::Sender::new(false));
         let accepted = Arc::default();
-        let carry = carry(
+        let forward = forward(
             listener,
             server.subscribe(),
             silent.subscribe(),
@@ -31,7 +31,7 @@ impl Line {
         );
         Self {
             address,
-            task: tokio::spawn(carry),
+            task: tokio::spawn(forward),
             server,
             silent,
             accepted,
@@ -43,21 +43,21 @@ impl Line {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// Nothing passes any more and nobody is told, as behind a firewall that forgot. Connections that are there stay
-    /// silent for good.
+    /// Drops all traffic without closing connections, like a firewall that lost its state. A silenced connection never
+    /// recovers.
     pub fn silence(&self, silent: bool) {
         self.silent.send_replace(silent);
     }
 
-    /// Nobody listens any more, and every connection ends.
+    /// Stops listening and closes every connection.
     pub async fn cut(&mut self) {
         self.task.abort();
         let _ = (&mut self.task).await;
     }
 
-    pub async fn mend(&mut self) {
+    pub async fn restore(&mut self) {
         let server = *self.server.borrow();
-        self.lead_to(server).await;
+        self.restore_to(server).await;
     }
 
     /// Sends new connections to another server. Open ones stay with theirs.
@@ -65,11 +65,11 @@ impl Line {
         self.server.send_replace(server);
     }
 
-    /// Mends it so that it ends at another server.
-    pub async fn lead_to(&mut self, server: SocketAddr) {
+    /// Listens again after a cut, and forwards to `server`.
+    pub async fn restore_to(&mut self, server: SocketAddr) {
         let listener = TcpListener::bind(self.address).await.unwrap();
         self.redirect(server);
-        self.task = tokio::spawn(carry(
+        self.task = tokio::spawn(forward(
             listener,
             self.server.subscribe(),
             self.silent.subscribe(),
@@ -78,7 +78,7 @@ impl Line {
     }
 }
 
-async fn carry(
+async fn forward(
     listener: TcpListener,
     server: watch::Receiver<SocketAddr>,
     silent: watch::Receiver<bool>,
@@ -91,7 +91,7 @@ async fn carry(
         accepted.fetch_add(1, Ordering::Relaxed);
         let (server, mut silent) = (*server.borrow(), silent.clone());
         connections.spawn(async move {
-            // A server that is away ends the connection.
+            // If the server is unreachable, the client's connection is closed.
             if let Ok(mut server) = TcpStream::connect(server).await {
                 tokio::select! {
                     biased;

@@ -1,22 +1,22 @@
-//! A broker that has no room for more.
+//! A broker with a full disk.
 
 use crate::account::account;
 use crate::app::{TestApp, eventually};
-use crate::chaos::{TROUBLE, UNSENT};
+use crate::chaos::{FAILED_EVENTS, UNSENT};
 use crate::evidence::{committed, number, topic};
 use crate::server::Server;
 use crate::writers::{prepare, write};
 
-/// The kernel refuses its write in the middle of a batch, as on a full disk; a broker with one disk ends then.
+/// A file size limit fails the broker's write in mid-batch, like a full disk. A broker with one log directory then exits.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_broker_is_said_and_costs_nothing() {
+async fn reports_full_broker_and_recovers() {
     let mut broker = Server::start("kafka", &[]);
     let app = TestApp::at(broker.url().await).await;
     app.prepare();
     prepare(&app).await;
     let relay = app.serve_fast();
     let ready = async |ready: bool| {
-        eventually("readiness tells the truth", async || {
+        eventually("readiness has the expected value", async || {
             (app.described().first()?["ready"] == ready).then_some(())
         })
         .await;
@@ -36,7 +36,7 @@ async fn a_full_broker_is_said_and_costs_nothing() {
     assert!(number(&app, UNSENT).await > 0);
 
     broker.start_again().await;
-    eventually("nothing waits any more", async || {
+    eventually("the outbox is drained", async || {
         (number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
@@ -44,5 +44,5 @@ async fn a_full_broker_is_said_and_costs_nothing() {
     let events = committed(&app).await;
     assert_eq!(events.len(), 6_000);
     assert_eq!(account(&events, &topic(&app).await), [""; 0]);
-    assert_eq!(number(&app, TROUBLE).await, 0);
+    assert_eq!(number(&app, FAILED_EVENTS).await, 0);
 }

@@ -1,4 +1,4 @@
-//! An operator's act in the middle of a service's work.
+//! An operator pauses and resumes an aggregate while its events keep arriving.
 
 use crate::account::account;
 use crate::app::{TestApp, eventually};
@@ -9,7 +9,7 @@ use crate::writers::{prepare, write};
 const PARKED: &str = "SELECT count(*) FROM countersign.outbox_parked";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_aggregate_that_is_released_while_events_arrive_keeps_its_order() {
+async fn resuming_an_aggregate_under_load_keeps_its_order() {
     let app = TestApp::ready().await;
     prepare(&app).await;
     let _relays = [app.serve(), app.serve()];
@@ -30,12 +30,20 @@ async fn an_aggregate_that_is_released_while_events_arrive_keeps_its_order() {
         })
         .await;
     };
-    let act = |act| app.run(&["scopes", act, &key, "--reference=INC-1", "--reason=a test"]);
+    let operate = |action| {
+        app.run(&[
+            "scopes",
+            action,
+            &key,
+            "--reference=INC-1",
+            "--reason=a test",
+        ])
+    };
     for _ in 0..2 {
-        act("hold");
-        // More than is let go at once.
+        operate("hold");
+        // More parked events than one release batch.
         until(PARKED, |parked| parked > 300).await;
-        act("release");
+        operate("release");
         until(PARKED, |parked| parked == 0).await;
     }
     stop.send(()).unwrap();

@@ -1,4 +1,4 @@
-//! Lines of the input, and what is said of those that are refused.
+//! Parsing input lines, and the error messages for invalid ones.
 
 use domain_core::identity::TenantMode;
 use outbound_persistence_sqlite::SqliteStore;
@@ -61,12 +61,10 @@ async fn every_line_becomes_an_event_or_a_refusal() {
     assert_eq!(lines.len(), expected.len());
     for (line, expected) in lines.iter().zip(expected) {
         let refusal = execute(&business, line).await.err();
-        let fits = refusal
-            .as_deref()
-            .zip(expected)
-            .map_or(refusal.is_none() && expected.is_none(), |(said, part)| {
-                said.contains(part)
-            });
+        let fits = refusal.as_deref().zip(expected).map_or(
+            refusal.is_none() && expected.is_none(),
+            |(message, part)| message.contains(part),
+        );
         assert!(fits, "{line}\n{refusal:?}\n{expected:?}");
     }
     assert_eq!(business.committed().await.unwrap().len(), 15);

@@ -5,18 +5,15 @@ use inbound_operator_http::Caller;
 use outbound_persistence_postgres::PostgresStore;
 use serde_json::{Value, json};
 use sqlx::postgres::PgConnectOptions;
-use sqlx::{AssertSqlSafe, Executor as _, PgPool};
+use sqlx::{Executor as _, PgPool};
 use std::time::Duration;
 use tokio::time::{interval, timeout};
 
 #[tokio::test]
 async fn prints_a_retried_command_once() -> Result<(), Error> {
     let options: PgConnectOptions = testkit::postgres::server().parse()?;
-    let admin = PgPool::connect_with(options.clone()).await?;
-    let database = format!("printing_{}", std::process::id());
-    admin
-        .execute(AssertSqlSafe(format!("CREATE DATABASE {database}")))
-        .await?;
+    let database = testkit::unique_name("printing");
+    testkit::postgres::create_empty(&database).await;
     let options = options.database(&database);
     PostgresStore::new(options.clone(), 1).migrate().await?;
     let pool = PgPool::connect_with(options).await?;
@@ -34,7 +31,7 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
         server: format!("http://{}", server.address()),
         token: "token".into(),
     };
-    let ask = async |kind: &str, mut data: Value| {
+    let call = async |kind: &str, mut data: Value| {
         data["session_id"] = json!("job-1");
         let message = json!({
             "specversion": "1.0", "id": "1", "source": "urn:test", "type": format!("dasp.v1.{kind}"),
@@ -44,7 +41,7 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     };
 
     let profile = json!({ "id": "https://example.org/printing", "version": "1" });
-    ask(
+    call(
         "session.open",
         json!({ "actor_id": "printer", "profile": profile }),
     )
@@ -55,21 +52,21 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     ] {
         for disposition in ["accepted", "duplicate"] {
             assert_eq!(
-                ask("command", command.clone()).await["disposition"],
+                call("command", command.clone()).await["disposition"],
                 disposition
             );
         }
     }
     let printed = async {
         let mut poll = interval(Duration::from_millis(100));
-        while ask("outcome.read", json!({ "command_id": "c2" })).await["state"] != "settled" {
+        while call("outcome.read", json!({ "command_id": "c2" })).await["state"] != "settled" {
             poll.tick().await;
         }
     };
     timeout(Duration::from_secs(60), service.run(printed)).await?;
 
     assert_eq!(
-        ask("view.read", json!({})).await["state"],
+        call("view.read", json!({})).await["state"],
         json!({ "pages": 1, "copies": 1 })
     );
     assert_eq!(
@@ -77,10 +74,6 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
         "Hello"
     );
     assert_eq!(std::fs::read_dir(tray.path())?.count(), 1);
-    admin
-        .execute(AssertSqlSafe(format!(
-            "DROP DATABASE {database} WITH (FORCE)"
-        )))
-        .await?;
+    testkit::postgres::drop_database(&database).await;
     Ok(())
 }

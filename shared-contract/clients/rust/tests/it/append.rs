@@ -21,7 +21,7 @@ const GOOD: OrderPlaced = OrderPlaced {
     customer: None,
     total: 42.5,
 };
-/// Written as null, which the schema has no room for.
+/// Serializes to null, which the schema rejects.
 const BAD: OrderPlaced = OrderPlaced {
     customer: None,
     total: f64::NAN,
@@ -32,8 +32,8 @@ async fn insert_order(connection: &mut PgConnection, id: &str) {
     query.execute(connection).await.expect("inserted");
 }
 
-/// Orders and events, by id.
-async fn left(pool: &PgPool) -> (Vec<String>, i64) {
+/// The ids of the committed orders, and the number of committed events.
+async fn orders_and_events(pool: &PgPool) -> (Vec<String>, i64) {
     let orders = sqlx::query_scalar("SELECT id FROM orders ORDER BY id").fetch_all(pool);
     let events =
         sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_event").fetch_one(pool);
@@ -86,7 +86,7 @@ fn a_rejected_batch_names_the_event_and_commits_nothing() {
             assert_eq!(findings.0[0], "the event at index 1 was rejected");
             assert!(findings.0[1].contains(field), "{findings}");
             tx.commit().await.expect("answered with a rollback");
-            assert_eq!(left(&pool).await, (vec![], 0));
+            assert_eq!(orders_and_events(&pool).await, (vec![], 0));
         }
     });
 }
@@ -102,10 +102,10 @@ fn a_row_and_its_event_commit_together() {
             .await
             .expect("appended");
         tx.rollback().await.expect("rolled back");
-        assert_eq!(left(&pool).await, (vec![], 0));
+        assert_eq!(orders_and_events(&pool).await, (vec![], 0));
 
         let mut tx = pool.begin().await.expect("begun");
-        // A service needs no right but to call the function.
+        // A service needs only the privilege to call the function.
         let role = sqlx::query("SET LOCAL ROLE countersign_business").execute(&mut *tx);
         role.await.expect("a role");
         insert_order(&mut tx, "a").await;
@@ -119,9 +119,9 @@ fn a_row_and_its_event_commit_together() {
             .append(&mut tx, "a", 1_u64, &GOOD)
             .await
             .expect("appended");
-        assert_eq!(left(&pool).await, (vec![], 0));
+        assert_eq!(orders_and_events(&pool).await, (vec![], 0));
         tx.commit().await.expect("committed");
-        assert_eq!(left(&pool).await, (vec!["a".to_owned()], 2));
+        assert_eq!(orders_and_events(&pool).await, (vec!["a".to_owned()], 2));
         assert_eq!(
             uuid::Uuid::parse_str(&id)
                 .expect("a UUID")
@@ -129,7 +129,7 @@ fn a_row_and_its_event_commit_together() {
             7
         );
 
-        // Connections of the pool and of one's own take events too.
+        // Pooled and standalone connections can append too.
         let mut pooled = pool.acquire().await.expect("a connection");
         outbox
             .append(&mut pooled, "b", None, &GOOD)
@@ -143,15 +143,15 @@ fn a_row_and_its_event_commit_together() {
             .await
             .expect("appended");
         own.close().await.expect("closed");
-        assert_eq!(left(&pool).await.1, 4);
+        assert_eq!(orders_and_events(&pool).await.1, 4);
     });
 }
 
 #[test]
-fn who_ignores_a_refusal_commits_nothing() {
+fn ignoring_a_rejected_append_commits_nothing() {
     with_outbox("ignored", |pool| async move {
         let outbox = Outbox::new();
-        // Refused by the client, which has not asked the database yet.
+        // The client rejects this one before it reaches the database.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
         let refused = outbox
@@ -163,9 +163,9 @@ fn who_ignores_a_refusal_commits_nothing() {
             "the event is refused: /total: value is not of type \"number\""
         );
         let _ignored = tx.commit().await;
-        assert_eq!(left(&pool).await, (vec![], 0));
+        assert_eq!(orders_and_events(&pool).await, (vec![], 0));
 
-        // Refused by the database, with everything at once.
+        // The database rejects this one, and lists every invalid field.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
         let refused = outbox
@@ -178,12 +178,12 @@ fn who_ignores_a_refusal_commits_nothing() {
         assert_eq!(findings.0.len(), 3, "{findings:?}");
         assert!(!findings.to_string().contains("hunter2"));
         let _ignored = tx.commit().await;
-        assert_eq!(left(&pool).await, (vec![], 0));
+        assert_eq!(orders_and_events(&pool).await, (vec![], 0));
     });
 }
 
 #[test]
-fn a_savepoint_takes_the_row_with_the_refused_event() {
+fn a_rejected_append_rolls_back_its_savepoint() {
     with_outbox("savepoints", |pool| async move {
         let outbox = Outbox::new();
         let mut tx = pool.begin().await.expect("begun");
@@ -206,24 +206,24 @@ fn a_savepoint_takes_the_row_with_the_refused_event() {
             .expect("appended");
         tx.commit().await.expect("committed");
         assert_eq!(
-            left(&pool).await,
+            orders_and_events(&pool).await,
             (vec!["after".to_owned(), "before".to_owned()], 2)
         );
 
-        // A released savepoint does not save what is refused after it.
+        // An earlier, released savepoint does not protect the transaction from a later rejection.
         let mut tx = pool.begin().await.expect("begun");
         let mut inner = tx.begin().await.expect("a savepoint");
         insert_order(&mut inner, "released").await;
         inner.commit().await.expect("released");
         assert!(outbox.append(&mut tx, "released", 1, &BAD).await.is_err());
         let _ignored = tx.commit().await;
-        assert_eq!(left(&pool).await.0.len(), 2);
+        assert_eq!(orders_and_events(&pool).await.0.len(), 2);
     });
 }
 
 #[test]
-fn a_freeze_and_a_repetition_are_told_apart() {
-    with_outbox("told", |pool| async move {
+fn a_freeze_and_a_duplicate_have_different_errors() {
+    with_outbox("errors", |pool| async move {
         let outbox = Outbox::new();
         let mut connection = pool.acquire().await.expect("a connection");
         let id = outbox

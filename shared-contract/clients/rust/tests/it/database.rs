@@ -24,9 +24,9 @@ pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(P
     let url = testkit::postgres::server();
     let server: PgConnectOptions = url.parse().expect("a URL");
     // Two clones of the repository may share a server.
-    let mut place = DefaultHasher::new();
-    env!("CARGO_MANIFEST_DIR").hash(&mut place);
-    let name = format!("client_{test}_{:x}", place.finish());
+    let mut checkout = DefaultHasher::new();
+    env!("CARGO_MANIFEST_DIR").hash(&mut checkout);
+    let name = format!("client_{test}_{:x}", checkout.finish());
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();

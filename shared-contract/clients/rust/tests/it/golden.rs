@@ -1,4 +1,4 @@
-//! The golden vectors, through the client's own way to the database.
+//! The golden vectors, appended through the Rust client.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Append, Contract, Error, Event, Outbox, Writer};
@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// Appends what a vector says and hands over what stood in the outbox then; nothing is kept.
+/// Appends a vector, returns the stored event and rolls back.
 async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String, i32), Error> {
     let text = |name: &str| given[name].as_str();
     let number = |name: &str| {
@@ -51,7 +51,7 @@ async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String,
 }
 
 #[test]
-fn every_valid_append_makes_its_bytes() {
+fn valid_appends_store_the_golden_bytes() {
     with_outbox("valid", |pool| async move {
         let golden = golden("valid.json");
         let vectors = golden["vectors"].as_array().expect("vectors");
@@ -133,7 +133,7 @@ struct Order(Value);
 struct Tagged(Value);
 
 #[test]
-fn what_breaks_its_schema_is_refused_before_it_is_sent() {
+fn rejects_a_schema_violation_on_the_client() {
     with_outbox("schema", |pool| async move {
         let golden = golden("invalid.json");
         let cases = golden["refused_by_schema"].as_array().expect("cases");

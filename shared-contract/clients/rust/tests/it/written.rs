@@ -1,4 +1,4 @@
-//! What `countersign contracts add` writes for a type is what `serde_json` makes of its values.
+//! The schema that `countersign contracts add` generates for a type accepts the type's `serde_json` output.
 
 use crate::everything::{Everything, samples};
 use contracts::command::add_type;
@@ -11,13 +11,13 @@ use std::path::Path;
 fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let said = add_type(
+    let output = add_type(
         folder.path(),
         &here.join("tests/it/everything.rs"),
         "Everything",
     )
     .expect("drafted");
-    assert!(!said.contains("Review"), "{said}");
+    assert!(!output.contains("Review"), "{output}");
     let name = "test.everything.written.v1.schema.json";
     let drafted = fs::read_to_string(folder.path().join(name)).expect("read");
     let committed = fs::read_to_string(here.join("messaging/contracts").join(name)).expect("read");

@@ -126,7 +126,7 @@ async fn relay() -> f64 {
     serving.peak_memory()
 }
 
-/// Starts on a backlog of so many records in each of 12 partitions. Returns the healthy receiver's rate.
+/// Starts on a backlog of this many records in each of 12 partitions. Returns the healthy receiver's rate.
 async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> f64 {
     let (receiver, mut addresses) = (Receiver::start(Duration::ZERO), dead_receivers(dead));
     addresses.push(receiver.address);

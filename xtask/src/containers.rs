@@ -1,6 +1,6 @@
 //! PostgreSQL and Kafka from a Docker engine of this machine, through testcontainers.
 //!
-//! Invariant: their ports are published on 127.0.0.1 only, and a container ends with its value.
+//! Invariant: ports are published on 127.0.0.1 only, and a container is removed on drop.
 
 use anyhow::{Context, Result};
 use testcontainers::core::{CmdWaitFor, ExecCommand, IntoContainerPort as _};
@@ -17,7 +17,7 @@ const START_SECONDS: &str = "180";
 
 type Running = Container<GenericImage>;
 
-/// Starts PostgreSQL; tells its URL too.
+/// Starts PostgreSQL, and returns the container and its URL.
 pub(crate) fn postgres(port: u16) -> Result<(Running, String)> {
     let image = GenericImage::new("postgres", "16")
         .with_env_var("POSTGRES_PASSWORD", "postgres")
@@ -29,11 +29,11 @@ pub(crate) fn postgres(port: u16) -> Result<(Running, String)> {
     Ok((container, url))
 }
 
-/// Starts Kafka with the topic of the local profile; tells `host:port` too.
+/// Starts Kafka with the local profile's topic, and returns the container and its `host:port`.
 pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     let bootstrap = format!("127.0.0.1:{port}");
     let mut image = GenericImage::new("apache/kafka", "4.3.1")
-        // The broker talks to itself too, and the published port is not to be reached from inside.
+        // The broker also connects to itself, and cannot reach the published port from inside the container.
         .with_env_var(
             "KAFKA_ADVERTISED_LISTENERS",
             format!("PLAINTEXT://{bootstrap},INTERNAL://127.0.0.1:9094"),

@@ -12,7 +12,7 @@ pub(crate) struct Count {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
     pub(crate) ignored: u64,
-    /// The names of those that passed, as far as a harness tells them.
+    /// The names of the passed tests, if the harness prints them.
     pub(crate) successes: Vec<String>,
     pub(crate) failures: Vec<String>,
     pub(crate) skipped: Vec<String>,

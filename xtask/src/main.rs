@@ -1,7 +1,6 @@
 //! Services, tests and checks: `cargo xtask …`.
 //!
-//! Invariant: every command either does what it says and exits with 0, or says what is wrong and
-//! exits with another code.
+//! Invariant: every command exits with 0 on success, and otherwise prints the error and exits with another code.
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -107,7 +106,7 @@ enum Task {
         /// Measure others beside ours: Debezium for live and outbox, Watermill for the inbox.
         #[arg(long)]
         peers: bool,
-        /// What the benchmark itself takes, such as --quick.
+        /// Arguments for the benchmark, such as --quick.
         #[arg(last = true)]
         arguments: Vec<String>,
     },
@@ -128,12 +127,12 @@ enum Task {
         /// The result of the test run, if it is not target/evidence/result.json.
         result: Option<PathBuf>,
     },
-    /// Kill and stop processes and take the broker away, and account for every event.
+    /// Kill and suspend processes and servers, and check that every event is delivered.
     Faults {
-        /// For how long; starting, draining and checking come on top.
+        /// The duration of the faults, excluding startup, draining and checking.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=120))]
         minutes: u64,
-        /// Decides which fault happens when.
+        /// The random seed of the fault schedule.
         #[arg(long, default_value_t = 1)]
         seed: u64,
         /// Run the administration test instead: restores, clones, topic changes and operator actions.
@@ -150,11 +149,11 @@ enum Action {
     Up,
     /// Stop them and remove their data.
     Down,
-    /// Say whether they run, by the exit code too.
+    /// Print whether the servers are running, and exit with an error if not.
     Status,
     /// Print the shell command that sets the variables for the other languages' tests: eval "$(cargo xtask services env)".
     Env,
-    /// What `up` leaves in the background.
+    /// The background process that `up` starts.
     #[command(hide = true)]
     Hold,
 }
@@ -270,7 +269,7 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
         .args(["--bench", target, "--"])
         .args(mode)
         .args(arguments);
-    // Ends with this value.
+    // The server stops when this is dropped.
     let mut peer = None;
     if peers && target != "outbox" {
         command.arg("--peers");

@@ -19,7 +19,7 @@ const LOCAL_POSTGRES: [&str; 2] = ["19", "citus"];
 /// The store, the inbox, a relay's crash, restores, standbys and logical replication.
 const STORE_TESTS: &str = "(package(=outbound-persistence-postgres) or package(=countersign)) and kind(test) \
     or package(=countersign-consumer) and test(/^applying::/) \
-    or package(=app-bootstrap) and test(/^(postgres::(replication|migrate)::|relay::serve::a_relay_killed|adopt_source::)/)";
+    or package(=app-bootstrap) and test(/^(postgres::(replication|migrate)::|relay::serve::a_killed_relay|adopt_source::)/)";
 const BROKER_TESTS: &str =
     "(package(=outbound-messaging-kafka) or package(=countersign-consumer)) and kind(test)";
 

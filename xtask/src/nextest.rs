@@ -138,7 +138,7 @@ pub(crate) fn run_only(filterset: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// The same for tests whose length the caller chooses. Each is stopped after `limit`.
+/// Like [`run_only`], for tests whose length the caller chooses. Each is stopped after `limit`.
 pub(crate) fn run_within(limit: Duration, filterset: &str) -> Result<Command> {
     // nextest has no flag for a timeout.
     let seconds = limit.as_secs();

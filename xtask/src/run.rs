@@ -111,7 +111,7 @@ pub(crate) fn steps(steps: Vec<Step>, services: &Services) -> Result<bool> {
     Ok(report.finish())
 }
 
-/// The same for steps that are independent, several at a time.
+/// Like [`steps`], for independent steps, which run several at a time.
 pub(crate) fn independent_steps(steps: Vec<Step>, services: &Services) -> bool {
     let mut report = Report::default();
     report.run_each(steps, services);

@@ -1,7 +1,7 @@
 //! Servers of this machine, run by the programs in `xtask/services`.
 //!
-//! Invariant: a server ends with the process that started it, however that ends, because its program
-//! watches its standard input; nothing is ever looked for by name or stopped by a stored process id.
+//! Invariant: a server exits with the process that started it, even after a kill, because its script watches its standard
+//! input. No process is found by name or stopped by a stored id.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::{root, state};
 
-/// Open to every user, as PostgreSQL's needs it, and on a disk, as measuring needs it.
-const PLACE: &str = "/var/tmp";
+/// Accessible to every user, for PostgreSQL, and on a real disk, for benchmarks.
+const DATA_ROOT: &str = "/var/tmp";
 const PREFIX: &str = "countersign-";
 
 /// A running server.
@@ -32,9 +32,9 @@ impl Server {
         arguments: &[&str],
         variables: &[(&str, &str)],
     ) -> Result<Self> {
-        let folder = Path::new(PLACE).join(format!("{PREFIX}{}-{name}", std::process::id()));
-        remove_left_overs();
-        let _ = std::fs::remove_dir_all(&folder); // of an earlier process with this number
+        let folder = Path::new(DATA_ROOT).join(format!("{PREFIX}{}-{name}", std::process::id()));
+        remove_stale_folders();
+        let _ = std::fs::remove_dir_all(&folder); // left by an earlier process with this id
         std::fs::create_dir(&folder).with_context(|| format!("create {}", folder.display()))?;
         std::fs::create_dir_all(state("")).context("create target/services")?;
         let log = File::create(state(&format!("{name}.log"))).context("create a log")?;
@@ -59,20 +59,20 @@ impl Server {
     /// Waits until it answers. The first start downloads it.
     pub(crate) fn wait(&mut self) -> Result<()> {
         let file = self.folder.join("url");
-        let until = Instant::now() + Duration::from_secs(600);
+        let deadline = Instant::now() + Duration::from_secs(600);
         while !file.exists() {
-            if !self.runs() || Instant::now() > until {
+            if !self.runs() || Instant::now() > deadline {
                 let log = state(&format!("{}.log", self.name));
                 bail!("{} does not answer; see {}", self.name, log.display());
             }
             pause();
         }
-        let url = std::fs::read_to_string(&file).context("read where a server is")?;
+        let url = std::fs::read_to_string(&file).context("read the server's address")?;
         self.url = url.trim().to_owned();
         Ok(())
     }
 
-    /// Where it answers.
+    /// The server's address.
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
@@ -98,7 +98,7 @@ impl Drop for Server {
     }
 }
 
-/// The pause between two looks at a condition.
+/// The pause between two polls.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that waits for processes"
@@ -107,9 +107,9 @@ pub(crate) fn pause() {
     std::thread::sleep(Duration::from_millis(100));
 }
 
-/// Removes the data of runs that were killed. What cannot be removed is another user's.
-fn remove_left_overs() {
-    for entry in std::fs::read_dir(PLACE).into_iter().flatten().flatten() {
+/// Removes the data of killed runs. Errors are ignored, because a folder may belong to another user.
+fn remove_stale_folders() {
+    for entry in std::fs::read_dir(DATA_ROOT).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let owner = name
@@ -126,20 +126,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_of_ended_processes_are_left_over() {
-        let folder = |pid: u32| Path::new(PLACE).join(format!("{PREFIX}{pid}-test"));
+    fn removes_only_the_folders_of_exited_processes() {
+        let folder = |pid: u32| Path::new(DATA_ROOT).join(format!("{PREFIX}{pid}-test"));
         let ended = {
             let mut child = Command::new("true").spawn().unwrap();
             child.wait().unwrap();
             folder(child.id())
         };
         let own = folder(std::process::id());
-        let somebody_elses = Path::new(PLACE).join(format!("{PREFIX}of-{}", std::process::id()));
-        let others = [own, somebody_elses];
+        let unrelated = Path::new(DATA_ROOT).join(format!("{PREFIX}of-{}", std::process::id()));
+        let others = [own, unrelated];
         for folder in [&ended, &others[0], &others[1]] {
             std::fs::create_dir(folder).unwrap();
         }
-        remove_left_overs();
+        remove_stale_folders();
         assert!(!ended.exists());
         for folder in others {
             std::fs::remove_dir(folder).unwrap();

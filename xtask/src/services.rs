@@ -1,11 +1,10 @@
 //! The PostgreSQL and the Kafka that tests run on, and `cargo xtask services`.
 //!
-//! They are, in this order, those that the environment names, those that are up, or new ones: processes of this
-//! machine, or containers if `COUNTERSIGN_TEST_SERVICES` asks for them.
-//! Services that are up belong to a process in the background, which
-//! holds a lock as long as it lives and ends when the file `env` is gone.
+//! A run uses the servers named in the environment, or else those of `services up`, or else starts its own: local
+//! processes, or containers if `COUNTERSIGN_TEST_SERVICES` selects them. The servers of `services up` belong to a
+//! background process, which holds a lock while it lives and exits when the file `env` is deleted.
 //!
-//! Invariant: what a run started for itself ends with it, and what was up before stays up.
+//! Invariant: a run stops the servers that it started, and no others.
 
 use std::any::Any;
 use std::fs::File;
@@ -38,7 +37,7 @@ pub(crate) const TOPIC: &str = "shop.events";
 pub(crate) struct Services {
     variables: Vec<(String, String)>,
     servers: Vec<Server>,
-    /// Containers end with their value.
+    /// Dropping a container removes it.
     _containers: Option<Box<dyn Any + Sync>>,
 }
 
@@ -119,7 +118,7 @@ impl Services {
 
     fn processes(versions: &[(&str, &str)]) -> Result<Self> {
         println!("services: processes of this machine");
-        // Kafka takes two.
+        // Kafka needs two ports.
         let [postgres_port, kafka_port, _] = ports::reserve();
         // Autovacuum visits every database once per nap, and a run creates hundreds of them.
         let settings: &[&str] = match versions.contains(&BENCHMARK) {
@@ -142,7 +141,7 @@ impl Services {
         }
     }
 
-    /// What tests find them by.
+    /// The environment variables that give tests the servers' addresses.
     pub(crate) fn variables(&self) -> &[(String, String)] {
         &self.variables
     }
@@ -254,14 +253,14 @@ pub(crate) fn up() -> Result<bool> {
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share a log")?)
             .stderr(log)
-            // Out of reach of what the terminal sends to this command.
+            // A separate process group does not get the terminal's signals.
             .process_group(0)
             .spawn()
             .context("start the services")?;
         while !is_up() {
             if holder.try_wait().context("look at the services")?.is_some() {
-                let said = std::fs::read_to_string(state("services.log")).unwrap_or_default();
-                bail!("the services did not start: {}", said.trim());
+                let output = std::fs::read_to_string(state("services.log")).unwrap_or_default();
+                bail!("the services did not start: {}", output.trim());
             }
             pause();
         }
@@ -269,7 +268,7 @@ pub(crate) fn up() -> Result<bool> {
     status()
 }
 
-/// Starts services, says where they are, and keeps them until that is taken back.
+/// Starts the services, writes their addresses to `env`, and runs until that file is deleted.
 pub(crate) fn hold() -> Result<bool> {
     let lock = lock()?;
     lock.try_lock().context("other services are up")?;
@@ -301,7 +300,7 @@ pub(crate) fn hold() -> Result<bool> {
     Ok(true)
 }
 
-/// Takes the word back that keeps the services, and waits for their end.
+/// Deletes `env`, and waits for the services to stop.
 pub(crate) fn down() -> Result<bool> {
     let _ = std::fs::remove_file(state("env"));
     lock()?.lock().context("wait for the services' end")?;
@@ -309,7 +308,7 @@ pub(crate) fn down() -> Result<bool> {
     Ok(true)
 }
 
-/// Says whether services are up.
+/// Prints whether the services are up.
 pub(crate) fn status() -> Result<bool> {
     let up = is_up();
     match up {
@@ -319,7 +318,7 @@ pub(crate) fn status() -> Result<bool> {
     Ok(up)
 }
 
-/// Prints how a shell gets the variables. The password in them stays in its file.
+/// Prints a shell command that loads the variables, without printing the password.
 pub(crate) fn environment() -> Result<bool> {
     match is_up() {
         true => println!(". '{}'", state("env").display()),
@@ -328,7 +327,7 @@ pub(crate) fn environment() -> Result<bool> {
     Ok(true)
 }
 
-/// Writes a file that appears whole and that only its owner reads.
+/// Atomically writes a file that only its owner can read.
 fn write_secret(name: &str, text: &str) -> Result<()> {
     let partial = state("partial");
     let _ = std::fs::remove_file(&partial);

@@ -1,6 +1,6 @@
 //! The suites of `cargo xtask test`, their tiers and their commands.
 //!
-//! Invariant: a crate, a client, a golden vector or a page that is added is found, not listed here.
+//! Invariant: new crates, clients, golden vectors and pages are discovered automatically.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,7 +17,7 @@ use crate::{admin, cargo, root};
 /// Steps that are run together.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Suite {
-    /// The layout of the sources.
+    /// Source formatting.
     Format,
     /// Lints, on everything and with every feature.
     Clippy,
@@ -25,7 +25,7 @@ pub(crate) enum Suite {
     Rustdoc,
     /// Lints for shell scripts, Python and the console's JavaScript.
     Lint,
-    /// Licences, bans and sources of dependencies; advisories where their database can be had.
+    /// Licences, bans and sources of dependencies, and advisories if their database is reachable.
     Deny,
     /// The tests of every crate but this one, with every feature.
     Rust,
@@ -33,7 +33,7 @@ pub(crate) enum Suite {
     Doctests,
     /// This program, and the architecture.
     Xtask,
-    /// The journal under tried interleavings.
+    /// The journal under systematically explored thread interleavings.
     Interleavings,
     /// Golden vectors, by the independent programs beside them.
     Golden,
@@ -41,15 +41,15 @@ pub(crate) enum Suite {
     Clients,
     /// The operators' console in a real browser.
     Console,
-    /// A little of every benchmark, to see that it works.
+    /// A smoke run of every benchmark.
     Benches,
     /// The README's demos.
     Demo,
-    /// The pages that a reader types along with.
+    /// The shell commands in the documentation.
     Docs,
-    /// Files for deployment and alerts, by the tools of their users.
+    /// Deployment and alert files, checked with their own tools.
     Deployment,
-    /// What operators are answered over HTTP, by requests that follow from its description.
+    /// The operator API, with requests generated from its OpenAPI description.
     Api,
     /// The tests that are too slow for CI, the cards' required scenarios, and the stored data of every release.
     Extended,
@@ -284,7 +284,7 @@ fn extended_scripts() -> Result<Vec<Step>> {
     Ok(steps.collect())
 }
 
-/// Fault injection for so many minutes, then the NATS fault tests on three-node clusters.
+/// Fault injection for this many minutes, then the NATS fault tests on three-node clusters.
 pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
     // Starting, draining and checking come on top of the faults.
     let limit = Duration::from_mins(minutes + minutes / 2 + 10);
@@ -345,7 +345,7 @@ fn tracked(pathspec: &str) -> Result<Vec<String>> {
     Ok(listed.lines().map(str::to_owned).collect())
 }
 
-/// The Python programs in `golden` folders: each computes golden vectors anew and compares.
+/// The Python programs in `golden` folders, which recompute and compare the golden vectors.
 fn golden() -> Result<Vec<Step>> {
     let programs = tracked("*/golden/*.py")?;
     let steps = programs.iter().map(|program| {
@@ -409,7 +409,7 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
-/// What stands between "```sh" and "```".
+/// The contents of a page's `sh` code blocks.
 fn blocks(page: &str, tier: Tier) -> String {
     let (mut inside, mut skip_next) = (false, false);
     let mut script = String::new();

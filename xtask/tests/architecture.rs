@@ -1,7 +1,7 @@
-//! The workspace, as cargo knows it, against `config/architecture/modules.json` and `deny.toml`.
+//! Checks the workspace's dependencies against `config/architecture/modules.json` and `deny.toml`.
 //!
-//! Invariant: the rule is decided by where a crate lies; the file lists exactly the edges that are there and
-//! cannot allow what the rule forbids.
+//! Invariant: a crate's folder determines its layer. `modules.json` lists exactly the existing dependencies, and cannot
+//! allow one that the layers forbid.
 #![forbid(unsafe_code)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,12 @@ use std::process::{Command, Stdio};
 
 use serde::Deserialize;
 
-/// A crate's product code depends on crates of lower ranks only: so an adapter never uses another adapter, and
-/// suites and tools are for tests alone. The first beginning that fits a crate's folder decides.
+/// Production code depends only on crates of a lower rank. So an adapter never uses another adapter, and suites and tools
+/// are used only by tests. The first prefix that matches a crate's folder applies.
 const RANKS: [(&str, u8); 19] = [
     ("application-core/conformance", 10),
     ("shared-contract/clients/rust", 5),
-    // What a service that consumes by itself is composed of.
+    // These crates compose adapters for use inside an application.
     ("shared-contract/clients/consumer", 6),
     ("shared-contract/clients/best-effort", 6),
     ("shared-contract/clients/operations", 6),
@@ -35,15 +35,15 @@ const RANKS: [(&str, u8); 19] = [
     ("app-bootstrap", 7),
 ];
 
-/// The highest rank of crates that know no runtime and no driver.
+/// The highest rank of crates that may depend on no async runtime or driver.
 const CORE: u8 = 1;
 const NOT_IN_THE_CORE: [&str; 3] = ["serde_json", "tokio", "tracing"];
-/// One reads it, the other says in it what an operator did. Facts and rules know none.
-const MAY_KNOW_JSON: [&str; 2] = ["shared-contract", "application-core"];
+/// The core crates that may use `serde_json`: one parses JSON, and the other records operator actions in it.
+const MAY_USE_JSON: [&str; 2] = ["shared-contract", "application-core"];
 
 type Names = BTreeSet<String>;
 
-/// What cargo knows of a crate.
+/// A package from `cargo metadata`.
 #[derive(Deserialize)]
 struct Crate {
     name: String,
@@ -70,17 +70,17 @@ impl Crate {
 
     fn rank(&self) -> u8 {
         let mut ranks = RANKS.iter();
-        let found = ranks.find(|(beginning, _)| self.folder().starts_with(beginning));
+        let found = ranks.find(|(prefix, _)| self.folder().starts_with(prefix));
         found.map_or(9, |(_, rank)| *rank)
     }
 
-    /// What its product code depends on, whatever the target and the features.
-    fn product(&self) -> impl Iterator<Item = &Dependency> {
+    /// The dependencies of its production code, for all targets and features.
+    fn production_dependencies(&self) -> impl Iterator<Item = &Dependency> {
         self.dependencies
             .iter()
-            .filter(|on| on.kind.as_deref() != Some("dev"))
+            .filter(|dependency| dependency.kind.as_deref() != Some("dev"))
             // This target never matches; its entries only pin versions.
-            .filter(|on| on.target.as_deref() != Some("cfg(any())"))
+            .filter(|dependency| dependency.target.as_deref() != Some("cfg(any())"))
     }
 }
 
@@ -120,13 +120,19 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
     let workspace = workspace();
     let real = workspace.iter().map(|(name, found)| {
         let own = found
-            .product()
-            .filter(|on| workspace.contains_key(&on.name));
-        (name.clone(), own.map(|on| on.name.clone()).collect())
+            .production_dependencies()
+            .filter(|dependency| workspace.contains_key(&dependency.name));
+        (
+            name.clone(),
+            own.map(|dependency| dependency.name.clone()).collect(),
+        )
     });
-    // As the file spells it, to be copied there.
+    // In the file's syntax, so that it can be pasted there.
     let line = |(name, edges): (String, Names)| {
-        let edges: Vec<String> = edges.iter().map(|on| format!("{on:?}")).collect();
+        let edges: Vec<String> = edges
+            .iter()
+            .map(|dependency| format!("{dependency:?}"))
+            .collect();
         format!("  {name:?}: [{}],\n", edges.join(", "))
     };
     let real: Names = real.map(line).collect();
@@ -135,7 +141,7 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
     let (missing, stale) = (only(&real, &listed), only(&listed, &real));
     assert!(
         missing.is_empty() && stale.is_empty(),
-        "modules.json lacks\n{missing}and has too much\n{stale}"
+        "modules.json lacks\n{missing}and has stale entries\n{stale}"
     );
 }
 
@@ -144,16 +150,24 @@ fn the_product_depends_inwards_only() {
     let workspace = workspace();
     let mut forbidden = Vec::new();
     for (name, found) in &workspace {
-        for on in found.product() {
-            let wrong = match workspace.get(&on.name) {
-                // What is deployed has no example in it.
-                Some(target) if target.folder().starts_with("examples/") && !on.optional => true,
+        for dependency in found.production_dependencies() {
+            let wrong = match workspace.get(&dependency.name) {
+                // The deployed binary must not depend on an example.
+                Some(target)
+                    if target.folder().starts_with("examples/") && !dependency.optional =>
+                {
+                    true
+                }
                 Some(target) => target.rank() >= found.rank(),
-                None if on.name == "serde_json" && MAY_KNOW_JSON.contains(&name.as_str()) => false,
-                None => found.rank() <= CORE && NOT_IN_THE_CORE.contains(&on.name.as_str()),
+                None if dependency.name == "serde_json"
+                    && MAY_USE_JSON.contains(&name.as_str()) =>
+                {
+                    false
+                }
+                None => found.rank() <= CORE && NOT_IN_THE_CORE.contains(&dependency.name.as_str()),
             };
             if wrong {
-                forbidden.push(format!("{name} -> {}", on.name));
+                forbidden.push(format!("{name} -> {}", dependency.name));
             }
         }
     }
@@ -181,19 +195,23 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
     {
         // Crates from elsewhere may wrap a driver too.
         wrappers.retain(|name| workspace.contains_key(name));
-        let using = workspace
-            .values()
-            .filter(|found| found.dependencies.iter().any(|on| on.name == driver));
+        let using = workspace.values().filter(|found| {
+            found
+                .dependencies
+                .iter()
+                .any(|dependency| dependency.name == driver)
+        });
         let users: Names = using.map(|found| found.name.clone()).collect();
         if users != wrappers {
             wrong.push(format!(
                 "{driver}: deny.toml lets {wrappers:?}, used by {users:?}"
             ));
         }
-        for found in workspace
-            .values()
-            .filter(|found| found.product().any(|on| on.name == driver))
-        {
+        for found in workspace.values().filter(|found| {
+            found
+                .production_dependencies()
+                .any(|dependency| dependency.name == driver)
+        }) {
             if found.rank() <= CORE || found.folder() == "app-bootstrap" {
                 wrong.push(format!("{} uses {driver} outside its tests", found.name));
             }
@@ -221,7 +239,7 @@ fn the_orders_example_and_its_tests_use_only_public_crates() {
     let own = workspace["orders"]
         .dependencies
         .iter()
-        .filter_map(|on| workspace.get(&on.name));
+        .filter_map(|dependency| workspace.get(&dependency.name));
     for used in own {
         assert!(
             used.folder().starts_with("shared-contract/clients/"),

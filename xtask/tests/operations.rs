@@ -1,6 +1,6 @@
-//! What a running process says, against runbooks, alerts, dashboard and metrics.
+//! Checks that the codes and metrics in the source agree with the runbooks, alerts and dashboard.
 //!
-//! Invariant: whoever is called has a page, no page is about nothing, and no alert asks for what nobody measures.
+//! Invariant: every code has a runbook, every runbook has a code, and alerts use only metrics that exist.
 #![forbid(unsafe_code)]
 
 use domain_core::failure::{FailureClass, THROTTLED};
@@ -10,8 +10,8 @@ use std::path::Path;
 
 type Words = BTreeSet<String>;
 
-/// Where codes are given that a running process shows.
-const SPEAKERS: &[&str] = &[
+/// The sources that define the codes of a running process.
+const CODE_SOURCES: &[&str] = &[
     "adapters/inbound/messaging-kafka/src",
     "adapters/inbound/operator-http/src/guard.rs",
     "adapters/inbound/operator-http/src/identity/keys.rs",
@@ -50,7 +50,7 @@ fn read(path: &str) -> String {
 }
 
 fn words(text: &str, belongs: impl Fn(char) -> bool) -> impl Iterator<Item = &str> {
-    text.split(move |sign| !belongs(sign))
+    text.split(move |character| !belongs(character))
         .filter(|word| !word.is_empty())
 }
 
@@ -58,18 +58,18 @@ fn is_code(word: &str) -> bool {
     word.len() > 3
         && word
             .chars()
-            .all(|sign| sign.is_ascii_uppercase() || sign == '_')
+            .all(|character| character.is_ascii_uppercase() || character == '_')
 }
 
-/// Every code that a process shows, and those that only alerts give.
+/// Every code that a process reports, and those that only alerts use.
 fn codes() -> Words {
     let mut codes: Words = FailureClass::ALL
         .iter()
         .map(|class| class.as_str().to_owned())
         .chain([THROTTLED.to_owned()])
         .collect();
-    for speaker in SPEAKERS {
-        let source = read(speaker);
+    for path in CODE_SOURCES {
+        let source = read(path);
         let quoted = source.split('"').filter(|text| is_code(text));
         codes.extend(quoted.map(str::to_owned));
     }
@@ -93,9 +93,11 @@ fn pages() -> Words {
         .collect()
 }
 
-/// Names of metrics in an expression, without what Prometheus adds to a histogram's.
+/// The metric names in an expression, without histogram suffixes.
 fn metrics(text: &str) -> Words {
-    let names = words(text, |sign| sign.is_ascii_alphanumeric() || sign == '_');
+    let names = words(text, |character| {
+        character.is_ascii_alphanumeric() || character == '_'
+    });
     let names = names
         .filter(|name| name.starts_with("countersign_") || name.starts_with("messaging_client_"));
     names
@@ -151,8 +153,10 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     let mut has_rule = BTreeSet::new();
     for rule in written {
         let (rule, _) = rule.split_once("annotations:").unwrap();
-        for code in words(rule, |sign| sign.is_ascii_alphabetic() || sign == '_')
-            .filter(|word| is_code(word))
+        for code in words(rule, |character| {
+            character.is_ascii_alphabetic() || character == '_'
+        })
+        .filter(|word| is_code(word))
         {
             let label = format!("severity: {}", Severity::of(code));
             assert!(
@@ -202,7 +206,7 @@ fn without_logging(source: &str) -> String {
 fn every_ticket_and_page_can_fire_a_rule() {
     // A process exits when a task fails, and a job stalls if its statement keeps being refused.
     const FIRES_AS: [(&str, &str); 2] = [("TASK_FAILED", "DOWN"), ("STORE_REFUSED", "JOB_STALLED")];
-    let mut raised: String = SPEAKERS.iter().map(|path| read(path)).collect();
+    let mut raised: String = CODE_SOURCES.iter().map(|path| read(path)).collect();
     // This file's findings are those of `countersign status`, unless a job calls their constructor.
     raised = raised.replace(&read("application-core/src/health/deployment.rs"), "");
     let (before, list) = raised.split_once("const LOGGED_AT_SOURCE").unwrap();

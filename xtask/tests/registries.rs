@@ -62,9 +62,12 @@ fn every_test_that_a_registry_names_exists() {
 }
 
 #[test]
-fn what_is_no_test_is_not_taken_for_one() {
+fn has_test_rejects_functions_that_are_not_tests() {
     let this = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/registries.rs");
-    assert!(has_test(&this, "what_is_no_test_is_not_taken_for_one"));
+    assert!(has_test(
+        &this,
+        "has_test_rejects_functions_that_are_not_tests"
+    ));
     assert!(!has_test(&this, "has_test"));
     assert!(!has_test(&this, "every_test"));
 }

@@ -1,4 +1,4 @@
-//! Event search on a large outbox, and what its index costs writers. `--events N` sets the size.
+//! Event search on a large outbox, and the cost of its index to writers. `--events N` sets the size.
 #![forbid(unsafe_code)]
 #![expect(
     clippy::unwrap_used,

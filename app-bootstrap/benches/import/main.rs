@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use testkit::report;
 use testkit::service::app;
 
-/// What one import cost. Memory is in MiB.
+/// The cost of one import. Memory is in MiB.
 #[derive(Default)]
 struct Cost {
     seconds: f64,

@@ -1,13 +1,13 @@
-//! What an event costs the business transaction that appends it.
+//! The cost of an append to its business transaction.
 //!
-//! Invariant: each kind of transaction is BEGIN, one business INSERT, the event, COMMIT over plain `sqlx`,
-//! and the kinds take turns, so that a slow minute of the machine is everybody's.
+//! Invariant: each variant runs BEGIN, one business INSERT, the event and COMMIT over plain `sqlx`. The variants
+//! alternate, so that background load affects them equally.
 
 use crate::setup::{BenchOutbox, PAYLOAD};
 use sqlx::{Connection as _, PgConnection};
 use std::time::{Duration, Instant};
 
-/// What is measured, after the business row.
+/// The event that follows the business row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Event {
     None,
@@ -16,15 +16,15 @@ enum Event {
     Ours,
 }
 
-/// Turns of each kind.
+/// Rounds per variant.
 const TURNS: u32 = 10;
 
-/// Transactions a second of each kind.
+/// Transactions per second of each variant.
 pub(crate) struct Appended {
     pub(crate) none: f64,
     pub(crate) plain: f64,
     pub(crate) ours: f64,
-    /// How many the server made meanwhile.
+    /// Multixacts created during the measurement.
     pub(crate) multixacts: i32,
 }
 
@@ -72,11 +72,11 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
     }
 }
 
-/// How many the server has made so far. Its control file would only tell of the last checkpoint.
+/// The multixacts created so far. The control file has the count only as of the last checkpoint.
 async fn multixacts(bench: &BenchOutbox) -> i32 {
     let mut connection = bench.database.connect().await;
     let made = sqlx::query_scalar("SELECT mxid_age('1')").fetch_one(&mut connection);
-    made.await.expect("asked")
+    made.await.expect("a response")
 }
 
 async fn write(mut connection: PgConnection, event: Event, until: Instant) -> (PgConnection, u64) {

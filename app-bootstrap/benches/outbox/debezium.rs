@@ -2,7 +2,7 @@
 //!
 //! Invariant: documents of the same size on the same server and broker, with settings for throughput. A
 //! first backlog warms the worker up; a second one is inserted while the connector is stopped, and timed
-//! by the topic's end offsets once it goes on.
+//! by the topic's end offsets once the connector resumes.
 
 use crate::setup::{
     BenchDatabase, LOOK_EVERY, Load, ROUTER_TABLE, Topic, Topology, resident_mib, settle, until,
@@ -51,7 +51,7 @@ impl<'w> Pipeline<'w> {
         let connector =
             json!({ "name": name, "config": settings(&database, &topic.name, topology) });
         worker
-            .ask("POST", "/connectors", &connector.to_string())
+            .request("POST", "/connectors", &connector.to_string())
             .await;
         let path = format!("/connectors/{name}");
         Self {
@@ -65,19 +65,19 @@ impl<'w> Pipeline<'w> {
     /// Does nothing if the connector is running.
     pub(crate) async fn resume(&self) {
         self.worker
-            .ask("PUT", &format!("{}/resume", self.path), "")
+            .request("PUT", &format!("{}/resume", self.path), "")
             .await;
     }
 
     pub(crate) async fn stop(&self) {
         let Self { worker, path, .. } = self;
-        worker.ask("PUT", &format!("{path}/stop"), "").await;
+        worker.request("PUT", &format!("{path}/stop"), "").await;
         let stopped = async || worker.state(path).await == "STOPPED";
         until("the connector stopped", Duration::from_millis(100), stopped).await;
     }
 
     pub(crate) async fn remove(self) {
-        self.worker.ask("DELETE", &self.path, "").await;
+        self.worker.request("DELETE", &self.path, "").await;
         let name = &self.database.name;
         let mut connection = self.database.connect().await;
         until("the slot is free", Duration::from_millis(100), async || {
@@ -87,7 +87,7 @@ impl<'w> Pipeline<'w> {
             free.bind(name)
                 .fetch_one(&mut connection)
                 .await
-                .expect("asked")
+                .expect("a response")
         })
         .await;
         self.database
@@ -131,7 +131,7 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
 /// One row a statement, as services write them.
 async fn insert(database: &BenchDatabase, events: u32, scopes: u32) {
     let payload = crate::setup::PAYLOAD;
-    // As long as our document, which has the payload and some 370 bytes around it.
+    // The size of a Countersign envelope: the payload plus about 370 bytes.
     let padding = "x".repeat(350);
     database
         .run(format!(
@@ -150,7 +150,7 @@ impl Worker {
             assert!(
                 found >= records || self.state(path).await != "FAILED",
                 "Debezium failed: {}",
-                self.ask("GET", &format!("{path}/status"), "").await
+                self.request("GET", &format!("{path}/status"), "").await
             );
             found >= records
         })
@@ -159,14 +159,14 @@ impl Worker {
 
     /// The state of the connector, or of its task when that failed. A new one has none for a moment.
     async fn state(&self, path: &str) -> String {
-        let status = self.ask("GET", &format!("{path}/status"), "").await;
+        let status = self.request("GET", &format!("{path}/status"), "").await;
         let status: Value = serde_json::from_str(&status).unwrap_or_default();
         let task = status["tasks"][0]["state"].as_str().unwrap_or_default();
         let connector = status["connector"]["state"].as_str().unwrap_or_default();
         if task == "FAILED" { task } else { connector }.to_owned()
     }
 
-    async fn ask(&self, method: &str, path: &str, body: &str) -> String {
+    async fn request(&self, method: &str, path: &str, body: &str) -> String {
         let mut stream = TcpStream::connect(&self.address).await.expect("the worker");
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n\
@@ -175,10 +175,10 @@ impl Worker {
         );
         let sent = stream.write_all(request.as_bytes()).await;
         sent.expect("a request");
-        let mut answer = String::new();
-        let read = stream.read_to_string(&mut answer).await;
-        read.expect("an answer");
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
+        let mut response = String::new();
+        let read = stream.read_to_string(&mut response).await;
+        read.expect("a response");
+        let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         let status = head.split(' ').nth(1).unwrap_or_default();
         assert!(
             status.starts_with('2') || status == "404",

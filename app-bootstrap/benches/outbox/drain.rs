@@ -20,8 +20,8 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     })
     .await;
     let (began, early) = (Instant::now(), bench.topic.records());
-    // The broker is asked first: looking for waiting rows again and again would cost the database. Each look costs
-    // the broker a request for each partition, so neither we nor our peer are looked at often.
+    // Polls the broker first, because polling for pending rows would load the database. Each poll costs the broker a
+    // request per partition, so both the relay and Debezium are polled infrequently.
     let all = u64::from(load.events);
     until("every record", LOOK_EVERY, async || {
         bench.topic.records() >= all
@@ -36,8 +36,11 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     let took = began.elapsed();
     let resident_mib = resident_mib(relay.id());
     let pid = Pid::from_child(&relay);
-    kill_process(pid, Signal::TERM).expect("it runs");
-    assert!(relay.wait().expect("waited").success(), "it stopped well");
+    kill_process(pid, Signal::TERM).expect("a running process");
+    assert!(
+        relay.wait().expect("waited").success(),
+        "the relay exits cleanly"
+    );
     let records = bench.topic.records();
     assert!(records >= u64::from(load.events), "{records} records");
     Drained {

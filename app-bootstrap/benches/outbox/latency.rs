@@ -1,4 +1,4 @@
-//! From the answer to a commit to the record in the topic, one event at a time on an idle relay.
+//! Latency from commit to the record's arrival in the topic, one event at a time on an idle relay.
 
 use crate::setup::{BenchOutbox, pause, settle, until};
 use rdkafka::ClientConfig;
@@ -9,12 +9,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Time between two events; no multiple of any interval of the relay.
+/// The time between two events. It is not a multiple of any relay interval.
 const IDLE: Duration = Duration::from_millis(37);
-/// Events that are sent before it counts.
+/// Warm-up events, which are not measured.
 const WARM_UP: u32 = 50;
 
-/// Milliseconds in the middle, and at the 99th percentile.
+/// Returns the median and the 99th percentile in milliseconds.
 pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     let ends = bench.topic.ends();
     settle();
@@ -42,7 +42,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     })
     .await;
     let seen = done.take().expect("finished").join().expect("watched");
-    kill_process(Pid::from_child(&relay), Signal::TERM).expect("it runs");
+    kill_process(Pid::from_child(&relay), Signal::TERM).expect("a running process");
     relay.wait().expect("stopped");
     let mut took: Vec<f64> = seen
         .into_iter()

@@ -1,9 +1,8 @@
-//! What the outbox costs and how fast it drains, on real PostgreSQL and Kafka, beside a bare producer and,
-//! when a Connect worker is named, Debezium with its outbox router, on the same services in one run.
+//! Append cost and drain rate on real PostgreSQL and Kafka. The same run measures a bare producer and, if a Connect
+//! worker is given, Debezium with its outbox router.
 //!
-//! Invariant: the relay is measured as its users run it: the `countersign` program and a profile of a
-//! dozen lines. Each ratio stands beside what it is a ratio to, and no figure decides whether the run
-//! passes. `cargo xtask bench outbox` starts the services and says where they are.
+//! Invariant: the relay runs as it does for users, as the `countersign` binary with a short profile. Each ratio is
+//! reported with its baseline, and no figure fails the run. `cargo xtask bench outbox` starts the services.
 #![forbid(unsafe_code)]
 
 mod append;
@@ -25,10 +24,10 @@ use sqlx::Executor as _;
 use std::time::Duration;
 use testkit::report;
 
-/// Events that lie recorded in the table in the large drain.
+/// Delivered events already in the table during the large drain.
 const RECORDED: u32 = 10_000_000;
 
-/// How much is measured.
+/// The sizes and parts that the command line selects.
 struct Sizes {
     scopes: Vec<u32>,
     writers: Vec<usize>,
@@ -45,7 +44,7 @@ struct Sizes {
     live: bool,
     /// Measure only these cases of live load.
     cases: Vec<String>,
-    /// Measure only this live rate, with this topology and so many relay processes.
+    /// Measure only this live rate, with this topology and this many relay processes.
     rate: Option<u32>,
     topology: Topology,
     relays: u32,
@@ -111,7 +110,7 @@ impl Sizes {
                     sizes.turn = Duration::from_millis(30);
                 }
                 "--events" => sizes.events = number(),
-                // Drains over so many scopes and nothing else, for whoever changes what they depend on.
+                // Measures only the drains, over this many aggregates.
                 "--scopes" => {
                     sizes.scopes = vec![number()];
                     sizes.writers.clear();
@@ -125,7 +124,7 @@ impl Sizes {
                 "--recorded" => sizes.recorded = number(),
                 "--connect" => address = arguments.next(),
                 "--connect-pid" => pid = Some(number()),
-                // What cargo adds.
+                // Cargo adds this argument.
                 "--bench" => {}
                 other => panic!("{other} is not known"),
             }
@@ -183,7 +182,7 @@ async fn main() {
         report.ratio("memory_vs_debezium", worst);
     }
     if sizes.recorded > 0 {
-        hardships(&sizes, &mut report).await;
+        adverse_conditions(&sizes, &mut report).await;
     }
     report.write("outbox");
 }
@@ -205,7 +204,8 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
     }
 }
 
-/// The relay, the bare producer and Debezium over the same events; returns the relay's memory to Debezium's.
+/// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's memory relative to
+/// Debezium's.
 async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> {
     let load = Load {
         events: sizes.events,
@@ -238,10 +238,10 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     Some(drained.resident_mib / peer.resident_mib)
 }
 
-/// A drain, then latency, then appends: by themselves, and where a snapshot is old, a writer does not end, or tables are
-/// full. Each figure meets the dead rows of those before it. A writer is worst when it is older than the backlog: the part of
-/// `outbox_waiting` that it keeps from being truncated has filled up while no relay ran.
-async fn hardships(sizes: &Sizes, report: &mut Report) {
+/// Measures drain, latency and appends: undisturbed, and with an old snapshot, an open writer or large tables. Each
+/// measurement sees the dead rows of the earlier ones. The worst open writer is older than the backlog, because the
+/// `outbox_waiting` partition whose truncation it prevents has filled up while no relay ran.
+async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
     const WRITER: &str =
         "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";

@@ -1,7 +1,7 @@
 //! A bare producer: the same client library, broker, keys, bytes and partitions, and nothing else.
 //!
-//! A bare copy is the same producer fed from the table as the rows come, with nothing checked and nothing written down: what
-//! a relay of any layout has to do at least.
+//! A bare copy streams the table's rows into the same producer, without validating or recording them. That is the minimum
+//! work of any relay.
 //!
 //! Invariant: acknowledged by all replicas and idempotent, with settings for throughput; every record is
 //! acknowledged before the clock stops.
@@ -66,7 +66,7 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
         settings.set(key, value);
     }
     let producer: ThreadedProducer<DefaultProducerContext> = settings.create().expect("a producer");
-    // A flush would look ten times a second. Each record has its answer by the client's own deadline.
+    // A flush would poll only ten times a second. The client's own timeout bounds each delivery report.
     let answered = || {
         while producer.in_flight_count() > 0 {
             std::thread::park_timeout(Duration::from_millis(1));

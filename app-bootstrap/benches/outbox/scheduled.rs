@@ -1,4 +1,4 @@
-//! How late scheduled events reach a consumer, and what a burst of them does to ordinary events.
+//! How late scheduled events reach a consumer, and how a burst of them delays ordinary events.
 //!
 //! An event's id is `KIND-DUE-NUMBER`, with the time in Unix milliseconds. The database must run on this machine's clock.
 

@@ -16,10 +16,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// Partitions of a topic.
 pub(crate) const PARTITIONS: i32 = 6;
-/// How long anything here may take before the run gives up.
+/// The deadline of every wait.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// How often a topic that fills is looked at.
+/// The interval between polls of a topic's end offsets.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The payload of every event: some 330 bytes, as an order has them.
@@ -75,7 +75,7 @@ impl Topology {
     };
 }
 
-/// Events over so many aggregates.
+/// A number of events, spread over a number of aggregates.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) events: u32,
@@ -97,7 +97,7 @@ fn unique() -> String {
     format!("bench_{nanos}_{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Notes what the figures were measured on, and refuses a server whose commits are not synced.
+/// Reports the test environment, and rejects a server whose commits are not synced.
 pub(crate) async fn describe(report: &mut Report) {
     let mut server = server().await;
     for name in [
@@ -114,7 +114,7 @@ pub(crate) async fn describe(report: &mut Report) {
         println!("PostgreSQL {name} = {value}");
         assert!(
             value != "off",
-            "{name} is off: the figures would say nothing"
+            "{name} is off: the figures would be meaningless"
         );
     }
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
@@ -183,7 +183,7 @@ async fn maintain(statement: String) {
     done.await.expect("done");
 }
 
-/// A topic and what it holds by its end offsets.
+/// A topic whose records are counted by its end offsets.
 pub(crate) struct Topic {
     pub(crate) name: String,
     partitions: i32,
@@ -199,7 +199,7 @@ impl Topic {
         let name = unique().replace('_', ".");
         let new = NewTopic::new(&name, partitions, TopicReplication::Fixed(1));
         let created = admin().create_topics([&new], &AdminOptions::new()).await;
-        assert_eq!(created.expect("asked"), [Ok(name.clone())]);
+        assert_eq!(created.expect("a response"), [Ok(name.clone())]);
         let mut settings = ClientConfig::new();
         settings.set("bootstrap.servers", bootstrap());
         let watch = settings.create().expect("a client");
@@ -356,7 +356,7 @@ impl BenchOutbox {
         std::fs::write(path, profile + tables).expect("written");
     }
 
-    /// The program with this app's profile.
+    /// A `countersign` command with this outbox's profile.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.binary);
         command
@@ -369,7 +369,7 @@ impl BenchOutbox {
         command
     }
 
-    /// Appends a backlog, each scope's events in order, as validated by their writer.
+    /// Appends a backlog of prevalidated events, in order per aggregate.
     pub(crate) async fn fill(&self, load: Load) {
         let Load { events, scopes } = load;
         self.database
@@ -383,8 +383,8 @@ impl BenchOutbox {
             .await;
     }
 
-    /// Events that were recorded long ago: copies of one, under keys of their own. Ids and sequences grow, as those do that
-    /// the database draws.
+    /// Adds old delivered events: copies of one event, each with its own key. Ids and sequences ascend, like generated
+    /// ones.
     pub(crate) async fn add_recorded(&self, events: u32) {
         if events == 0 {
             return;
@@ -419,7 +419,7 @@ impl BenchOutbox {
                  SET start_position = currval('countersign.outbox_position') + 1"
             ))
             .await;
-        // Not among other statements: those are one transaction.
+        // Runs separately, because a multi-statement query is one transaction.
         self.database.run("VACUUM ANALYZE".to_owned()).await;
     }
 
@@ -435,10 +435,10 @@ impl BenchOutbox {
         self.database.run("CHECKPOINT".to_owned()).await;
     }
 
-    /// Events that are not recorded yet.
+    /// Whether any event is still pending.
     pub(crate) async fn waiting(&self, connection: &mut PgConnection) -> bool {
         let left = sqlx::query_scalar("SELECT EXISTS (SELECT FROM countersign.outbox_waiting)");
-        left.fetch_one(connection).await.expect("asked")
+        left.fetch_one(connection).await.expect("a response")
     }
 
     pub(crate) async fn remove(self) {
@@ -453,12 +453,12 @@ pub(crate) fn terminate(relay: &mut Child) {
     assert!(relay.wait().expect("an exit status").success());
 }
 
-/// Lets the disk finish what was written for others, before anybody is timed.
+/// Flushes earlier writes to disk before a measurement starts.
 pub(crate) fn settle() {
     assert!(Command::new("sync").status().expect("started").success());
 }
 
-/// Looks until a condition holds.
+/// Polls until a condition holds.
 pub(crate) async fn until(what: &str, every: Duration, mut holds: impl AsyncFnMut() -> bool) {
     let began = Instant::now();
     while !holds().await {
@@ -469,7 +469,7 @@ pub(crate) async fn until(what: &str, every: Duration, mut holds: impl AsyncFnMu
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the pause between two looks at a condition, and the pace of single events"
+    reason = "the pause between two polls, and the pace of single events"
 )]
 pub(crate) async fn pause(duration: Duration) {
     tokio::time::sleep(duration).await;
@@ -477,7 +477,7 @@ pub(crate) async fn pause(duration: Duration) {
 
 /// The greatest resident memory of a process so far.
 pub(crate) fn resident_mib(pid: u32) -> f64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a running process");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     let kib = line.and_then(|rest| rest.split_whitespace().next());
     kib.and_then(|kib| kib.parse::<f64>().ok()).expect("a size") / 1024.0

@@ -29,9 +29,9 @@ tuples:
       - "kafka-dead-letter-acknowledged.v1"
       - "messaging-best-effort-publish.v1"
     interactionScenarios:
-      - "app-bootstrap/tests/it/relay/serve.rs::what_any_client_appended_is_in_the_topic"
-      - "app-bootstrap/tests/it/relay/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
-      - "app-bootstrap/tests/it/relay/outage.rs::a_database_that_is_away_is_said_and_waited_for"
+      - "app-bootstrap/tests/it/relay/serve.rs::delivers_an_event_appended_with_plain_sql"
+      - "app-bootstrap/tests/it/relay/outage.rs::reports_an_unavailable_broker_and_recovers"
+      - "app-bootstrap/tests/it/relay/outage.rs::reports_an_unavailable_database_and_recovers"
   - tupleId: "secured-kafka-development.v1"
     environment: "development"
     cards:
@@ -63,7 +63,7 @@ tuples:
       - "kafka-dead-letter-acknowledged.v1"
       - "messaging-best-effort-publish.v1"
     interactionScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/security.rs::who_is_not_let_in_is_told_why_and_secrets_change_under_load"
+      - "adapters/outbound/messaging-kafka/tests/it/security.rs::classifies_access_failures_and_rotates_secrets_under_load"
   - tupleId: "kafka-production.v1"
     environment: "production"
     cards:

@@ -41,9 +41,9 @@ cards:
       - "that any consumer processes the event"
     requiredScenarios:
       - "shared-contract/clients/rust/tests/it/append.rs::a_row_and_its_event_commit_together"
-      - "shared-contract/clients/rust/tests/it/append.rs::who_ignores_a_refusal_commits_nothing"
+      - "shared-contract/clients/rust/tests/it/append.rs::ignoring_a_rejected_append_commits_nothing"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
-      - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "app-bootstrap/tests/it/relay/serve.rs::a_failed_event_is_reported_and_blocks_only_its_aggregate"
       - "app-bootstrap/tests/faults/chaos.rs::every_event_is_accounted_for_whatever_fails"
     runbookIds: ["TROUBLE", "TOO_OLD", "BACKLOG_AGE", "BACKLOG_BYTES", "BACKLOG_EVENTS", "BACKLOG_GROWTH", "DOWN"]
     owner: "application-core"
@@ -80,14 +80,14 @@ cards:
     explicitNonGuarantees:
       - "a single record per event after a crash or a lost acknowledgement"
     requiredScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::leaders_move_and_connections_are_cut"
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::an_outage_longer_than_every_deadline_costs_nothing"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::survives_leader_changes_and_cut_connections"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::recovers_from_an_outage_longer_than_every_timeout"
       - "app-bootstrap/tests/production/topics.rs::reports_quota_as_throttled"
-      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::sends_the_first_record_alone_and_later_batches_in_order"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::stalls_below_the_minimum_in_sync_replicas_and_recovers"
       - "adapters/outbound/messaging-kafka/tests/it/faults.rs::acknowledges_nothing_that_the_follower_lacks"
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::one_record_that_is_too_large_costs_no_other"
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::secrets_that_are_read_while_brokers_hang_cost_nothing"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::an_oversized_record_fails_alone"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::reloading_secrets_while_brokers_hang_loses_no_event"
       - "adapters/outbound/messaging-kafka/tests/it/rejections.rs::replaces_the_producer_after_a_fatal_error"
     runbookIds: ["BROKER_UNAVAILABLE", "CLIENT_CLOSED", "DEADLINE_EXCEEDED", "INDETERMINATE", "RECORD_REFUSED", "THROTTLED", "UNKNOWN_PROVIDER_FAILURE"]
     owner: "outbound-messaging-kafka"
@@ -130,10 +130,10 @@ cards:
     requiredScenarios:
       - "adapters/outbound/persistence-postgres/tests/it/append.rs::documents_have_the_golden_bytes"
       - "adapters/outbound/persistence-postgres/tests/it/gate.rs::a_freeze_waits_for_writers_of_every_level"
-      - "adapters/outbound/persistence-postgres/tests/it/rights.rs::no_role_goes_beyond_its_work"
-      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
-      - "adapters/outbound/persistence-postgres/tests/it/together.rs::overlapping_requeues_start_one_generation"
-      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_hold_and_retention_agree"
+      - "adapters/outbound/persistence-postgres/tests/it/privileges.rs::each_role_has_only_the_privileges_it_needs"
+      - "adapters/outbound/persistence-postgres/tests/it/concurrency.rs::a_lease_expires_by_the_database_clock"
+      - "adapters/outbound/persistence-postgres/tests/it/concurrency.rs::overlapping_requeues_start_one_generation"
+      - "adapters/outbound/persistence-postgres/tests/it/concurrency.rs::a_legal_hold_and_retention_are_serialized"
       - "adapters/outbound/persistence-postgres/tests/it/gate.rs::every_event_belongs_to_the_authority_of_its_commit"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["STORE_AWAY", "STORE_REFUSED", "FROZEN", "deploy"]
@@ -151,9 +151,9 @@ cards:
       - "that a worker stops sending as soon as its lease expires"
     resourceBounds: ["relay.window-records"]
     requiredScenarios:
-      - "app-bootstrap/tests/it/relay/serve.rs::a_relay_killed_without_a_word_is_replaced_within_seconds"
+      - "app-bootstrap/tests/it/relay/serve.rs::a_killed_relay_is_replaced_within_seconds"
       - "adapters/outbound/persistence-postgres/tests/it/relay.rs::a_transaction_with_many_events_is_relayed_in_order"
-      - "adapters/outbound/persistence-postgres/tests/it/together.rs::a_lease_expires_by_the_database_clock"
+      - "adapters/outbound/persistence-postgres/tests/it/concurrency.rs::a_lease_expires_by_the_database_clock"
       - "application-core/conformance/tests/it/simulation.rs::nothing_is_lost_invented_stuck_or_out_of_order"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["LEASE_LAPSED", "SILENT", "FENCED"]
@@ -169,10 +169,10 @@ cards:
       - "that an application that supplies a schema hash has validated the payload"
     resourceBounds: ["1048576 bytes of envelope"]
     requiredScenarios:
-      - "shared-contract/clients/rust/tests/it/golden.rs::every_valid_append_makes_its_bytes"
-      - "app-bootstrap/tests/it/relay/serve.rs::an_event_in_trouble_holds_back_its_aggregate_alone_and_says_so"
+      - "shared-contract/clients/rust/tests/it/golden.rs::valid_appends_store_the_golden_bytes"
+      - "app-bootstrap/tests/it/relay/serve.rs::a_failed_event_is_reported_and_blocks_only_its_aggregate"
       - "shared-contract/clients/rust/tests/it/golden.rs::every_invalid_append_is_refused_by_name"
-      - "shared-contract/clients/rust/tests/it/golden.rs::what_breaks_its_schema_is_refused_before_it_is_sent"
+      - "shared-contract/clients/rust/tests/it/golden.rs::rejects_a_schema_violation_on_the_client"
       - "shared-contract/src/bounded/tests.rs::validation_is_bounded"
       - "shared-contract/src/json.rs::what_two_readers_could_understand_differently_is_refused"
       - "adapters/library/contracts/tests/it/evolution.rs::a_wider_version_is_backward_but_not_forward_compatible"
@@ -188,12 +188,12 @@ cards:
     explicitNonGuarantees:
       - "that a topic keeps records for as long as consumers need"
     requiredScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_limit_that_is_lowered_for_a_while_exhausts_nothing"
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_topic_that_grows_or_is_made_anew_is_gone_on_with"
-      - "app-bootstrap/tests/it/relay/outage.rs::a_broker_that_is_away_is_said_when_it_goes_and_costs_nothing"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::a_temporarily_lowered_size_limit_fails_no_event"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::continues_after_a_topic_is_expanded_or_recreated"
+      - "app-bootstrap/tests/it/relay/outage.rs::reports_an_unavailable_broker_and_recovers"
       - "adapters/outbound/messaging-kafka/tests/it/drift.rs::never_asks_the_broker_to_create_a_topic"
       - "adapters/outbound/messaging-kafka/tests/it/drift.rs::stops_lanes_while_a_topic_setting_is_unsafe"
-      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::what_the_clusters_owner_vouches_for_is_held_against_the_brokers"
+      - "adapters/outbound/messaging-kafka/tests/it/faults.rs::checks_provisioning_evidence_against_the_brokers"
       - "app-bootstrap/tests/it/health/durability.rs::warns_of_short_retention_and_stalls_below_a_minimum"
       - "app-bootstrap/tests/it/relay/clusters.rs::refuses_a_second_cluster_until_an_operator_accepts_it"
     runbookIds: ["DESTINATION_CHANGED", "DESTINATION_MISMATCH", "DESTINATION_MISSING", "EVIDENCE_REFUSED"]
@@ -205,7 +205,7 @@ cards:
     guarantees: ["none: traffic is neither encrypted nor authenticated"]
     explicitNonGuarantees: ["confidentiality", "authentication of the broker or client"]
     requiredScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::sends_the_first_record_alone_and_later_batches_in_order"
       - "app-bootstrap/tests/it/commands.rs::production_refuses_plaintext"
     runbookIds: ["BROKER_UNAVAILABLE"]
     owner: "outbound-messaging-kafka"
@@ -218,7 +218,7 @@ cards:
       - "the broker's certificate and host name are verified before credentials or records are sent"
     explicitNonGuarantees: ["certificate revocation checks"]
     requiredScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/security.rs::who_is_not_let_in_is_told_why_and_secrets_change_under_load"
+      - "adapters/outbound/messaging-kafka/tests/it/security.rs::classifies_access_failures_and_rotates_secrets_under_load"
       - "app-bootstrap/tests/production/logins.rs::delivers_over_scram_sha_512"
       - "adapters/outbound/messaging-kafka/tests/it/security.rs::refuses_a_broker_certificate_that_is_not_valid_yet"
       - "adapters/outbound/messaging-kafka/tests/it/security.rs::refuses_an_expired_broker_certificate_until_it_is_renewed"
@@ -231,7 +231,7 @@ cards:
     guarantees: ["records are sent uncompressed, exactly as stored"]
     explicitNonGuarantees: ["reduced request sizes"]
     requiredScenarios:
-      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::a_producers_first_record_goes_alone_and_the_rest_as_it_is"
+      - "adapters/outbound/messaging-kafka/tests/it/sending.rs::sends_the_first_record_alone_and_later_batches_in_order"
       - "app-bootstrap/tests/production/topics.rs::compresses_with_each_codec"
     runbookIds: ["RECORD_TOO_LARGE"]
     owner: "outbound-messaging-kafka"
@@ -282,10 +282,10 @@ cards:
       - "an action is applied once per idempotency key and is audited"
     explicitNonGuarantees: ["TLS: a proxy on the same host must terminate it"]
     requiredScenarios:
-      - "app-bootstrap/tests/it/operator/actions.rs::the_night_call"
+      - "app-bootstrap/tests/it/operator/actions.rs::diagnoses_and_resolves_oversized_events"
       - "app-bootstrap/tests/it/operator/tokens.rs::accepts_only_valid_jwts_and_audits_their_subject"
-      - "adapters/inbound/operator-http/tests/it/operator/api/access.rs::who_may_see_an_event_learns_what_is_missing_and_others_learn_nothing"
-      - "adapters/inbound/operator-http/tests/it/operator/api.rs::fifty_equal_decisions_at_once_act_once_and_get_one_answer"
+      - "adapters/inbound/operator-http/tests/it/operator/api/access.rs::names_the_missing_permission_only_to_roles_that_can_see_the_event"
+      - "adapters/inbound/operator-http/tests/it/operator/api.rs::concurrent_identical_requests_apply_once_and_get_the_same_response"
     runbookIds: ["NO_TOKEN", "TOKEN_KEYS_AWAY"]
     owner: "app-bootstrap"
 
@@ -347,7 +347,7 @@ cards:
     requiredScenarios:
       - "shared-contract/clients/consumer/tests/it/applying.rs::duplicates_have_no_effect"
       - "shared-contract/clients/consumer/tests/it/applying.rs::waits_for_an_unavailable_database"
-      - "adapters/outbound/persistence-postgres/tests/it/inbox.rs::whoever_ignores_an_error_commits_nothing"
+      - "adapters/outbound/persistence-postgres/tests/it/inbox.rs::a_handler_that_ignores_an_error_commits_nothing"
     evidenceTasks: ["cargo xtask test", "cargo xtask evidence", "cargo xtask matrix"]
     runbookIds: ["INBOX_KEEPS_ALL", "STORE_AWAY"]
     owner: "outbound-persistence-postgres"
@@ -536,7 +536,7 @@ cards:
     requiredScenarios:
       - "app-bootstrap/tests/debezium/cdc_shadow.rs::shadow_records_equal_the_relays_and_differences_are_reported"
       - "app-bootstrap/tests/debezium/cdc_active.rs::publishes_only_its_own_inserts_and_retention_waits_for_the_proof"
-      - "app-bootstrap/tests/debezium/cdc_active.rs::refuses_what_it_cannot_publish_faithfully"
+      - "app-bootstrap/tests/debezium/cdc_active.rs::rejects_setups_that_cdc_cannot_publish_faithfully"
       - "app-bootstrap/tests/debezium/cdc_active.rs::reports_drift_and_stops_instead_of_skipping_a_record"
       - "app-bootstrap/tests/debezium/cdc_gaps.rs::a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events"
       - "app-bootstrap/tests/debezium/cdc_gaps.rs::detects_an_event_that_a_running_connector_skipped"

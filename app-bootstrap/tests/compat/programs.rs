@@ -10,8 +10,8 @@ macro_rules! tests {
             rust_printing_example_passes = rust::run_example("printing", "tests/printing.rs"),
             rust_portfolio_example_passes = rust::run_example("portfolio", "tests/input.rs"),
             rust_append_client_passes = rust::run_client("rust", ""),
-            // The consumer's remaining tests take minutes, so they are only compiled.
-            rust_consumer_client_passes = rust::run_client("consumer", "applying::a_repetition"),
+            // The consumer's remaining tests take minutes, so they are only compiled. Each release has one of these two names.
+            rust_consumer_client_passes = rust::run_client("consumer", "applying::a_repetition applying::duplicates"),
             rust_application_compiles = rust::check_application()
         }
     };

@@ -21,14 +21,14 @@ pub(crate) fn run_example(commit: &str, name: &str, tests: &str) {
     run_tests(libraries.rustc(&package, tests).arg(library), "");
 }
 
-pub(crate) fn run_client(commit: &str, directory: &str, filter: &str) {
+pub(crate) fn run_client(commit: &str, directory: &str, filters: &str) {
     let (libraries, tree) = (
         Libraries::current(),
         checkout_with_current_schema(commit, directory),
     );
     let package = Package::at(tree.join("shared-contract/clients").join(directory));
     let mut rustc = libraries.rustc(&package, "tests/it/main.rs");
-    run_tests(rustc.args(libraries.link(&package.name)), filter);
+    run_tests(rustc.args(libraries.link(&package.name)), filters);
 }
 
 /// The released binary is the largest program that embeds the core and the adapters.
@@ -39,11 +39,11 @@ pub(crate) fn check_application(commit: &str) {
         .arg("--emit=metadata"));
 }
 
-fn run_tests(rustc: &mut Command, filter: &str) {
+fn run_tests(rustc: &mut Command, filters: &str) {
     run(rustc.args(["--test", "-o", "released-tests"]));
     let package = rustc.get_current_dir().unwrap();
     let report = run(Command::new(package.join("released-tests"))
-        .arg(filter)
+        .args(filters.split_whitespace())
         .current_dir(package));
     assert!(
         !report.contains(" 0 passed"),

@@ -63,12 +63,15 @@ pub fn capture() {
 }
 
 /// Everything that was logged so far.
-pub fn said() -> String {
+pub fn captured() -> String {
     let lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
     String::from_utf8_lossy(&lines).into_owned()
 }
 
+/// The name that released tests use.
+pub use captured as said;
+
 /// How often a text was logged so far.
 pub fn count(text: &str) -> usize {
-    said().matches(text).count()
+    captured().matches(text).count()
 }

@@ -6,14 +6,14 @@ use crate::server::Server;
 use library_kafka::{ClientWatch, Connection, WatchedConsumer};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use std::time::Instant;
-use testkit::kafka::brokers::{Brokers, Door};
+use testkit::kafka::brokers::{Brokers, Listener};
 use testkit::kafka::topic::Topic;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     let other = Server::other_kafka();
-    let (brokers, _turn) = Brokers::exclusive().await;
-    let brokers = brokers.addresses(Door::Plain);
+    let (brokers, _lock) = Brokers::exclusive().await;
+    let brokers = brokers.addresses(Listener::Plain);
     let topic = format!("confirmation-{}", std::process::id());
     Topic::new(&brokers.join(","), &topic).create(3, &[]).await;
     let mut network = Network::new(brokers, other).await;

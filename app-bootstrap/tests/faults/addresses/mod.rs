@@ -17,7 +17,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use testkit::kafka::brokers::{Brokers, Door, Turn};
+use testkit::kafka::brokers::{Brokers, ClusterLock, Listener};
 use testkit::kafka::gateway::Gateway;
 use testkit::kafka::topic::Topic;
 use testkit::service::billing::{rows, texts};
@@ -143,14 +143,14 @@ struct AddressFaultRun {
     network: Network,
     receiver: Option<Arc<Receiver>>,
     rounds: usize,
-    _turn: Turn,
+    _lock: ClusterLock,
 }
 
 impl AddressFaultRun {
     async fn start(subscribes: bool) -> Self {
         let other = Server::other_kafka();
-        let (brokers, turn) = Brokers::exclusive().await;
-        let brokers = brokers.addresses(Door::Plain);
+        let (brokers, lock) = Brokers::exclusive().await;
+        let brokers = brokers.addresses(Listener::Plain);
         let mut network = Network::new(brokers.clone(), other).await;
         let mut app = TestApp::migrated().await;
         app.edit(&app.brokers, &network.listed().to_string());
@@ -187,7 +187,7 @@ impl AddressFaultRun {
             network,
             receiver,
             rounds: 0,
-            _turn: turn,
+            _lock: lock,
         }
     }
 

@@ -312,16 +312,17 @@ async fn rejects_invalid_settings() {
 #[tokio::test(flavor = "multi_thread")]
 async fn needs_only_a_principal_that_can_read() {
     use testkit::kafka::acls::{Operation, grant, grant_group};
-    use testkit::kafka::brokers::{Brokers, Door, USERS};
-    let (brokers, _turn) = Brokers::exclusive().await;
-    let app = TestApp::at(brokers.addresses(Door::Plain).join(",")).await;
+    use testkit::kafka::brokers::{Brokers, Listener, USERS};
+    let (brokers, _lock) = Brokers::exclusive().await;
+    let app = TestApp::at(brokers.addresses(Listener::Plain).join(",")).await;
     app.run(&["migrate"]);
     let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
     let (app, (user, password)) = (&reader.app, USERS[0]);
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     grant_group(brokers.controller(), user, &texts(app, group).await[0]);
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
-    let [plain, safe] = [Door::Plain, Door::Safe].map(|api| brokers.addresses(api).join("\", \""));
+    let [plain, safe] =
+        [Listener::Plain, Listener::Safe].map(|api| brokers.addresses(api).join("\", \""));
     app.edit(&plain, &safe);
     let ca = app.path().join("ca.pem");
     std::fs::write(&ca, &brokers.authority.pem).unwrap();

@@ -24,7 +24,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 /// The deadline for brokers to start, stop or get back in sync.
-pub const SOON: Duration = Duration::from_secs(120);
+pub const BROKER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The SCRAM users. Their passwords are distinctive, so that tests can search logs for them.
 pub const USERS: [(&str, &str); 2] = [
@@ -34,7 +34,7 @@ pub const USERS: [(&str, &str); 2] = [
 
 /// A broker's listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Door {
+pub enum Listener {
     Plain,
     /// Every connection is cut at some byte.
     Cut,
@@ -42,8 +42,11 @@ pub enum Door {
     Safe,
 }
 
+/// The name that released tests use.
+pub use Listener as Door;
+
 pub struct Brokers {
-    doors: BTreeMap<(Door, i32), SocketAddr>,
+    listeners: BTreeMap<(Listener, i32), SocketAddr>,
     cutter: Arc<ConnectionCutter>,
     /// Started when this process first has the cluster, because the brokers advertise fixed proxy ports.
     proxies: OnceLock<tokio::runtime::Runtime>,
@@ -53,7 +56,7 @@ pub struct Brokers {
 }
 
 /// A test's exclusive use of the cluster.
-pub type Turn = File;
+pub type ClusterLock = File;
 
 const IDS: [i32; 3] = [1, 2, 3];
 /// Marker files for changes that the next test must undo.
@@ -63,15 +66,19 @@ const NEW_PASSWORD: &str = "new-password";
 static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     crate::log::capture();
     let shared = Shared::open("cluster", Brokers::start);
-    let mut doors = BTreeMap::new();
+    let mut listeners = BTreeMap::new();
     for id in IDS {
         let [plain, _, safe, proxy] = ports(&shared, id);
-        for (door, port) in [(Door::Plain, plain), (Door::Cut, proxy), (Door::Safe, safe)] {
-            doors.insert((door, id), local(port));
+        for (listener, port) in [
+            (Listener::Plain, plain),
+            (Listener::Cut, proxy),
+            (Listener::Safe, safe),
+        ] {
+            listeners.insert((listener, id), local(port));
         }
     }
     Brokers {
-        doors,
+        listeners,
         cutter: ConnectionCutter::new(),
         proxies: OnceLock::new(),
         authority: Authority::shared(&shared),
@@ -91,14 +98,14 @@ fn local(port: u16) -> SocketAddr {
 
 impl Brokers {
     /// Exclusive use of the healthy cluster, until the guard is dropped.
-    pub async fn exclusive() -> (&'static Self, Turn) {
+    pub async fn exclusive() -> (&'static Self, ClusterLock) {
         let take = || {
             let brokers = &*BROKERS;
-            let turn = crate::lock(&brokers.shared.path("turn"));
+            let lock = crate::lock(&brokers.shared.path("turn"));
             brokers.proxies.get_or_init(|| brokers.start_proxies());
-            (brokers, turn)
+            (brokers, lock)
         };
-        let (brokers, turn) = tokio::task::spawn_blocking(take).await.expect("brokers");
+        let (brokers, lock) = tokio::task::spawn_blocking(take).await.expect("brokers");
         for broker in IDS {
             brokers.resume(broker);
         }
@@ -110,7 +117,7 @@ impl Brokers {
             })
             .await;
         brokers.undo_changes().await;
-        (brokers, turn)
+        (brokers, lock)
     }
 
     async fn undo_changes(&self) {
@@ -187,11 +194,14 @@ impl Brokers {
     }
 
     /// The bootstrap addresses of a listener.
-    pub fn addresses(&self, door: Door) -> Vec<String> {
-        let addresses = self.doors.iter().filter(|((one, _), _)| *one == door);
+    pub fn addresses(&self, listener: Listener) -> Vec<String> {
+        let addresses = self
+            .listeners
+            .iter()
+            .filter(|((one, _), _)| *one == listener);
         addresses
-            .map(|(_, address)| match door {
-                Door::Safe => format!("localhost:{}", address.port()),
+            .map(|(_, address)| match listener {
+                Listener::Safe => format!("localhost:{}", address.port()),
                 _ => address.to_string(),
             })
             .collect()
@@ -199,7 +209,7 @@ impl Brokers {
 
     /// The controller's plain listener.
     pub fn controller(&self) -> SocketAddr {
-        self.doors[&(Door::Plain, 1)]
+        self.listeners[&(Listener::Plain, 1)]
     }
 
     /// Waits until this many more connections have been cut.
@@ -213,14 +223,17 @@ impl Brokers {
 
     fn client(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
-        config.set("bootstrap.servers", self.addresses(Door::Plain).join(","));
+        config.set(
+            "bootstrap.servers",
+            self.addresses(Listener::Plain).join(","),
+        );
         config
     }
 
     fn admin(&self) -> (AdminClient<DefaultClientContext>, AdminOptions) {
         let options = AdminOptions::new()
-            .request_timeout(Some(SOON))
-            .operation_timeout(Some(SOON));
+            .request_timeout(Some(BROKER_TIMEOUT))
+            .operation_timeout(Some(BROKER_TIMEOUT));
         (self.client().create().expect("admin client"), options)
     }
 
@@ -357,7 +370,7 @@ impl Brokers {
     async fn wait<T>(&self, description: &str, check: impl Fn(&BaseConsumer) -> Option<T>) -> T {
         let consumer: BaseConsumer = self.client().create().expect("client");
         let probe = async || tokio::task::block_in_place(|| check(&consumer));
-        within(SOON, description, probe).await
+        within(BROKER_TIMEOUT, description, probe).await
     }
 
     /// Suspends a broker. Its connections stay open, as on a hung machine.
@@ -379,7 +392,7 @@ impl Brokers {
     pub fn resume(&self, broker: i32) {
         let (name, port) = (
             broker.to_string(),
-            self.doors[&(Door::Plain, broker)].port(),
+            self.listeners[&(Listener::Plain, broker)].port(),
         );
         match self.shared.pid(&name) {
             Some(pid) => signal(pid, "-CONT"),

@@ -1,6 +1,6 @@
 //! Topics that change or disappear under a running adapter.
 
-use crate::brokers::SOON;
+use crate::brokers::BROKER_TIMEOUT;
 use crate::harness::configuration;
 use crate::sending::event;
 use crate::shared_topic::bootstrap;
@@ -85,15 +85,17 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let default_producer: BaseProducer = config.create().expect("producer");
     let client = default_producer.client();
     client
-        .fetch_metadata(Some("control"), SOON)
+        .fetch_metadata(Some("control"), BROKER_TIMEOUT)
         .expect("metadata");
-    let all = client.fetch_metadata(None, SOON).expect("metadata");
+    let all = client
+        .fetch_metadata(None, BROKER_TIMEOUT)
+        .expect("metadata");
     let names: Vec<_> = all.topics().iter().map(|topic| topic.name()).collect();
     assert_eq!(names, ["control"]);
 }
 
 async fn await_partitions(kafka: &Kafka, count: i32) {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + BROKER_TIMEOUT;
     while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
         assert!(
             Instant::now() < deadline,

@@ -1,7 +1,7 @@
 //! The relay under broker and topic faults. Every valid event must be published in order without operator action, and
 //! lane readiness must reflect the fault while it lasts.
 
-use crate::brokers::{Brokers, Door, SOON, Turn};
+use crate::brokers::{BROKER_TIMEOUT, Brokers, ClusterLock, Listener};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration, plain};
 use crate::sending::event;
 use crate::shared_topic::{batch, probe_until};
@@ -20,20 +20,20 @@ fn on_all_brokers(partition: i32) -> Vec<i32> {
 /// Starts a relay on a new topic, and waits until it has delivered 500 events.
 async fn running_relay(
     replicas: impl Fn(i32) -> Vec<i32>,
-) -> (&'static Brokers, Turn, RelayHarness) {
-    let (brokers, turn) = Brokers::exclusive().await;
+) -> (&'static Brokers, ClusterLock, RelayHarness) {
+    let (brokers, lock) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, replicas).await;
-    let mut harness = RelayHarness::start(brokers, Door::Plain, &topic);
+    let mut harness = RelayHarness::start(brokers, Listener::Plain, &topic);
     harness.append(500);
     harness.settled().await;
-    (brokers, turn, harness)
+    (brokers, lock, harness)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn survives_leader_changes_and_cut_connections() {
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
-    let mut harness = RelayHarness::start(brokers, Door::Cut, &topic);
+    let mut harness = RelayHarness::start(brokers, Listener::Cut, &topic);
     harness.append(3_000);
     for broker in [2, 3] {
         if broker == 2 {
@@ -55,9 +55,9 @@ async fn survives_leader_changes_and_cut_connections() {
 /// The leader stays up throughout, so `acks=1` would acknowledge the second record.
 #[tokio::test(flavor = "multi_thread")]
 async fn acknowledges_nothing_that_the_follower_lacks() {
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1, 2]).await;
-    let kafka = Kafka::start(plain(brokers, Door::Plain, &topic)).expect("a configuration");
+    let kafka = Kafka::start(plain(brokers, Listener::Plain, &topic)).expect("a configuration");
     probe_until(&kafka, None).await;
     let replicated = kafka.publish(batch(0, vec![event(1, 10)])).await;
     assert_eq!(replicated.end, BatchOutcome::Complete);
@@ -72,7 +72,7 @@ async fn acknowledges_nothing_that_the_follower_lacks() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
-    let (brokers, _turn, mut harness) = running_relay(|_| vec![1, 2]).await;
+    let (brokers, _lock, mut harness) = running_relay(|_| vec![1, 2]).await;
     brokers.freeze(2);
     // Until the follower has left the in-sync replicas, a send would time out instead of being rejected.
     brokers.until_in_sync(&harness.topic, &[1]).await;
@@ -88,7 +88,7 @@ async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovers_from_an_outage_longer_than_every_timeout() {
-    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
+    let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
@@ -126,9 +126,10 @@ async fn recovers_from_an_outage_longer_than_every_timeout() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     use application_core::relay::best_effort::{BestEffortBroker as _, Outcome};
-    let (brokers, _turn, harness) = running_relay(on_all_brokers).await;
-    let kafka = outbound_messaging_kafka::Kafka::start(plain(brokers, Door::Plain, &harness.topic))
-        .expect("valid");
+    let (brokers, _lock, harness) = running_relay(on_all_brokers).await;
+    let kafka =
+        outbound_messaging_kafka::Kafka::start(plain(brokers, Listener::Plain, &harness.topic))
+            .expect("valid");
     kafka.partitions().await.expect("the topic is usable");
     let (destination, record) = (harness.lane(0).destination, Default::default());
     let first = Outcome::from(kafka.send_once(&destination, &record).await);
@@ -152,7 +153,7 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
 /// The reload cannot validate the new settings, and in-flight batches belong to the old producer.
 #[tokio::test(flavor = "multi_thread")]
 async fn reloading_secrets_while_brokers_hang_loses_no_event() {
-    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
+    let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.freeze(broker);
     }
@@ -160,7 +161,7 @@ async fn reloading_secrets_while_brokers_hang_loses_no_event() {
     harness
         .becomes_unready(0, FailureClass::BrokerUnavailable)
         .await;
-    let renewed = plain(brokers, Door::Plain, &harness.topic);
+    let renewed = plain(brokers, Listener::Plain, &harness.topic);
     harness
         .kafka
         .renew(renewed)
@@ -175,7 +176,7 @@ async fn reloading_secrets_while_brokers_hang_loses_no_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn probing_dead_brokers_does_not_spin() {
-    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
+    let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     for broker in [2, 3, 1] {
         brokers.kill(broker);
     }
@@ -210,7 +211,7 @@ fn cpu_time() -> Duration {
 async fn a_leaderless_partition_does_not_block_the_others() {
     // Partition 0 has its only replica on broker 3.
     let single_replica = |partition| vec![if partition == 0 { 3 } else { 1 }];
-    let (brokers, _turn, mut harness) = running_relay(single_replica).await;
+    let (brokers, _lock, mut harness) = running_relay(single_replica).await;
     brokers.kill(3);
     harness.append(1_000);
     harness
@@ -236,7 +237,7 @@ async fn a_leaderless_partition_does_not_block_the_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_oversized_record_fails_alone() {
     const LIMIT: u32 = 50_000;
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
     brokers
         .set(&topic, &[("max.message.bytes", &LIMIT.to_string())])
@@ -247,7 +248,11 @@ async fn an_oversized_record_fails_alone() {
         ("shop-events", topic.as_str(), LIMIT),
         ("customer-events", &large_topic, TopicBinding::MESSAGE_BYTES),
     ];
-    let plain = configuration(brokers.addresses(Door::Plain), Security::Plaintext, &topics);
+    let plain = configuration(
+        brokers.addresses(Listener::Plain),
+        Security::Plaintext,
+        &topics,
+    );
     let mut harness = RelayHarness::with(plain);
     // Each lane has several batches in flight, with the oversized record among them.
     harness.append(4_000);
@@ -269,7 +274,7 @@ async fn an_oversized_record_fails_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_temporarily_lowered_size_limit_fails_no_event() {
-    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
+    let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     brokers
         .set(&harness.topic, &[("max.message.bytes", "400")])
         .await;
@@ -284,7 +289,7 @@ async fn a_temporarily_lowered_size_limit_fails_no_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn continues_after_a_topic_is_expanded_or_recreated() {
-    let (brokers, _turn, mut harness) = running_relay(on_all_brokers).await;
+    let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
     let topic = harness.topic.clone();
     brokers.grow(&topic, 15).await;
     harness.append(500);
@@ -311,16 +316,16 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     let trusted = [key.lines().nth(1).expect("the middle line").to_owned()];
     let evidence = Evidence::verify(&document, &signature, &trusted, "production");
 
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     brokers
         .create("shop.events", PARTITIONS, on_all_brokers)
         .await;
-    let mut attested = plain(brokers, Door::Plain, "shop.events");
+    let mut attested = plain(brokers, Listener::Plain, "shop.events");
     attested.evidence = Some(evidence.expect("signed"));
     let kafka = Kafka::start(attested).expect("a configuration");
     // Polls, because a configuration change reaches the brokers asynchronously.
     let probe_until_class = async |class: Option<FailureClass>| {
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + BROKER_TIMEOUT;
         loop {
             let seen = kafka.look().await.err();
             if seen.as_ref().map(|failure| failure.class) == class {

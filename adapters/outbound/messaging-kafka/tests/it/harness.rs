@@ -3,7 +3,7 @@
 //! Each test injects its own broker faults. This harness checks the delivered events as a deduplicating consumer would
 //! see them.
 
-use crate::brokers::{Brokers, Door, SOON};
+use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener};
 use application_core::clock::{Clock, Timer};
 use application_core::relay::ports::Broker as _;
 use application_core::relay::{Observation, Observer, Relay, Settings};
@@ -107,14 +107,14 @@ pub(crate) fn configuration(
 }
 
 /// A plaintext configuration for one topic.
-pub(crate) fn plain(brokers: &Brokers, door: Door, topic: &str) -> Configuration {
+pub(crate) fn plain(brokers: &Brokers, listener: Listener, topic: &str) -> Configuration {
     let topics = [("shop-events", topic, TopicBinding::MESSAGE_BYTES)];
-    configuration(brokers.addresses(door), Security::Plaintext, &topics)
+    configuration(brokers.addresses(listener), Security::Plaintext, &topics)
 }
 
 impl RelayHarness {
-    pub(crate) fn start(brokers: &Brokers, door: Door, topic: &str) -> Self {
-        Self::with(plain(brokers, door, topic))
+    pub(crate) fn start(brokers: &Brokers, listener: Listener, topic: &str) -> Self {
+        Self::with(plain(brokers, listener, topic))
     }
 
     pub(crate) fn with(configuration: Configuration) -> Self {
@@ -224,7 +224,7 @@ impl RelayHarness {
     }
 
     pub(crate) async fn until(&self, description: &str, condition: impl Fn() -> bool) {
-        let deadline = Instant::now() + SOON;
+        let deadline = Instant::now() + BROKER_TIMEOUT;
         while !condition() {
             let waiting = self.store.waiting().len();
             assert!(
@@ -295,11 +295,11 @@ impl RelayHarness {
         self.settled_except(missing.len()).await;
         drop(self.stop.take());
         (&mut self.relaying).await.expect("the relay ends");
-        let (servers, topic) = (brokers.addresses(Door::Plain), self.topic.clone());
+        let (servers, topic) = (brokers.addresses(Listener::Plain), self.topic.clone());
         let read = move || {
             let mut seen: BTreeMap<String, Vec<i64>> = BTreeMap::new();
             let (mut ids, mut records) = (BTreeSet::new(), 0);
-            let read = read_back_topic(&servers, &topic, SOON, |record| {
+            let read = read_back_topic(&servers, &topic, BROKER_TIMEOUT, |record| {
                 let document = std::str::from_utf8(record.value).expect("UTF-8");
                 let envelope = Envelope::read(document).expect("a valid envelope");
                 assert_eq!(record.id, Some(envelope.event_id));

@@ -2,7 +2,7 @@
 
 use crate::acls::{self, Operation, PRODUCER};
 use crate::authority::Authority;
-use crate::brokers::{Brokers, Door, SOON, USERS};
+use crate::brokers::{BROKER_TIMEOUT, Brokers, Listener, USERS};
 use crate::harness::{PARTITIONS, RelayHarness, TIMEOUT, configuration};
 use crate::log;
 use crate::shared_topic::probe_until;
@@ -32,7 +32,7 @@ fn secure(
     let credentials = Credentials::new(user.into(), password.into(), authorities);
     let security = Security::Scram(credentials.expect("credentials"));
     let topics = [("shop-events", topic, TopicBinding::MESSAGE_BYTES)];
-    configuration(brokers.addresses(Door::Safe), security, &topics)
+    configuration(brokers.addresses(Listener::Safe), security, &topics)
 }
 
 /// Retries while the failure is `BrokerUnavailable`, because a busy machine can time out before the broker rejects.
@@ -48,7 +48,7 @@ async fn rejection(attempt: impl AsyncFn() -> Failure) -> Failure {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn classifies_access_failures_and_rotates_secrets_under_load() {
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers
         .topic(PARTITIONS, |partition| {
             vec![partition % 3 + 1, (partition + 1) % 3 + 1]
@@ -155,7 +155,7 @@ async fn refuses_a_broker_certificate_that_is_not_valid_yet() {
 }
 
 async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) -> String) {
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(1, |_| vec![1]).await;
     let [(user, password), _] = USERS;
     acls::grant(brokers.controller(), user, &topic, &PRODUCER);
@@ -167,7 +167,7 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     brokers
         .install(&format!("{name}.pem"), &certificate(&authority))
         .await;
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + BROKER_TIMEOUT;
     // An established connection outlives the change, so each attempt needs a new client.
     let kafka = loop {
         let kafka = Kafka::start(configuration.clone()).expect("a configuration");

@@ -1,6 +1,6 @@
 //! How a batch is sent: its records on the wire, partial sends, and the choice of producer.
 
-use crate::brokers::{Brokers, Door};
+use crate::brokers::{Brokers, Listener};
 use crate::harness::configuration;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker as _, OutboxEvent, PublishResult, TopicCheck,
@@ -81,10 +81,14 @@ impl Sender {
 #[tokio::test(flavor = "multi_thread")]
 async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     const LANES: i32 = 17;
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(17, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
-    let plain = configuration(brokers.addresses(Door::Plain), Security::Plaintext, &topics);
+    let plain = configuration(
+        brokers.addresses(Listener::Plain),
+        Security::Plaintext,
+        &topics,
+    );
     let kafka = Kafka::start(plain.clone()).expect("a configuration");
     kafka.partitions().await.expect("a usable topic");
     let mut sender = Sender {
@@ -115,10 +119,14 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_the_first_record_alone_and_later_batches_in_order() {
-    let (brokers, _turn) = Brokers::exclusive().await;
+    let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(2, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
-    let mut plain = configuration(brokers.addresses(Door::Plain), Security::Plaintext, &topics);
+    let mut plain = configuration(
+        brokers.addresses(Listener::Plain),
+        Security::Plaintext,
+        &topics,
+    );
     plain.buffer_bytes = 2 << 20;
     let sender = Sender {
         kafka: Kafka::start(plain).expect("a configuration"),
@@ -198,7 +206,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     assert!(best.expect("sent") >= 0);
 
     let record =
-        tokio::task::block_in_place(|| read_one(&brokers.addresses(Door::Plain), &topic, 1, 2));
+        tokio::task::block_in_place(|| read_one(&brokers.addresses(Listener::Plain), &topic, 1, 2));
     let sent = event(2, 10);
     assert_eq!(record.payload(), Some(sent.envelope.as_slice()));
     assert_eq!(record.key(), Some(sent.key.as_bytes()));

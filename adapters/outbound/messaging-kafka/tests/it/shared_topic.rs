@@ -1,6 +1,6 @@
 //! Topics on the shared single broker, for tests that inject no broker fault.
 
-use crate::brokers::SOON;
+use crate::brokers::BROKER_TIMEOUT;
 use crate::harness::configuration;
 use application_core::relay::ports::{Batch, OutboxEvent};
 use conformance::suite::Arrived;
@@ -51,7 +51,7 @@ impl SharedTopic {
     /// A partition's records in offset order.
     pub(crate) fn records(&self, partition: i32) -> Vec<Arrived> {
         let mut records = Vec::new();
-        let read = read_back_topic(&[bootstrap()], &self.name, SOON, |record| {
+        let read = read_back_topic(&[bootstrap()], &self.name, BROKER_TIMEOUT, |record| {
             if record.partition == partition {
                 records.push(Arrived {
                     event_id: record.id.unwrap_or_default().to_owned(),
@@ -91,7 +91,7 @@ pub(crate) fn batch(partition: i32, events: Vec<OutboxEvent>) -> Batch {
 
 /// Probes until the result has this class, or is a success for `None`. Brokers apply a change after they confirm it.
 pub(crate) async fn probe_until(kafka: &Kafka, class: Option<FailureClass>) -> Option<Failure> {
-    let deadline = Instant::now() + SOON;
+    let deadline = Instant::now() + BROKER_TIMEOUT;
     loop {
         let failure = kafka.look().await.err();
         if failure.as_ref().map(|failure| failure.class) == class {

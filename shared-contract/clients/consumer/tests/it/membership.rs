@@ -115,7 +115,7 @@ async fn the_client_is_closed_by_its_own_thread() {
     let consumer = fixture.consume(configuration);
     consumer.owns(7).await;
     consumer.stop().await;
-    let logged = log::said();
+    let logged = log::captured();
     let mut revoked = logged.lines().filter(|line| {
         line.contains("partitions revoked") && line.contains("[0, 1, 2, 3, 4, 5, 6]")
     });

@@ -1,6 +1,6 @@
 //! Authentication and ACLs.
 
-use crate::brokers::{Brokers, Door, USERS};
+use crate::brokers::{Brokers, Listener, USERS};
 use crate::fixture::{ConsumerFixture, PARTITIONS};
 use crate::kafka_process;
 use application_core::inbox::ports::GroupStore as _;
@@ -21,7 +21,7 @@ fn secure(
     let credentials = Credentials::new(user.into(), password.into(), authorities).unwrap();
     let mut configuration = fixture.configuration();
     configuration.connection = Connection {
-        brokers: brokers.addresses(Door::Safe),
+        brokers: brokers.addresses(Listener::Safe),
         security: Security::Scram(credentials),
         timeout: Connection::TIMEOUT,
     };
@@ -32,8 +32,8 @@ fn secure(
 /// the ACLs are granted.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_authentication_and_acl_failures_and_recovers() {
-    let (brokers, _turn) = Brokers::exclusive().await;
-    let fixture = ConsumerFixture::at(brokers.addresses(Door::Plain).join(",")).await;
+    let (brokers, _lock) = Brokers::exclusive().await;
+    let fixture = ConsumerFixture::at(brokers.addresses(Listener::Plain).join(",")).await;
     fixture.order("a", 1);
     fixture.flush();
     let [(user, password), stranger] = USERS;

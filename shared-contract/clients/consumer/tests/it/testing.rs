@@ -89,7 +89,7 @@ async fn delivers_through_the_inbox_and_calls_the_handler_in_a_span() {
     let span =
         r#"handle_event{consumer="revenue" contract="shop.order.placed" version=2 event_id="e-1""#;
     assert!(
-        log::said()
+        log::captured()
             .lines()
             .any(|line| line.contains(span) && line.contains("inside the handler"))
     );

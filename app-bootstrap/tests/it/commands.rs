@@ -1,6 +1,8 @@
-//! The output and exit codes of CLI commands.
+//! The setup commands report every problem that they find, with the documented exit code. `preflight` marks a failed
+//! check with `!`.
 
 use crate::app::TestApp;
+use crate::{EXIT_NO_PROCESS, EXIT_REJECTED, EXIT_UNHEALTHY};
 use serde_json::Value;
 use std::io::Read as _;
 use std::process::Stdio;
@@ -35,6 +37,7 @@ async fn production_refuses_plaintext() {
     );
 }
 
+/// A card is a capability with its required tests, and its evidence is the record that they passed.
 #[tokio::test(flavor = "multi_thread")]
 async fn production_admits_a_build_whose_cards_have_evidence() {
     let app = TestApp::new().await;
@@ -90,7 +93,7 @@ async fn preflight_reports_every_setup_problem() {
     app.edit(&topic, &format!("topic = \"{missing}\""));
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(7), "{printed}");
+    assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
     for part in [
         "! schema: ".to_owned(),
         format!("! topic {missing}: DESTINATION_MISSING"),
@@ -154,7 +157,7 @@ async fn preflight_reports_every_setup_problem() {
     );
     let output = app.output(&["events", "show", "e-1"]);
     let printed = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(10), "{printed}");
+    assert_eq!(output.status.code(), Some(EXIT_REJECTED), "{printed}");
     assert!(
         printed.contains("NOT_SET_UP") && printed.contains("operators.database"),
         "{printed}"
@@ -166,7 +169,7 @@ async fn preflight_reports_every_setup_problem() {
     app.edit("[kafka]", others);
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(7), "{printed}");
+    assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
     for part in [
         "! database: the database user lacks a role: run `countersign migrate`, then GRANT countersign_consumer",
         "! operators.database: the environment variable NOT_SET is not set",
@@ -239,7 +242,7 @@ async fn init_writes_a_valid_project_and_never_overwrites() {
             .contains("shop.order.placed.v1")
     );
     let no_process = app.output(&["describe"]);
-    assert_eq!(no_process.status.code(), Some(8));
+    assert_eq!(no_process.status.code(), Some(EXIT_NO_PROCESS));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -277,6 +280,7 @@ async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;
     let app = TestApp::without_broker().await;
     let mut long = app.connect().await;
+    // Make one migration pending again, and open a transaction that holds a lock that it needs.
     long.execute("DELETE FROM countersign.migration WHERE description = 'append_times'")
         .await
         .unwrap();

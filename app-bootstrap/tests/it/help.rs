@@ -1,17 +1,19 @@
-//! The help pages that the binary prints.
+//! Every `--help` page has short lines and at most ten options_under_heading under a heading. The examples of the main commands are
+//! still valid command lines when the page is wrapped at 80 columns.
 
 use app_bootstrap::cli::Cli;
 use clap::{CommandFactory as _, Parser as _};
 use std::process::Command;
 
 /// The full names of a command and of each command below it.
-fn paths(command: &clap::Command, path: &str) -> Vec<String> {
+fn command_paths(command: &clap::Command, path: &str) -> Vec<String> {
     let children = command.get_subcommands();
-    let below = children.flat_map(|child| paths(child, &format!("{path} {}", child.get_name())));
+    let below =
+        children.flat_map(|child| command_paths(child, &format!("{path} {}", child.get_name())));
     below.chain([path.to_owned()]).collect()
 }
 
-fn help(path: &str, columns: &str) -> String {
+fn help_page(path: &str, columns: &str) -> String {
     let mut help = Command::new(testkit::built("countersign"));
     help.args(path.split(' ').skip(1)).arg("--help");
     let output = help.env("COLUMNS", columns).output().unwrap();
@@ -21,18 +23,22 @@ fn help(path: &str, columns: &str) -> String {
 
 #[test]
 fn lines_are_wrapped_and_long_option_lists_are_grouped() {
-    for path in paths(&Cli::command(), "countersign") {
-        let page = help(&path, "300");
-        let mut options = 0;
+    for path in command_paths(&Cli::command(), "countersign") {
+        let page = help_page(&path, "300");
+        let mut options_under_heading = 0;
         for line in page.lines() {
             // clap does not wrap the usage.
             let limit = if line.starts_with("Usage:") { 120 } else { 100 };
             assert!(line.chars().count() <= limit, "{path}: {line}");
+            // A line without indentation starts a new section.
             if line.starts_with(char::is_alphabetic) {
-                options = 0;
+                options_under_heading = 0;
             }
-            options += usize::from(line.starts_with("      --"));
-            assert!(options <= 10, "{path} needs headings:\n{page}");
+            options_under_heading += usize::from(line.starts_with("      --"));
+            assert!(
+                options_under_heading <= 10,
+                "{path} needs headings:\n{page}"
+            );
         }
     }
 }
@@ -43,12 +49,13 @@ fn examples_parse_as_a_narrow_terminal_shows_them() {
                     events requeue,events skip,inbox retry";
     for command in commands.split(',') {
         let path = format!("countersign {command}");
-        let page = help(&path, "80");
+        let page = help_page(&path, "80");
         let (_, rest) = page.split_once("\nExamples:\n").expect(&path);
+        // The section ends at a blank line. Join the lines that a backslash continues.
         let examples = rest.split("\n\n").next().unwrap().replace("\\\n", "");
         for example in examples.lines() {
             assert!(example.trim().starts_with(&path), "{path}: {example}");
-            // Every second part is quoted.
+            // Split as a shell does: every second part was between single quotes, and is one argument.
             let parts = example.split('\'').enumerate();
             let words = parts.flat_map(|(index, part)| match index % 2 {
                 0 => part.split_whitespace().collect(),

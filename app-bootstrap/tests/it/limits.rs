@@ -1,4 +1,5 @@
-//! The binary on endless inputs, and the options of `contracts`. No command connects to a server.
+//! The binary stops reading an endless input file at that file's size limit, and names the limit. `contracts check`
+//! enforces only the compatibility that `--require` asks for. No command connects to a server.
 
 use std::fs;
 use std::os::unix::fs::symlink;

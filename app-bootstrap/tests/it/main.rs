@@ -20,3 +20,9 @@ mod wire;
 
 use testkit::service::{app, receiver, second_operator};
 use testkit::tcp_proxy;
+
+// The exit codes in `docs/reference/exit-codes.md`.
+const EXIT_UNHEALTHY: i32 = 7;
+const EXIT_NO_PROCESS: i32 = 8;
+const EXIT_REJECTED: i32 = 10;
+const EXIT_PARTIAL: i32 = 12;

@@ -1,4 +1,5 @@
-//! A JetStream destination over TLS, with a password.
+//! In production, the relay delivers to JetStream over TLS with only the documented permissions, and reloads its
+//! credentials without a restart.
 
 use crate::authority::Authority;
 use crate::deployment::Deployment;

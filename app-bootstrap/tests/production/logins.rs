@@ -1,4 +1,5 @@
-//! Each login that can run locally.
+//! The production binary delivers with each Kafka authentication method that can run locally, and always verifies the
+//! broker's certificate. `preflight` names the cause of a rejected login.
 
 use crate::authority::Authority;
 use crate::deployment::Deployment;

@@ -1,4 +1,5 @@
-//! Compression, declared topic settings and quotas.
+//! The relay compresses with the configured codec, and reports a broker quota as throttling and not as an outage. Topic
+//! settings that the profile declares count only if the broker does not report them.
 
 use crate::deployment::Deployment;
 use crate::services::BROKER;
@@ -65,6 +66,7 @@ fn reports_quota_as_throttled() {
     deployment.append("delayed", 1);
     relay.await_log(&["THROTTLED", "billing"]);
     wait_until("the broker acknowledged every event", || {
+        // Five events before the quota, the burst of 100 and the delayed one.
         deployment.describe()["recorded"].as_u64() >= Some(106)
     });
     let log = relay.log();

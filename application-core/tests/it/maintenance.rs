@@ -1,4 +1,5 @@
-//! The background jobs retry after failures, report each once, and complete a handover only when it is safe.
+//! The background jobs retry after failures, report each once, and complete a handover only when it is safe. A handover
+//! starts the use of added partitions, once each consumer group has read the old ones to their saved end offsets.
 
 use crate::operate::MockStore;
 use crate::{refused, unavailable};
@@ -64,7 +65,9 @@ impl Observer for Log {
 }
 
 /// Runs the jobs on an empty store for five rounds. Returns the observations and the codes of the findings.
-fn run(configure: impl FnOnce(&mut BackgroundJobs)) -> (Vec<String>, Vec<&'static str>) {
+fn run_five_rounds(
+    configure: impl FnOnce(&mut BackgroundJobs),
+) -> (Vec<String>, Vec<&'static str>) {
     let time = Arc::new(ManualTime::default());
     let store = FakeStore::new(time.clone(), None);
     let health = Arc::new(HealthMonitor::new(time.clone()));
@@ -116,7 +119,7 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
         .withf(|truncate| *truncate == TruncatePolicy::Never)
         .times(5)
         .returning(move |_| results.next().unwrap());
-    let (log, _) = run(|jobs| jobs.queue = Some(Arc::new(queue)));
+    let (log, _) = run_five_rounds(|jobs| jobs.queue = Some(Arc::new(queue)));
     let line = r#"Refused { job: "queue maintenance", reason: "permission denied" }"#;
     assert_eq!(log, [line, line]);
 }
@@ -128,7 +131,7 @@ fn missing_operator_privileges_are_not_a_failure() {
         .expect_advance()
         .times(5)
         .returning(|_| Err(refused()));
-    let (log, findings) = run(|jobs| jobs.operator_store = Arc::new(store));
+    let (log, findings) = run_five_rounds(|jobs| jobs.operator_store = Arc::new(store));
     assert_eq!(log, [r#"BulkActionsUnavailable("permission denied")"#]);
     assert!(findings.is_empty(), "{findings:?}");
 }
@@ -141,7 +144,7 @@ fn retention_continues_until_a_batch_is_short() {
         .expect_remove_old()
         .withf(|retention| retention.older_than == Duration::from_hours(1))
         .returning(move |_| Ok(batches.next().unwrap_or(0)));
-    let (log, _) = run(|jobs| jobs.store = Arc::new(store));
+    let (log, _) = run_five_rounds(|jobs| jobs.store = Arc::new(store));
     assert_eq!(log, ["Removed(10007)"]);
 }
 
@@ -183,7 +186,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             };
             Ok((TopicIdentity::default(), vec![offsets]))
         });
-        let (_, findings) = run(|jobs| {
+        let (_, findings) = run_five_rounds(|jobs| {
             jobs.topics = Some(TopicWatch {
                 store: Arc::new(store),
                 inspector: Arc::new(inspector),

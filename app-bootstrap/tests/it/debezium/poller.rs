@@ -1,4 +1,6 @@
-//! `countersign adopt` on a table that a poller publishes, with an unprivileged owner and application.
+//! `countersign adopt` takes over an outbox table from a team's own poller without losing a row or failing an insert.
+//! It imports the rows, fences the table so that the poller cannot update it, and switches to the relay. A later row
+//! that cannot become an event is quarantined.
 
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, consumer, eventually};
 use rdkafka::Message as _;
@@ -68,14 +70,14 @@ impl Polled {
     }
 
     #[track_caller]
-    fn succeeds(&self, arguments: &str) -> String {
+    fn assert_succeeds(&self, arguments: &str) -> String {
         let (succeeded, text) = self.outcome(arguments);
         assert!(succeeded, "{text}");
         text
     }
 
     #[track_caller]
-    fn fails(&self, arguments: &str, reason: &str) {
+    fn assert_fails(&self, arguments: &str, reason: &str) {
         let (succeeded, text) = self.outcome(arguments);
         assert!(!succeeded && text.contains(reason), "{text}");
     }
@@ -100,7 +102,7 @@ impl Polled {
         rows.iter().map(|row| row.get(0)).collect()
     }
 
-    async fn until(&mut self, sql: &str, expected: &str) {
+    async fn await_value(&mut self, sql: &str, expected: &str) {
         eventually(sql, async || {
             (self.sql(sql).await == [expected]).then_some(())
         })
@@ -122,7 +124,8 @@ impl Polled {
             format!("SELECT aggregate || ' ' || body FROM outbox WHERE {condition} ORDER BY id");
         let expected = self.sql(&rows).await;
         let acknowledged = "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
-        self.until(acknowledged, &expected.len().to_string()).await;
+        self.await_value(acknowledged, &expected.len().to_string())
+            .await;
         let reader = consumer(
             &self.app.brokers,
             &format!("{}.polled", self.owner),
@@ -200,13 +203,14 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     // An uncommitted row stops the import in the middle of a batch, where it is killed.
     let imported = "SELECT count(*)::text FROM countersign.outbox_polled_row";
     let mut blocker = polled.app.connect().await;
+    // Each pair is the blocked row, and the number of rows that are imported before its batch.
     for (row, before) in [(1200, "1000"), (2900, "2499")] {
         let block = format!(
             "BEGIN; INSERT INTO countersign.outbox_polled_row VALUES ('{row}', 0, '', '', '')"
         );
         blocker.execute(AssertSqlSafe(block)).await.unwrap();
         let mut apply = polled.start_apply();
-        polled.until(imported, before).await;
+        polled.await_value(imported, before).await;
         apply.kill().unwrap();
         apply.wait().unwrap();
         blocker.execute("ROLLBACK").await.unwrap();
@@ -232,13 +236,14 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
         ["0"]
     );
     polled.apply_until_killed_after("switch");
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
+    // Let the application insert 20 more rows after the switch.
     let last = polled
         .sql("SELECT (max(id) + 20)::text FROM outbox")
         .await
         .remove(0);
     polled
-        .until(
+        .await_value(
             &format!("SELECT (max(id) > {last})::text FROM outbox"),
             "true",
         )
@@ -286,7 +291,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     polled.sql("DELETE FROM outbox WHERE id = 1").await;
 
     // The way back, with the guide's SQL: only rows that the relay never had are left for the poller.
-    polled.succeeds("adopt revert outbox");
+    polled.assert_succeeds("adopt revert outbox");
     polled
         .sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')")
         .await;
@@ -302,17 +307,17 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn never_guesses_and_an_abort_restores_the_poller() {
+async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     let mut polled =
         Polled::new("VALUES ('a', '1', 'SENT'), ('a', '2', 'NEW'), ('a', '3', 'PAUSED')").await;
     polled
         .sql("INSERT INTO outbox (kind, aggregate, body) VALUES ('invoice', 'b', '1')")
         .await;
-    polled.fails(
+    polled.assert_fails(
         "adopt apply outbox",
         r#"1 rows with the unknown status "PAUSED""#,
     );
-    polled.fails(
+    polled.assert_fails(
         "adopt apply outbox",
         r#"1 rows for the topic "invoice", which is not in the plan"#,
     );
@@ -324,11 +329,11 @@ async fn never_guesses_and_an_abort_restores_the_poller() {
     polled
         .sql("UPDATE outbox SET body = repeat('x', 2000000) WHERE id = 4")
         .await;
-    polled.fails(
+    polled.assert_fails(
         "adopt apply outbox",
         "row '4' of view public.outbox_records cannot be imported",
     );
-    polled.succeeds("cutover abort");
+    polled.assert_succeeds("cutover abort");
     polled
         .sql("UPDATE outbox SET body = '1' WHERE id = 4")
         .await;
@@ -337,14 +342,15 @@ async fn never_guesses_and_an_abort_restores_the_poller() {
     polled
         .sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')")
         .await;
+    // The replica role disables the fence's trigger, so an imported row changes.
     let behind_the_fence = "SET session_replication_role = replica; UPDATE outbox SET body = 'changed' WHERE id = 2; \
                             RESET session_replication_role";
     polled.sql(behind_the_fence).await;
-    polled.fails(
+    polled.assert_fails(
         "adopt apply outbox",
         "has 4 rows and 4 were imported; row '2' differs",
     );
-    polled.succeeds("cutover abort");
+    polled.assert_succeeds("cutover abort");
     let left = "SELECT ((SELECT count(*) FROM countersign.outbox_event) + (SELECT count(*) FROM countersign.outbox_parked) \
                       + (SELECT count(*) FROM countersign.outbox_delivery) + (SELECT count(*) FROM countersign.outbox_adopted_row) \
                       + (SELECT count(*) FROM pg_trigger WHERE tgrelid = 'outbox'::regclass))::text";
@@ -355,22 +361,22 @@ async fn never_guesses_and_an_abort_restores_the_poller() {
     let mut apply = polled.start_apply();
     let asked =
         "SELECT count(*)::text FROM countersign.cutover WHERE progress LIKE '%stop the poller%'";
-    polled.until(asked, "1").await;
+    polled.await_value(asked, "1").await;
     polled
         .sql("UPDATE outbox SET state = 'SENT' WHERE id = 2")
         .await;
     apply.kill().unwrap();
     apply.wait().unwrap();
-    polled.succeeds("cutover abort");
+    polled.assert_succeeds("cutover abort");
     plan(&polled.app, 0);
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
     polled.assert_delivered("state <> 'SENT'").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_insert_fails_after_the_adoption() {
     let mut polled = Polled::new("VALUES ('a', '1', 'NEW')").await;
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
     for transaction in [
         "INSERT INTO outbox (aggregate, body) VALUES ('a', 'draft'); UPDATE outbox SET body = '2' WHERE body = 'draft'",
         "SAVEPOINT s; INSERT INTO outbox (aggregate, body) VALUES ('a', 'draft'); RELEASE s; UPDATE outbox SET body = '3' WHERE body = 'draft'",
@@ -384,7 +390,7 @@ async fn no_insert_fails_after_the_adoption() {
     }
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
-    polled.until(quarantined, "3").await;
+    polled.await_value(quarantined, "3").await;
     let status = String::from_utf8(polled.app.output(&["adopt", "status"]).stdout).unwrap();
     for reason in [
         r#"status "PUBLISHED""#,
@@ -393,10 +399,10 @@ async fn no_insert_fails_after_the_adoption() {
     ] {
         assert!(status.contains(reason), "{status}");
     }
-    polled.succeeds("adopt discard outbox 5");
+    polled.assert_succeeds("adopt discard outbox 5");
     assert!(
         polled
-            .succeeds("adopt apply outbox")
+            .assert_succeeds("adopt apply outbox")
             .contains("restored its trigger")
     );
     polled
@@ -409,12 +415,12 @@ async fn no_insert_fails_after_the_adoption() {
 async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
     let mut polled =
         Polled::new("VALUES ('a', 'Secret Name', 'SENT'), ('b', 'Public Name', 'NEW')").await;
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
     let rows = "INSERT INTO outbox (aggregate, body, kind) VALUES ('a', 'Secret Name', 'order'), ('a', 'Secret Name', 'invoice')";
     polled.sql(rows).await;
     let quarantined =
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
-    polled.until(quarantined, "1").await;
+    polled.await_value(quarantined, "1").await;
     let result = crate::history::erasure::erase(&polled.app, "--aggregate a").await;
     assert_eq!(result["erased"]["sourceRows"], 4, "{result}");
     assert!(!crate::history::erasure::dump_contains(
@@ -427,7 +433,7 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
 #[tokio::test(flavor = "multi_thread")]
 async fn inserts_survive_a_renamed_id_column() {
     let mut polled = Polled::new("VALUES ('a', '1', 'PENDING')").await;
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
     polled.sql("ALTER TABLE outbox RENAME id TO number").await;
     polled
         .sql("INSERT INTO outbox (aggregate, body) VALUES ('b', '2')")
@@ -441,7 +447,7 @@ async fn inserts_survive_a_renamed_id_column() {
     polled
         .app
         .run(&["adopt", "plan", "outbox", "--rename-column", "id=number"]);
-    polled.succeeds("adopt apply outbox");
+    polled.assert_succeeds("adopt apply outbox");
     polled
         .sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '3')")
         .await;

@@ -1,4 +1,4 @@
-//! `/readyz/append` under conditions that fail appends and leave the relay working.
+//! `/readyz/append` fails while appends would fail, even if the relay itself is ready.
 
 use super::enable_metrics;
 use crate::app::{TestApp, eventually, get};
@@ -9,7 +9,7 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
     let app = TestApp::migrated().await;
     let address = enable_metrics(&app);
     let _relay = app.serve_fast();
-    let answers = async |page: &str, status: &str, code: &str| {
+    let await_response = async |page: &str, status: &str, code: &str| {
         eventually(&format!("{page} answers {status} {code}"), async || {
             let answer = get(&address, page)?;
             (answer.starts_with(&format!("HTTP/1.0 {status}")) && answer.contains(code))
@@ -17,9 +17,9 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
         })
         .await;
     };
-    answers("/readyz/append", "503", "NOTHING_PUBLISHED").await;
+    await_response("/readyz/append", "503", "NOTHING_PUBLISHED").await;
     app.run(&["contracts", "publish"]);
-    answers("/readyz/append", "200", "").await;
+    await_response("/readyz/append", "200", "").await;
 
     let mut session = app.connect().await;
     let set = |value: &str| {
@@ -29,8 +29,8 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
         ))
     };
     session.execute(set("on")).await.unwrap();
-    answers("/readyz/append", "503", "DATABASE_READ_ONLY").await;
-    answers("/readyz/relay", "200", "").await;
+    await_response("/readyz/append", "503", "DATABASE_READ_ONLY").await;
+    await_response("/readyz/relay", "200", "").await;
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
     assert!(
         preflight.contains("! appends: default_transaction_read_only is on"),
@@ -38,5 +38,5 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
     );
 
     session.execute(set("DEFAULT")).await.unwrap();
-    answers("/readyz/append", "200", "").await;
+    await_response("/readyz/append", "200", "").await;
 }

@@ -1,6 +1,8 @@
-//! A topic's retention and replication factor.
+//! A topic's short retention is only a warning. A topic below the profile's `minimum-retention` or
+//! `minimum-replication-factor` fails `preflight`, and the relay is not ready until that is fixed.
 
 use super::enable_metrics;
+use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually, get};
 use crate::wire::{alter_topic, configure};
 
@@ -45,7 +47,7 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
         "minimum-retention = \"1h\"\nminimum-replication-factor = 2",
     );
     preflight(
-        7,
+        EXIT_UNHEALTHY,
         "retention.ms is 600000, but must be at least 3600000 (minimum-retention); the replication factor is 1, but must be at least 2",
     );
     relay.signal("-HUP");

@@ -1,4 +1,4 @@
-//! A running relay's metrics, probes and trace propagation.
+//! A running relay serves metrics and probes, copies an event's trace context to its record, and exports sampled spans.
 
 mod appends;
 mod durability;

@@ -1,4 +1,6 @@
-//! Erasure, retention per contract and events deleted by hand, with the product's own database roles.
+//! An erasure deletes an aggregate's or a tenant's data from every table, except events under a legal hold, and needs a
+//! second operator's approval. The file also covers the other ways in which events are deleted: a contract's own
+//! retention period, and a manual `DELETE`.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
@@ -6,6 +8,7 @@ use crate::inbox::topics::fixture::{Billing, REASON, audited, listed, operate, r
 use crate::operator::actions::operator_api;
 use crate::second_operator::{approve_erasure, operators, why};
 use crate::wire::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
+use crate::{EXIT_PARTIAL, EXIT_REJECTED};
 use application_core::history::ports::erasure::ErasureSubject;
 use application_core::operator::{Principal, Reach};
 use domain_core::identity::TenantScope;
@@ -15,7 +18,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 
 /// Runs an audited command with `--json`. Returns its exit code, and its last line of output or else its message.
-fn run(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, Value) {
+fn run_json(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, Value) {
     let arguments: Vec<_> = ["--json"]
         .into_iter()
         .chain(command.split(' '))
@@ -37,8 +40,8 @@ fn run(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, 
 }
 
 /// Requests an erasure as the local user, and approves it as another operator.
-async fn approved(app: &TestApp, subject: &str) -> String {
-    let (_, preview) = run(app, &[], &format!("events erase {subject}"));
+async fn request_and_approve(app: &TestApp, subject: &str) -> String {
+    let (_, preview) = run_json(app, &[], &format!("events erase {subject}"));
     let id = preview["erasureId"].as_str().expect("a preview").to_owned();
     approve_erasure(app, &id).await;
     id
@@ -46,8 +49,8 @@ async fn approved(app: &TestApp, subject: &str) -> String {
 
 /// Runs a whole erasure and returns its result.
 pub(crate) async fn erase(app: &TestApp, subject: &str) -> Value {
-    let id = approved(app, subject).await;
-    let (_, result) = run(app, &[], &format!("erasures apply {id}"));
+    let id = request_and_approve(app, subject).await;
+    let (_, result) = run_json(app, &[], &format!("erasures apply {id}"));
     assert_eq!(result["state"], "DONE", "{result}");
     result
 }
@@ -71,7 +74,7 @@ pub(crate) fn dump_contains(app: &TestApp, text: &str) -> bool {
     dump.contains(text) || dump.contains(&hex)
 }
 
-async fn order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
+async fn append_order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
     let payload = json!({ "customer": customer, "total": "1", "lines": [] });
     append(
         app,
@@ -98,9 +101,9 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     let relay = app.serve();
     let server = operator_api(&relay).await;
     // Two events are delivered and held by the subscription, one has failed and one is parked behind it.
-    order(&app, "held", "person-4711", "Secret Name").await;
-    order(&app, "behind", "person-4711", "Secret Name").await;
-    order(&app, "kept", "other", "Public Name").await;
+    append_order(&app, "held", "person-4711", "Secret Name").await;
+    append_order(&app, "behind", "person-4711", "Secret Name").await;
+    append_order(&app, "kept", "other", "Public Name").await;
     listed(&app, json!({ "held": 1, "stored": 2 })).await;
     append(
         &app,
@@ -110,7 +113,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
         r#"{"wrong": "Secret Name"}"#,
     )
     .await;
-    order(&app, "parked", "person-4711", "Secret Name").await;
+    append_order(&app, "parked", "person-4711", "Secret Name").await;
     rows(&app, "outbox_parked", 2).await;
     operate(&app, "events payload held");
     operate(&app, "outbox pause --all");
@@ -120,26 +123,29 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     )
     .unwrap();
 
-    let (_, preview) = run(&app, &[], "events erase --aggregate person-4711");
+    let (_, preview) = run_json(&app, &[], "events erase --aggregate person-4711");
     let counts = json!({ "events": 4, "undelivered": 2, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!(preview["preview"], counts, "{preview}");
     let id = preview["erasureId"].as_str().unwrap();
-    order(&app, "pending", "person-4711", "Secret Name").await;
+    append_order(&app, "pending", "person-4711", "Secret Name").await;
     for step in ["apply", "approve"] {
-        let (code, message) = run(&app, &[], &format!("erasures {step} {id} --approval bob"));
+        let (code, message) = run_json(&app, &[], &format!("erasures {step} {id} --approval bob"));
         assert!(
-            code == 10 && message.to_string().contains("second person"),
+            code == EXIT_REJECTED && message.to_string().contains("second person"),
             "{message}"
         );
     }
     assert_eq!(
-        run(&app, &server, &format!("erasures approve {id}")).1["state"],
+        run_json(&app, &server, &format!("erasures approve {id}")).1["state"],
         "APPROVED"
     );
-    assert_eq!(run(&app, &server, &format!("erasures apply {id}")).0, 10);
+    assert_eq!(
+        run_json(&app, &server, &format!("erasures apply {id}")).0,
+        EXIT_REJECTED
+    );
     assert!(dump_contains(&app, "Secret Name"));
 
-    let (code, result) = run(&app, &[], &format!("erasures apply {id}"));
+    let (code, result) = run_json(&app, &[], &format!("erasures apply {id}"));
     let counts = json!({ "events": 5, "undelivered": 3, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
     assert_eq!((code, &result["erased"]), (0, &counts), "{result}");
     assert!(!dump_contains(&app, "Secret Name") && !dump_contains(&app, "person-4711"));
@@ -187,7 +193,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     // The aggregate is no longer blocked, at either end.
     billing.respond(|_| 200);
     operate(&app, "outbox unpause --all");
-    order(&app, "new", "person-4711", "New Name").await;
+    append_order(&app, "new", "person-4711", "New Name").await;
     billing.receives(2).await;
     assert_eq!(
         billing.ids(),
@@ -206,14 +212,14 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
         _ => 200,
     });
     let relay = app.serve_profile(crate::inbox::topics::fixture::RELAY_ONLY);
-    order(&app, "rejected", "a", "Secret Name").await;
-    order(&app, "retried", "a", "Secret Name").await;
+    append_order(&app, "rejected", "a", "Secret Name").await;
+    append_order(&app, "retried", "a", "Secret Name").await;
     wait_until_delivered(&app).await;
     relay.stop().await;
     erase(&app, "--aggregate a").await;
 
     let _relay = app.serve();
-    order(&app, "new", "a", "New Name").await;
+    append_order(&app, "new", "a", "New Name").await;
     billing.receives(1).await;
     rows(&app, "inbox_hold", 0).await;
     assert!(!dump_contains(&app, "Secret Name"));
@@ -229,6 +235,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                          event_id => 'e-' || n, tenant_id => CASE n % 2 WHEN 0 THEN 'acme' ELSE 'acme-2' END) \
                     FROM generate_series(1, 2400) AS n";
     sql(&app, events).await;
+    // `events keep` places a legal hold, and `events release` removes it.
     operate(&app, "events keep e-2");
     // Simulates a relay that has opened a batch with e-1000.
     let open = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
@@ -255,9 +262,12 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
             .unwrap_err();
     }
     assert_eq!(audited(&app, "denied").await.len(), 2);
-    assert_eq!(run(&app, &[], "events erase --tenant system").0, 10);
+    assert_eq!(
+        run_json(&app, &[], "events erase --tenant system").0,
+        EXIT_REJECTED
+    );
 
-    let id = approved(&app, "--tenant acme").await;
+    let id = request_and_approve(&app, "--tenant acme").await;
     assert_eq!(api.erasures(&limited, None).await.unwrap(), []);
     // An operator who is interrupted leaves the erasure to any other process.
     let mut apply = app
@@ -273,6 +283,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     apply.kill().unwrap();
     apply.wait().unwrap();
     rows(&app, "outbox_erased_event", 700).await;
+    // Expire the lease, so that e-1000 is no longer in flight. Of acme's 1,200 events, only e-2 then remains.
     sql(
         &app,
         "UPDATE countersign.outbox_worker SET lease_until = now()",
@@ -283,7 +294,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     let counts = json!({ "events": 1199, "undelivered": 1199, "legalHolds": 1, "heldRecords": 0, "sourceRows": 0 });
     assert_eq!(
         (output.status.code(), &result["erased"]),
-        (Some(12), &counts)
+        (Some(EXIT_PARTIAL), &counts)
     );
     rows(&app, "outbox_event", 1201).await;
     rows(&app, "outbox_waiting", 1201).await;
@@ -359,10 +370,10 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     let app = TestApp::ready().await;
     let _relay = app.serve();
     append(&app, "shop.order.placed", "failed", "a", "{}").await;
-    order(&app, "parked", "a", "Ada").await;
+    append_order(&app, "parked", "a", "Ada").await;
     rows(&app, "outbox_parked", 2).await;
     operate(&app, "outbox pause --all");
-    order(&app, "pending", "b", "Ada").await;
+    append_order(&app, "pending", "b", "Ada").await;
     sql(
         &app,
         "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')",

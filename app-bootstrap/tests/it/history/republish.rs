@@ -1,8 +1,10 @@
-//! Recovery with one decision: a lost topic is republished, and a bad deploy's events are skipped.
+//! One bulk action resolves a whole incident: a republish restores a lost topic, and a skip resolves a bad deploy's
+//! events. A canary is a first part of the action, after which it pauses.
 
 use crate::app::{PARTITIONS, TestApp, eventually, within};
 use crate::inbox::topics::fixture::{REASON, operate, recreate, rows, texts};
 use crate::operator::actions::{app, operator_api};
+use crate::{EXIT_PARTIAL, EXIT_REJECTED, EXIT_UNHEALTHY};
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use serde::{Deserialize, Serialize};
@@ -57,7 +59,7 @@ async fn deliver(app: &TestApp, events: u32) {
 }
 
 /// Runs the subscriber until it has applied this many events.
-async fn subscribe(app: &TestApp, events: u32) {
+async fn consume_until(app: &TestApp, events: u32) {
     let database: PgConnectOptions = app.url.parse().unwrap();
     let pool = PgPool::connect_lazy_with(database.disable_statement_logging());
     let brokers = Connection::plaintext(&[app.brokers.as_str()]);
@@ -72,7 +74,7 @@ async fn subscribe(app: &TestApp, events: u32) {
 }
 
 /// The first line of a command's JSON output.
-fn json(app: &TestApp, exit: i32, command: &str) -> Value {
+fn run_json(app: &TestApp, exit: i32, command: &str) -> Value {
     let arguments = command.split(' ').chain(REASON).chain(["--json"]);
     let output = app.output(&arguments.collect::<Vec<_>>());
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -100,21 +102,25 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     sql(&app, effect).await;
     let _relay = app.serve();
     deliver(&app, APPLIED_BEFORE).await;
-    subscribe(&app, APPLIED_BEFORE).await;
+    consume_until(&app, APPLIED_BEFORE).await;
     deliver(&app, EVENTS - APPLIED_BEFORE).await;
     recreate(&app, PARTITIONS).await;
 
-    let report = json(&app, 7, "outbox verify --destination shop-events");
+    let report = run_json(
+        &app,
+        EXIT_UNHEALTHY,
+        "outbox verify --destination shop-events",
+    );
     assert_eq!(report["missing"], EVENTS, "{report}");
     let report = report["reportId"].as_str().unwrap();
     let republish = format!("events republish --report {report} --no-input");
-    let done = json(&app, 0, &republish);
+    let done = run_json(&app, 0, &republish);
     assert!(
         done["state"] == "DONE" && done["applied"] == EVENTS,
         "{done}"
     );
 
-    subscribe(&app, EVENTS).await;
+    consume_until(&app, EVENTS).await;
     // The inbox stores each envelope's hash, so the last count shows that ids and bytes are unchanged.
     let effects = "
         SELECT format('%s effects of %s events, %s out of order, %s unchanged', count(*), count(DISTINCT position),
@@ -142,7 +148,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     sql(&app, age).await;
 
     let command = "events republish --destination shop-events --canary 1 --key lost --no-input";
-    let preview = json(&app, 10, command);
+    let preview = run_json(&app, EXIT_REJECTED, command);
     assert_eq!(preview["republish"]["pastHorizon"], 5, "{preview}");
     assert_eq!(preview["requested"]["reference"], REASON[1], "{preview}");
     let text = app.run(&["bulk", "show", "lost"]);
@@ -152,7 +158,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     );
     let mut approve = app.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
     assert!(approve.envs(server).output().unwrap().status.success());
-    let canary = json(&app, 12, "bulk apply lost");
+    let canary = run_json(&app, EXIT_PARTIAL, "bulk apply lost");
     assert!(
         canary["state"] == "PAUSED" && canary["applied"] == 2,
         "{canary}"
@@ -229,7 +235,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     assert!(warning.contains("would fail again"), "{warning}");
 
     let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
-    let preview = json(&app, 10, skip);
+    let preview = run_json(&app, EXIT_REJECTED, skip);
     assert_eq!(
         ["matched", "scopes", "waiting"].map(|count| &preview[count]),
         [300, 100, 100]
@@ -285,7 +291,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
         alone.contains("developer approved it, so a different operator must start it"),
         "{alone}"
     );
-    assert_eq!(json(&app, 0, "bulk apply deploy")["applied"], 300);
+    assert_eq!(run_json(&app, 0, "bulk apply deploy")["applied"], 300);
 
     assert_eq!(app.records(100).await.len(), 100);
     eventually("nothing is unresolved", async || {
@@ -300,7 +306,7 @@ async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_e
     let app = TestApp::ready().await;
     let _relay = app.serve();
     deliver(&app, 1).await;
-    let preview = json(&app, 10, "events republish --aggregate order-1");
+    let preview = run_json(&app, EXIT_REJECTED, "events republish --aggregate order-1");
     assert!(
         preview["state"] == "PREVIEWED" && preview["matched"] == 1,
         "{preview}"

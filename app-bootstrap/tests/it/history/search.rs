@@ -1,4 +1,6 @@
-//! "What happened to order X": event search, timelines, tail, approvals and audit filters, through the binary.
+//! An operator can find out what happened to an aggregate: search, timelines and `events tail` miss no event, even if
+//! it commits late, and the audit log shows who approved an action. The search index covers complete ranges of 960
+//! positions.
 
 use crate::app::{TestApp, eventually};
 use crate::operator::actions::operator_api;
@@ -29,7 +31,7 @@ impl Drop for Running {
 }
 
 /// Runs a command with `--json`. Its arguments contain no spaces.
-fn rows(app: &TestApp, command: &str) -> Vec<Value> {
+fn run_json(app: &TestApp, command: &str) -> Vec<Value> {
     let output = run(app, &format!("{command} --json"));
     let lines = output.lines();
     lines
@@ -51,19 +53,19 @@ async fn append_one(database: &mut PgConnection, aggregate: &str, payload: &str)
     append.fetch_one(database).await.unwrap()
 }
 
-async fn number(database: &mut PgConnection, query: &'static str) -> i64 {
+async fn query_number(database: &mut PgConnection, query: &'static str) -> i64 {
     sqlx::query_scalar(query).fetch_one(database).await.unwrap()
 }
 
 /// Runs the index job's step until nothing is due, and returns the position below which all events are indexed.
-async fn index(database: &mut PgConnection) -> i64 {
-    while number(database, "SELECT countersign.index_history(2)::int::bigint").await == 1 {}
+async fn run_index_job(database: &mut PgConnection) -> i64 {
+    while query_number(database, "SELECT countersign.index_history(2)::int::bigint").await == 1 {}
     let progress = "SELECT indexed_below FROM countersign.outbox_history_progress";
-    number(database, progress).await
+    query_number(database, progress).await
 }
 
 /// From here on, the app's commands and relays have only these roles.
-async fn restrict(app: &mut TestApp, roles: &str) {
+async fn restrict_to_roles(app: &mut TestApp, roles: &str) {
     let name = &app.topic;
     let user = format!("CREATE ROLE {name} LOGIN PASSWORD 'test' IN ROLE {roles}");
     let mut database = app.connect().await;
@@ -77,7 +79,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     let mut app = TestApp::ready().await;
     let (mut database, mut slow) = (app.connect().await, app.connect().await);
     append(&app, "order", 1_000, 500).await;
-    assert_eq!(index(&mut database).await, 960);
+    assert_eq!(run_index_job(&mut database).await, 960);
 
     // This event commits long after the range around it has filled up.
     slow.execute("BEGIN").await.unwrap();
@@ -89,23 +91,28 @@ async fn search_is_complete_before_during_and_after_indexing() {
         "SELECT countersign.append('shop.order.placed', 'order-7', '{}', tenant_id => 'acme')";
     database.execute(tenant).await.unwrap();
     append(&app, "order", 2_000, 500).await;
-    assert_eq!(index(&mut database).await, 960, "a writer is still open");
+    assert_eq!(
+        run_index_job(&mut database).await,
+        960,
+        "a writer is still open"
+    );
     slow.execute("COMMIT").await.unwrap();
-    restrict(&mut app, "countersign_operator").await;
+    restrict_to_roles(&mut app, "countersign_operator").await;
 
-    let unindexed = rows(&app, "events history --aggregate order-7");
+    let unindexed = run_json(&app, "events history --aggregate order-7");
+    // Every 500th event of the two bulk appends, the late event (1,001) and acme's event (1,003).
     let positions = [7, 507, 1_001, 1_003, 1_010, 1_510, 2_010, 2_510];
     assert_eq!(column(&unindexed, "position"), positions);
     assert_eq!(unindexed[2]["eventId"], late);
-    assert_eq!(index(&mut database).await, 2_880);
-    assert_eq!(rows(&app, "events history order-7"), unindexed);
+    assert_eq!(run_index_job(&mut database).await, 2_880);
+    assert_eq!(run_json(&app, "events history order-7"), unindexed);
     let found = "SELECT countersign.aggregate_positions('order-7')";
     let found = sqlx::query_scalar::<_, Vec<i64>>(found).fetch_one(&mut database);
     assert_eq!(found.await.unwrap(), positions);
 
     let find = |filters: &str| {
         column(
-            &rows(&app, &format!("events history {filters}")),
+            &run_json(&app, &format!("events history {filters}")),
             "position",
         )
     };
@@ -143,14 +150,15 @@ async fn search_is_complete_before_during_and_after_indexing() {
 
     // A search that runs out of time continues where it stopped.
     let hurried = "SELECT next FROM countersign.search_events('{\"aggregate\": \"order-7\"}', 959, false, 99, '0 s')";
-    assert_eq!(number(&mut database, hurried).await, 1_919);
+    assert_eq!(query_number(&mut database, hurried).await, 1_919);
 
+    // Once the first range's events are deleted, the next sweep deletes its index row.
     let expire = "DELETE FROM countersign.outbox_event WHERE position < 960; \
                   UPDATE countersign.outbox_history_progress SET swept_at = swept_at - interval '1 hour'";
     database.execute(expire).await.unwrap();
-    index(&mut database).await;
+    run_index_job(&mut database).await;
     let first = "SELECT min(first_position) FROM countersign.outbox_history_index";
-    assert_eq!(number(&mut database, first).await, 960);
+    assert_eq!(query_number(&mut database, first).await, 960);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,7 +172,7 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
                  VALUES (0, 'gdpr-1', 'gone', sha256('order-1'), 'order', 'globex', 'shop-events', 'shop.order.placed', 1, \
                          'DELIVERY_RECORDED', now())";
     app.connect().await.execute(setup).await.unwrap();
-    restrict(&mut app, "countersign_operator").await;
+    restrict_to_roles(&mut app, "countersign_operator").await;
     for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
         let printed = String::from_utf8(app.output(&command).stderr).unwrap();
         assert!(
@@ -247,7 +255,7 @@ async fn timeline_reaches_each_subscription() {
     });
     let mut database = app.connect().await;
     let roles = "countersign_operator, countersign_relay, countersign_consumer";
-    restrict(&mut app, roles).await;
+    restrict_to_roles(&mut app, roles).await;
     let _relay = app.serve();
     let first = append_one(&mut database, "order-1", PAYLOAD).await;
     append_one(&mut database, "order-1", PAYLOAD).await;
@@ -262,14 +270,14 @@ async fn timeline_reaches_each_subscription() {
         // A failure counts against an event only while the receiver accepts others.
         healthy += 1;
         append_one(&mut database, &format!("good-{healthy}"), PAYLOAD).await;
-        let events = rows(&app, "events history --aggregate order-1");
+        let events = run_json(&app, "events history --aggregate order-1");
         let delivered = column(&events, "state") == ["DELIVERY_RECORDED"; 2];
         (delivered && events.iter().map(states).eq(expected)).then_some(events)
     })
     .await;
     let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
     // It has been held since its last attempt, not since it was first stored for a retry.
-    let attempts = rows(&app, &format!("inbox attempts {record} {WHY}"));
+    let attempts = run_json(&app, &format!("inbox attempts {record} {WHY}"));
     let attempts: Vec<_> = attempts
         .iter()
         .map(|one| one["at"].as_str().unwrap())
@@ -307,7 +315,7 @@ async fn timeline_reaches_each_subscription() {
     receivers[2].answer(|_, _| "200 OK");
     run(&app, &format!("inbox skip {record} {WHY} --approval CHG-1"));
     let events = eventually("the later event is applied", async || {
-        let events = rows(&app, "events history --aggregate order-1");
+        let events = run_json(&app, "events history --aggregate order-1");
         (states(&events[1])[2] == "APPLIED").then_some(events)
     })
     .await;
@@ -318,11 +326,11 @@ async fn timeline_reaches_each_subscription() {
 
     // The relay's own job indexes behind the writers.
     let skip = "SELECT setval('countersign.outbox_position', 5000)";
-    number(&mut database, skip).await;
+    query_number(&mut database, skip).await;
     append_one(&mut database, "order-2", PAYLOAD).await;
     let indexed = "SELECT count(*) FROM countersign.outbox_history_index";
     eventually("the first range is indexed", async || {
-        (number(&mut database, indexed).await == 1).then_some(())
+        (query_number(&mut database, indexed).await == 1).then_some(())
     })
     .await;
 }
@@ -331,7 +339,7 @@ async fn timeline_reaches_each_subscription() {
 async fn tail_prints_events_that_commit_out_of_order() {
     let mut app = TestApp::ready().await;
     let (mut database, mut slow) = (app.connect().await, app.connect().await);
-    restrict(&mut app, "countersign_operator").await;
+    restrict_to_roles(&mut app, "countersign_operator").await;
     append_one(&mut database, "order-1", PAYLOAD).await;
     let mut expected = vec![append_one(&mut database, "order-1", PAYLOAD).await];
     let file = app.path().join("tail.log");
@@ -364,7 +372,7 @@ async fn tail_prints_events_that_commit_out_of_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_typed_approval_differs_from_one_that_was_given() {
+async fn audit_distinguishes_an_approval_reference_from_a_second_operators_approval() {
     let app = crate::operator::actions::app().await;
     let mut database = app.connect().await;
     let typed = append_one(&mut database, "order-1", PAYLOAD).await;
@@ -379,7 +387,7 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
         &format!("events skip {typed} --reference INC-2 --reason test --approval developer"),
     );
     let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
-    let bulk = rows(&app, &preview)[0]["bulkId"]
+    let bulk = run_json(&app, &preview)[0]["bulkId"]
         .as_str()
         .unwrap()
         .to_owned();
@@ -396,7 +404,7 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
     run(&app, &format!("bulk apply {bulk} {WHY}"));
 
     let skips = eventually("both are skipped", async || {
-        Some(rows(&app, "audit list --action skip")).filter(|rows| rows.len() == 2)
+        Some(run_json(&app, "audit list --action skip")).filter(|rows| rows.len() == 2)
     })
     .await;
     assert_eq!(column(&skips, "subject"), [given.as_str(), typed.as_str()]);
@@ -425,17 +433,17 @@ async fn a_typed_approval_differs_from_one_that_was_given() {
         &app,
         &format!("events payload {typed} {WHY} --key {bulk} --approval developer"),
     );
-    let reads = rows(&app, "audit list --action read_payload");
+    let reads = run_json(&app, "audit list --action read_payload");
     assert_eq!(column(&reads, "approvedBy"), [Value::Null]);
 
-    assert_eq!(rows(&app, "audit list --reference INC-2"), skips[1..]);
+    assert_eq!(run_json(&app, "audit list --reference INC-2"), skips[1..]);
     let at = skips[0]["actedAt"].as_str().unwrap();
     assert_eq!(
-        rows(&app, &format!("audit list --action skip --since {at}")),
+        run_json(&app, &format!("audit list --action skip --since {at}")),
         skips[..1]
     );
     assert_eq!(
-        rows(&app, &format!("audit list --action skip --until {at}")),
+        run_json(&app, &format!("audit list --action skip --until {at}")),
         skips[1..]
     );
     std::fs::write(app.path().join("new"), run(&app, "audit export")).unwrap();

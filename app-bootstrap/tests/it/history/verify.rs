@@ -1,4 +1,5 @@
-//! `outbox verify` against a real topic that loses records in different ways.
+//! `outbox verify` compares the delivered events with the topic's records, in every wire format. It tells lost and
+//! changed records from those that retention or compaction deleted.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use crate::inbox::topics::fixture::{audited, recreate, texts};
@@ -7,6 +8,7 @@ use crate::wire::{
     add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
     wait_until_delivered,
 };
+use crate::{EXIT_REJECTED, EXIT_UNHEALTHY};
 use rdkafka::ClientConfig;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -62,7 +64,7 @@ fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Va
     );
     assert_eq!(
         output.status.code(),
-        Some(if items.is_empty() { 0 } else { 7 }),
+        Some(if items.is_empty() { 0 } else { EXIT_UNHEALTHY }),
         "{stderr}"
     );
     (
@@ -74,7 +76,7 @@ fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Va
     )
 }
 
-async fn verifies_as(app: &TestApp, expected: Value) {
+async fn await_verify_counts(app: &TestApp, expected: Value) {
     eventually(&expected.to_string(), async || {
         (verify(app, &[], &[]).0 == expected).then_some(())
     })
@@ -119,7 +121,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka()
         .configure(&[("retention.bytes", "1000000000")])
         .await;
-    verifies_as(&app, json!({ "found": 4490, "expired": 10 })).await;
+    await_verify_counts(&app, json!({ "found": 4490, "expired": 10 })).await;
 
     app.kafka().delete().await;
     let (counts, items) = verify(&app, &[], &["--limit", "5000"]);
@@ -152,7 +154,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     .await;
 
     let unknown = app.output(&["outbox", "verify", "--destination", "nowhere"]);
-    assert_eq!(unknown.status.code(), Some(10));
+    assert_eq!(unknown.status.code(), Some(EXIT_REJECTED));
 }
 
 async fn produce(app: &TestApp, id: &str, value: &str) {

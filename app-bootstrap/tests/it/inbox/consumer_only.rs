@@ -1,4 +1,5 @@
-//! A service that has an inbox, but no relay, brokers or destinations in a profile.
+//! A service that only consumes can install and inspect its inbox with just a database URL. It needs no relay, brokers
+//! or destinations in a profile.
 
 use super::rust_consumer::{Revenue, configuration};
 use crate::app::{TestApp, eventually};
@@ -14,7 +15,7 @@ async fn installs_and_inspects_an_inbox_with_only_a_database() {
     let _relay = producer.serve();
     producer.append(0..3).await;
     let revenue = Revenue::start(&service, configuration(&producer));
-    revenue.applies(3).await;
+    revenue.await_applied(3).await;
     eventually("the status is healthy without a relay", async || {
         service
             .output(&["status", database])

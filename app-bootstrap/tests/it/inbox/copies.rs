@@ -1,7 +1,10 @@
-//! Copies of the database beside their original: refusal, takeover, `outbox claim` and `outbox detach`.
+//! A copy of the database must not publish or consume beside its original. A database takes a rank, a timestamp, when
+//! it first joins a consumer group, and is refused while the group has a rival: a member whose database has an earlier
+//! rank. `outbox claim` gives a database precedence, and `outbox detach` makes a copy independent.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{Billing, REASON, audited, operate, rows, texts};
+use crate::EXIT_REJECTED;
 use crate::app::{TestApp, environment, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::wire::{append, sql, wait_until_delivered};
@@ -32,7 +35,7 @@ async fn logical_copy(original: &TestApp) -> TestApp {
 }
 
 /// Waits until the app's process reports a finding, and returns it.
-pub(crate) async fn finding(app: &TestApp, code: &str) -> Value {
+pub(crate) async fn await_finding(app: &TestApp, code: &str) -> Value {
     eventually(code, async || {
         let described = app.described();
         let mut reasons = described.first()?["reasons"].as_array()?.iter();
@@ -41,7 +44,7 @@ pub(crate) async fn finding(app: &TestApp, code: &str) -> Value {
     .await
 }
 
-async fn becomes_ready(app: &TestApp) {
+async fn await_ready(app: &TestApp) {
     eventually("the process is ready", async || {
         app.output(&["describe"]).status.success().then_some(())
     })
@@ -49,10 +52,14 @@ async fn becomes_ready(app: &TestApp) {
 }
 
 /// Runs an audited command that must be rejected, and returns the message.
-pub(super) fn rejected(app: &TestApp, command: &str) -> String {
+pub(super) fn assert_rejected(app: &TestApp, command: &str) -> String {
     let output = app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>());
     let message = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(10), "{command}: {message}");
+    assert_eq!(
+        output.status.code(),
+        Some(EXIT_REJECTED),
+        "{command}: {message}"
+    );
     message
 }
 
@@ -88,7 +95,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     append(&copy, "shop.order.placed", "test", "test", ORDER).await;
     let _refused = copy.serve_fast();
 
-    let text = finding(&copy, "DATABASE_COPY").await["text"].to_string();
+    let text = await_finding(&copy, "DATABASE_COPY").await["text"].to_string();
     assert!(text.contains("countersign outbox detach"), "{text}");
     // The subscription can report the refusal a moment before the relay does.
     eventually("the copy is not ready", async || {
@@ -111,9 +118,9 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     .await;
     // It lacks the transactions that the original committed meanwhile, and names them all.
     rows(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
-    finding(&copy, "UNEXPLAINED_RECORDS").await;
+    await_finding(&copy, "UNEXPLAINED_RECORDS").await;
     operate(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
-    becomes_ready(&copy).await;
+    await_ready(&copy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +129,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let production = Revenue::start(&original, configuration(&original));
     let _relay = original.serve();
     append(&original, "shop.order.placed", "applied", "a", ORDER).await;
-    production.applies(1).await;
+    production.await_applied(1).await;
     operate(&original, "outbox pause --all");
     append(&original, "shop.order.placed", "pending", "a", ORDER).await;
     let copy = logical_copy(&original).await;
@@ -136,17 +143,17 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
         &format!("\"{}\"", original.topic),
     );
     let _refused = copy.serve_fast();
-    finding(&copy, "DATABASE_COPY").await;
+    await_finding(&copy, "DATABASE_COPY").await;
     let staging = Revenue::start(&copy, configuration(&original));
-    staging.is_refused().await;
-    production.applies(2).await;
+    staging.await_refusal().await;
+    production.await_applied(2).await;
     assert_eq!(sent(&copy).await, ["applied"]);
 
-    let message = rejected(&original, "outbox detach --approval CHG-1");
+    let message = assert_rejected(&original, "outbox detach --approval CHG-1");
     assert!(message.contains("may be the original"), "{message}");
-    let message = rejected(&original, "outbox detach --approval CHG-1 --confirm 0");
+    let message = assert_rejected(&original, "outbox detach --approval CHG-1 --confirm 0");
     assert!(message.contains("is not 0"), "{message}");
-    assert!(rejected(&copy, "outbox detach").contains("approval"));
+    assert!(assert_rejected(&copy, "outbox detach").contains("approval"));
     operate(&copy, "outbox detach --approval CHG-1");
     let audit = audited(&copy, "detach_outbox").await.remove(0);
     let id = audit["storeId"].as_str().unwrap();
@@ -155,8 +162,8 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
 
     // Both consumers now get every event, and the held event blocks no later one of its aggregate.
     append(&copy, "shop.order.placed", "later", "a", ORDER).await;
-    staging.applies(2).await;
-    production.applies(3).await;
+    staging.await_applied(2).await;
+    production.await_applied(3).await;
     let groups = texts(&copy, "SELECT group_id FROM countersign.inbox_group").await;
     assert_eq!(groups, [format!("{}.{id}", original.topic)]);
     assert_eq!(sent(&copy).await, ["applied", "later"]);
@@ -164,7 +171,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     operate(&copy, "events requeue pending");
     wait_until_delivered(&copy).await;
     assert_eq!(sent(&copy).await, ["applied", "later", "pending"]);
-    becomes_ready(&copy).await;
+    await_ready(&copy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,19 +202,19 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
 async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     let original = TestApp::ready().await;
     let production = Revenue::start(&original, configuration(&original));
-    production.owns_every_partition().await;
+    production.await_all_partitions().await;
     production.stop().await;
     let copy = logical_copy(&original).await;
     let restored = Revenue::start(&copy, configuration(&original));
-    restored.owns_every_partition().await;
+    restored.await_all_partitions().await;
 
     let production = Revenue::start(&original, configuration(&original));
-    restored.is_refused().await;
-    production.owns_every_partition().await;
+    restored.await_refusal().await;
+    production.await_all_partitions().await;
 
     operate(&copy, "outbox claim --approval CHG-1");
-    production.is_refused().await;
-    restored.owns_every_partition().await;
+    production.await_refusal().await;
+    restored.await_all_partitions().await;
     let audit = audited(&copy, "claim_outbox").await;
     assert_eq!(audit[0]["groups"][0], original.topic);
 }
@@ -216,7 +223,7 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
 async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     let original = TestApp::ready().await;
     let production = Revenue::start(&original, configuration(&original));
-    production.owns_every_partition().await;
+    production.await_all_partitions().await;
     production.stop().await;
     let copy = logical_copy(&original).await;
     use_least_privilege(&copy).await;
@@ -227,8 +234,8 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     wait_until_delivered(&copy).await;
 
     let production = Revenue::start(&original, configuration(&original));
-    finding(&copy, "DATABASE_COPY").await;
-    production.owns_every_partition().await;
+    await_finding(&copy, "DATABASE_COPY").await;
+    production.await_all_partitions().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,6 +244,7 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let _billing = Billing::subscribe(&app, "").await;
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
     let id = store.store_id().await.unwrap();
+    // A member of an earlier release, whose client id has no rank.
     let released: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
         .set("group.id", format!("{}.billing.{id}", app.topic))
@@ -258,7 +266,7 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
 
     crashed.kill();
     let replacement = app.serve();
-    becomes_ready(&app).await;
+    await_ready(&app).await;
     assert_eq!(store.refusal().await.unwrap(), None);
     for log in [crashed.log(), replacement.log()] {
         assert!(!log.contains("DATABASE_COPY"), "{log}");
@@ -269,6 +277,8 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
 async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     let app = TestApp::migrated().await;
     let store = PostgresStore::new(app.url.parse().unwrap(), 1);
+    // Reports the ranks of the group's members, or `None` if it was not inspected. Returns this database's rank, or
+    // `None` if it is refused.
     let check = async |ranks: Option<&[i64]>, role| {
         let member = |&rank| RankedMember {
             rank,

@@ -1,7 +1,9 @@
-//! Rolling deploys in which the replicas of one subscription accept different contracts.
+//! In a rolling deploy, the replicas of a subscription can accept different contracts. A replica must not skip an event
+//! that a running peer accepts. Each replica records its contracts as a filter in `inbox_filter`.
 
 use super::rust_consumer::{Revenue, configuration};
 use super::topics::fixture::{Billing, listed, operate, recreate, rows, texts};
+use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
 use crate::wire::{add_contract, append, sql};
 use serde_json::json;
@@ -23,7 +25,7 @@ async fn app(partitions: i32) -> TestApp {
 }
 
 /// Records or renews a filter, as a replica that owns no partition does.
-async fn renew(app: &TestApp, contracts: &str) {
+async fn renew_filter(app: &TestApp, contracts: &str) {
     let record = format!(
         "SELECT countersign.record_filter(consumer_id, topic, cluster_id, topic_id, '{{{contracts}}}', \
                 ARRAY(SELECT coalesce(next_offset, 0) FROM countersign.inbox_partition ORDER BY partition)) \
@@ -32,11 +34,12 @@ async fn renew(app: &TestApp, contracts: &str) {
     sql(app, &record).await;
 }
 
-async fn renew_wide(app: &TestApp) {
-    renew(app, "shop.order.paid,shop.order.placed").await;
+async fn renew_wide_filter(app: &TestApp) {
+    renew_filter(app, "shop.order.paid,shop.order.placed").await;
 }
 
-async fn becomes_healthy(app: &TestApp) {
+async fn await_healthy(app: &TestApp) {
+    // Reconciliation has checked every event, for the destination and for the subscription.
     let checked = "outbox_account WHERE in_transit = '{}' AND checked_below > (SELECT max(position) FROM countersign.outbox_event)";
     rows(app, checked, 2).await;
     eventually("the status is healthy", async || {
@@ -64,7 +67,7 @@ async fn adding_a_contract_loses_no_event() {
     assert_eq!(old.stop().await, Some(0));
     billing.receives(60).await;
     billing.assert_order();
-    becomes_healthy(&app).await;
+    await_healthy(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,20 +76,20 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     let _relay = app.serve_fast();
     let revenue = Revenue::start(&app, configuration(&app));
     app.append(0..1).await;
-    revenue.applies(1).await;
-    renew_wide(&app).await;
+    revenue.await_applied(1).await;
+    renew_wide_filter(&app).await;
     append(&app, PAID, "paid", "a", "{}").await;
     app.append(1..2).await;
     sql(&app, AGE).await;
 
     let line = listed(&app, json!({"state": "STALLED", "unread": 2})).await;
     assert!(line["reason"].to_string().contains(PAID), "{line}");
-    assert_eq!(app.output(&["status"]).status.code(), Some(7));
+    assert_eq!(app.output(&["status"]).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(revenue.status.reasons(), [""; 0], "it stays ready");
 
     sql(&app, EXPIRE).await;
-    revenue.applies(2).await;
-    becomes_healthy(&app).await;
+    revenue.await_applied(2).await;
+    await_healthy(&app).await;
 }
 
 /// Lets a replica skip `paid` beside a peer that accepts it, as one of 0.1.2 does, and waits for the discrepancy.
@@ -100,10 +103,10 @@ async fn skip_beside_a_peer() -> (TestApp, Billing) {
     append(&app, PAID, "before-the-deploy", "b", "{}").await;
     let old = app.serve_fast();
     rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
-    renew_wide(&app).await;
+    renew_wide_filter(&app).await;
     append(&app, PAID, "paid", "a", "{}").await;
     let missing = eventually("a discrepancy", async || {
-        renew_wide(&app).await;
+        renew_wide_filter(&app).await;
         let missing = texts(
             &app,
             "SELECT kind || ' ' || event_id FROM countersign.outbox_discrepancy",
@@ -123,7 +126,7 @@ async fn repairs_events_that_a_replica_skipped_without_waiting() {
     let _new = app.serve_fast();
     operate(&app, "reconciliation repair");
     billing.receives(1).await;
-    becomes_healthy(&app).await;
+    await_healthy(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +135,7 @@ async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
     let outage = "UPDATE countersign.inbox_filter SET last_seen_at = now() - interval '2 min'";
     for (change, open_filters, discrepancies) in [(outage, 2, 1), (EXPIRE, 1, 0)] {
         sql(&app, &format!("{AGE}; {change}")).await;
-        renew(&app, "shop.order.placed").await;
+        renew_filter(&app, "shop.order.placed").await;
         rows(
             &app,
             "inbox_filter WHERE until_offsets IS NULL",

@@ -9,7 +9,7 @@ use crate::wire::{append, configure, read, wait_until_delivered};
 use rdkafka::consumer::Consumer as _;
 use serde_json::json;
 
-async fn order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
+async fn append_order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
     let payload = json!({ "customer": customer, "total": "1", "lines": [] }).to_string();
     append(app, "shop.order.placed", id, aggregate, &payload).await;
 }
@@ -31,8 +31,8 @@ async fn a_replay_skips_an_erased_dead_letter() {
     let billing = Billing::subscribe(&app, &format!("dead-letter-topic = \"{topic}\"")).await;
     billing.respond(|_| 422);
     let _serving = app.serve_fast();
-    order(&app, "erased", "a", "Secret Name").await;
-    order(&app, "kept", "b", "Public Name").await;
+    append_order(&app, "erased", "a", "Secret Name").await;
+    append_order(&app, "kept", "b", "Public Name").await;
     read(&app, &topic, 2);
     erase(&app, "--aggregate a").await;
 
@@ -50,17 +50,17 @@ async fn a_lagging_batched_consumer_applies_an_erased_event_but_does_not_dead_le
     let app = TestApp::ready().await;
     let topic = dead_letter_topic(&app).await;
     let _relay = app.serve();
-    order(&app, "bad-erased", "a", "Secret Name").await;
-    order(&app, "good-erased", "a", "Secret Name").await;
+    append_order(&app, "bad-erased", "a", "Secret Name").await;
+    append_order(&app, "good-erased", "a", "Secret Name").await;
     wait_until_delivered(&app).await;
     erase(&app, "--aggregate a").await;
-    order(&app, "bad-new", "a", "New Name").await;
-    order(&app, "good-new", "a", "New Name").await;
+    append_order(&app, "bad-new", "a", "New Name").await;
+    append_order(&app, "good-new", "a", "New Name").await;
 
     let mut configuration = configuration(&app);
     configuration.dead_letter_topic = Some(topic.clone());
     let revenue = Revenue::start(&app, configuration);
-    revenue.applies(2).await;
+    revenue.await_applied(2).await;
     let reader = crate::app::consumer(&app.brokers, &topic, 1);
     assert_eq!(reader.fetch_watermarks(&topic, 0, LIMIT).unwrap(), (0, 1));
     assert_eq!(read(&app, &topic, 1)[0].header("id"), Some("bad-new"));

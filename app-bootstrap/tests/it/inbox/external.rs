@@ -1,9 +1,13 @@
-//! Subscriptions to a topic that other services write.
+//! A subscription can read a topic that another team writes, and delivers each record once. The `id` rule says where a
+//! record without an id gets one: `json:/n` is the value's field `n`, and `offset` is its place in the topic. `Reader`
+//! is the fixture for such tests.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, recreate, rows, texts};
-use crate::status::shows;
-use crate::wire::consumers::{accept, replay, resolve, wait_for_offset};
+use crate::status::await_status_problems;
+use crate::wire::consumers::{
+    accept_and_record_bodies, replay, resolve_held_record, wait_for_offset,
+};
 use crate::wire::{alter_topic, assert_fails, sql};
 use countersign_consumer::{Consumer, Mapping, Received};
 use rdkafka::message::{Header, OwnedHeaders};
@@ -58,7 +62,7 @@ impl Reader {
     }
 
     /// Writes `{"n": number}` with a new producer, which knows the topic's current partitions.
-    pub(super) async fn send_number(&self, partition: i32, number: u32) {
+    pub(super) async fn produce_numbered(&self, partition: i32, number: u32) {
         let producer: FutureProducer = rdkafka::ClientConfig::new()
             .set("bootstrap.servers", &self.app.brokers)
             .create()
@@ -80,7 +84,7 @@ impl Reader {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let reader = Reader::new("id = 'json:/n'\nrecord-bytes = 8192").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     alter_topic(app, &[("max.message.bytes", "500000")]).await;
     let cloud = |source| {
         [
@@ -140,7 +144,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     for body in &bodies {
         contracts::decode(body.to_string().as_bytes()).unwrap();
     }
-    shows(app, &[]).await;
+    await_status_problems(app, &[]).await;
 
     let large = json!({ "n": "x".repeat(9_000) }).to_string();
     let held = [
@@ -163,10 +167,10 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_record_is_delivered_once_its_id_is_set_and_then_the_rule_is_fixed() {
+async fn a_corrected_id_rule_delivers_a_held_record_and_then_cannot_change() {
     let reader = Reader::new("id = 'json:/typo'").await;
     let app = &reader.app;
-    reader.send_number(0, 1).await;
+    reader.produce_numbered(0, 1).await;
     let serving = app.serve();
     rows(app, "inbox_hold", 1).await;
     assert_eq!(serving.stop().await, Some(0));
@@ -174,7 +178,7 @@ async fn a_held_record_is_delivered_once_its_id_is_set_and_then_the_rule_is_fixe
     sql(app, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
     app.edit("json:/typo", "json:/n");
     let serving = app.serve();
-    resolve(app, "retry", "UNREADABLE").await;
+    resolve_held_record(app, "retry", "UNREADABLE").await;
     rows(app, "inbox_hold", 0).await;
     reader.billing.receives(1).await;
     assert_eq!(serving.stop().await, Some(0));
@@ -195,11 +199,11 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
         rejected.send(body["eventId"].clone()).unwrap();
         422
     });
-    reader.send_number(3, 1).await;
+    reader.produce_numbered(3, 1).await;
     let _serving = app.serve();
     crate::wire::read(app, &dead, 1);
     rows(app, "inbox_hold", 0).await;
-    let bodies = accept(&reader.billing);
+    let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
     assert_eq!(
         ids.try_recv().unwrap(),
@@ -207,7 +211,7 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     );
 
     recreate(app, 6).await;
-    reader.send_number(3, 1).await;
+    reader.produce_numbered(3, 1).await;
     reader.billing.receives(2).await;
 }
 
@@ -220,7 +224,7 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     assert_eq!(relay.stop().await, Some(0));
     let billing = Billing::subscribe(&app, "start = 'latest'").await;
     app.edit(OWN_SOURCE, &format!("topic = '{}'", app.topic));
-    let bodies = accept(&billing);
+    let bodies = accept_and_record_bodies(&billing);
     let _serving = app.serve_fast();
     rows(&app, "inbox_filter", 1).await;
     // The inbox loses every event.
@@ -246,12 +250,13 @@ async fn records_with_equal_values_are_delivered_and_skipped_separately() {
             200
         }
     });
+    // Three records for each of 26 keys. The first is rejected, and its key's other two wait behind it.
     for key in (b'a'..=b'z').cycle().take(78) {
         reader.send(&[key], Some(b"{}"), &[]).await;
     }
     let _serving = app.serve();
     rows(app, "inbox_hold", 3).await;
-    resolve(app, "skip", "HANDLER_FAILED").await;
+    resolve_held_record(app, "skip", "HANDLER_FAILED").await;
     rows(app, "inbox_consumption", 78).await;
     assert_eq!(reader.billing.ids().len(), 77);
 }
@@ -336,11 +341,11 @@ async fn needs_only_a_principal_that_can_read() {
 
     let _serving = app.serve_fast();
     rows(app, "inbox_filter", 1).await;
-    reader.send_number(0, 1).await;
+    reader.produce_numbered(0, 1).await;
     reader.billing.receives(1).await;
     app.run(&["preflight"]);
     // Without DescribeConfigs, the inbox cannot tell when an id may be deleted.
-    shows(app, &["INBOX_KEEPS_ALL"]).await;
+    await_status_problems(app, &["INBOX_KEEPS_ALL"]).await;
     eventually("the process is ready", async || {
         app.output(&["describe"]).status.success().then_some(())
     })

@@ -1,8 +1,9 @@
-//! Which of another team's records are skipped, and which count as damaged records of an outbox.
+//! On another team's topic, a subscription skips a record of an unlisted type even if it is unreadable. It holds an
+//! unreadable record that it may need, and one that has Countersign's own fields or headers but is not a valid event.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::texts;
-use crate::wire::consumers::{accept, wait_for_offset};
+use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use Outcome::{Delivered, Held, Skipped};
 
 const SENT: &str = "contracts = ['parcel.sent']\ntypes = ['Sent=parcel.sent']\nrecord-bytes = 8192";
@@ -17,9 +18,9 @@ enum Outcome {
 /// A record's value and headers, and its expected outcome.
 type Case<'a> = (&'a str, &'a [(&'a str, &'a str)], Outcome);
 
-async fn check(settings: &str, cases: &[Case<'_>]) {
+async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     let reader = Reader::new(&format!("id = 'offset'\n{settings}")).await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     for (offset, (value, headers, _)) in cases.iter().enumerate() {
         reader
             .send(
@@ -73,7 +74,7 @@ async fn skips_an_unlisted_type_whatever_its_content() {
         (r#"{"envelopeVersion":1,"#, &[lost], Held),
         ("{}", &[sent], Delivered),
     ];
-    check(SENT, cases).await;
+    assert_outcomes(SENT, cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -95,11 +96,11 @@ async fn reads_a_quoted_or_wrapped_cloud_event_type() {
         ),
         ("{}", &event("3", "\"Lost\""), Skipped),
     ];
-    check(SENT, cases).await;
+    assert_outcomes(SENT, cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_marker_is_an_outboxs_only_in_its_syntax() {
+async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_record() {
     let (own, other) = (("contract-id", "shop.paid"), ("contract-id", "C-7"));
     let (version, sequence) = (("payload-version", "1"), ("aggregate-sequence", "3"));
     let cases: &[Case<'_>] = &[
@@ -127,5 +128,5 @@ async fn a_marker_is_an_outboxs_only_in_its_syntax() {
             Held,
         ),
     ];
-    check("", cases).await;
+    assert_outcomes("", cases).await;
 }

@@ -1,9 +1,10 @@
-//! The headers, attributes and trace context that a receiver gets with a record.
+//! A receiver always gets a record's standard CloudEvents attributes and valid trace context. It gets other headers
+//! only if `forward-headers` lists them and they fit the size limit.
 
 use super::external::Reader;
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::{Billing, rows};
-use crate::wire::consumers::{resolve, wait_for_offset};
+use crate::wire::consumers::{resolve_held_record, wait_for_offset};
 use crate::wire::{assert_fails, configure};
 use countersign_consumer::{Consumer, Mapping, Received};
 use serde_json::{Value, json};
@@ -106,7 +107,7 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     }
     let _serving = app.serve();
     rows(app, "inbox_hold", 5).await;
-    resolve(app, "skip", "UNREADABLE").await;
+    resolve_held_record(app, "skip", "UNREADABLE").await;
     reader.billing.receives(4).await;
     let [binary, structured] = ["1", "2"].map(|id| {
         let mut metadata = standard_metadata(id);
@@ -183,6 +184,7 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
     }
 }
 
+/// Proxies drop or merge names with `_` and `.`, so such headers are also sent under an escaped name.
 #[tokio::test(flavor = "multi_thread")]
 async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     let reader =

@@ -1,9 +1,10 @@
-//! The types, ids and keys of other teams' records.
+//! Another team's record has no envelope, so a subscription derives its contract from its type, its aggregate from its
+//! key, and its event id from a header or the `id` rule. Two different records with one id are an `IDENTITY_COLLISION`.
 
 use super::external::Reader;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::topics::fixture::{listed, rows};
-use crate::wire::consumers::{accept, resolve, wait_for_offset};
+use crate::wire::consumers::{accept_and_record_bodies, resolve_held_record, wait_for_offset};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
@@ -28,7 +29,7 @@ fn fields(bodies: &Mutex<Vec<Value>>, name: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
     let reader = Reader::new(PAID).await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     for (id, header) in [
         ("1", ("type", "json")),
         ("2", ("eventType", "v2")),
@@ -70,7 +71,7 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     let reader = Reader::new("id = 'json:/id'").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     for pair in 0..10 {
         for key in ["a", "b"] {
             let value = json!({ "id": pair, "key": key }).to_string();
@@ -127,7 +128,7 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     let reader = Reader::new("id = 'json:/n'").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     let update =
         async |value: Option<&[u8]>| reader.send(b"k", value, &[("id", "customer-7")]).await;
     update(Some(br#"{"n": 1}"#)).await;
@@ -138,7 +139,7 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
 
     app.edit("id = 'json:/n'", "id = 'json:/n'\nid-header = 'ignore'");
     let serving = app.serve();
-    resolve(app, "retry", "IDENTITY_COLLISION").await;
+    resolve_held_record(app, "retry", "IDENTITY_COLLISION").await;
     for value in [None, Some(&br#"{"n": 3}"#[..]), None] {
         update(value).await;
     }
@@ -155,7 +156,7 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     let reader = Reader::new("id = 'offset'\ncontracts = ['external.record']").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     reader
         .send(b"k", Some(br#"{"text": "a\u0000b"}"#), &[])
         .await;
@@ -183,13 +184,13 @@ async fn a_misspelled_rule_can_be_corrected_after_records_that_did_not_need_it()
     let app = &reader.app;
     reader.send(b"a", None, &[]).await;
     reader.send(b"b", Some(b"{}"), &[("id", "e-1")]).await;
-    reader.send_number(0, 7).await;
+    reader.produce_numbered(0, 7).await;
     let serving = app.serve();
     wait_for_offset(app, 3).await;
     assert_eq!(serving.stop().await, Some(0));
     app.edit("json:/typo", "json:/n");
     let _serving = app.serve();
-    resolve(app, "retry", "UNREADABLE").await;
+    resolve_held_record(app, "retry", "UNREADABLE").await;
     reader.billing.receives(3).await;
 }
 

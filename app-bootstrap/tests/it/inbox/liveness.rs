@@ -1,10 +1,11 @@
-//! A subscription eventually delivers every event that its receiver would accept, and its status stays accurate.
+//! A subscription eventually delivers every event that its receiver would accept, and its status stays accurate. Five
+//! failing keys open the circuit breaker, which treats the failures as an outage and sends only probe requests.
 
 use super::topics::fixture::{listed, operate, rows, texts};
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::receiver::{Receiver, append};
-use crate::status::{shows, status};
+use crate::status::{await_status_problems, status};
 use crate::wire::sql;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -64,7 +65,7 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
     receiver.accepts(50).await;
     receiver.assert_each_once_in_order();
     rows(&app, "inbox_dead_letter", 5).await;
-    shows(&app, &["DEAD_LETTER"]).await;
+    await_status_problems(&app, &["DEAD_LETTER"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,8 +127,9 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
         rows(&app, "inbox_consumption", 6 * round).await;
     }
     listed(&app, json!({"held": 15})).await;
-    shows(&app, &["RECORDS_HELD"]).await;
+    await_status_problems(&app, &["RECORDS_HELD"]).await;
 
+    // Backdate everything by 20 minutes, because ten keys must have failed for 15 minutes to page.
     let earlier = "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '20 minutes',
                           failures = jsonb_set(failures, '{0,at}', to_jsonb((failures #>> '{0,at}')::timestamptz - interval '20 minutes'));
                    UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '20 minutes'";
@@ -146,7 +148,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     receiver.answer(|_, _| "200 OK");
     operate(&app, &format!("{remedy} --no-input"));
     receiver.accepts(45).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,7 +162,7 @@ async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     let record = first_retrying(&app);
     operate(&app, &format!("inbox hold {record}"));
     operate(&app, &format!("inbox skip {record} --approval CHG-1"));
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,7 +177,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     operate(&app, &format!("inbox retry {record}"));
     rows(&app, "inbox_hold WHERE released AND retry_at > now()", 1).await;
 
-    let status = shows(&app, &["RECORDS_HELD"]).await;
+    let status = await_status_problems(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
     assert_eq!(
         [&counts["held"], &counts["retrying"], &counts["stored"]],
@@ -188,7 +190,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     operate(&app, "inbox retry --all --no-input");
     receiver.accepts(2).await;
     receiver.assert_each_once_in_order();
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,6 +219,7 @@ async fn delivery_resumes_beside_a_probe_that_hangs() {
     assert!(waited < Duration::from_secs(30), "{waited:?}");
 }
 
+/// The ratio compares the subscription's fetched bytes with those of a plain consumer.
 #[tokio::test(flavor = "multi_thread")]
 async fn fetches_a_compressed_backlog_about_once() {
     let (ratio, _) = backlog::fetch_ratio(10_000, "zstd").await;

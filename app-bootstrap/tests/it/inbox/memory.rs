@@ -1,8 +1,9 @@
-//! Subscriptions whose backlog is much larger than their memory budget, and the cost of idle ones.
+//! A subscription delivers a backlog that is much larger than its `consumer-memory` budget, in order and without false
+//! alerts. Idle subscriptions cost few transactions and Kafka clients.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;
-use crate::status::shows;
+use crate::status::await_status_problems;
 use std::time::Duration;
 use testkit::service::backlog::{Backlog, app, database_load};
 use testkit::service::billing::{rows, texts};
@@ -112,7 +113,7 @@ async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
         "no partition has waited for longer than the stall limit"
     );
     assert_eq!(serving.warnings(), "");
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,6 +155,7 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
         (transactions < 30.0).then_some(())
     })
     .await;
+    // librdkafka runs one `rdk:main` thread per client.
     crate::app::eventually(
         "a client for each subscription, and one for all",
         async || {

@@ -1,6 +1,7 @@
-//! The stored records of subscriptions that were renamed or removed.
+//! A subscription that was removed or renamed leaves its stored records behind, and is reported as unserved.
+//! `subscriptions retire` discards them, or transfers them to the new name in order.
 
-use super::copies::{finding, rejected};
+use super::copies::{assert_rejected, await_finding};
 use super::topics::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
 use crate::app::{TestApp, eventually};
 use crate::history::erasure::dump_contains;
@@ -21,7 +22,7 @@ async fn abandoned() -> (TestApp, Billing) {
     let serving = app.serve();
     app.append(repeat_n(1, 3)).await;
     listed(&app, json!({"state": "ACTIVE", "held": 1, "stored": 3})).await;
-    assert!(rejected(&app, RETIRE).contains("within the last minute"));
+    assert!(assert_rejected(&app, RETIRE).contains("within the last minute"));
     serving.stop().await;
     let age = "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
     sql(&app, age).await;
@@ -40,9 +41,9 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
     let line = listed(&app, json!({"state": "INACTIVE", "stored": 3})).await;
     assert!(line["reason"].to_string().contains("subscriptions retire"));
 
-    assert!(rejected(&app, "subscriptions retire billing").contains("approval"));
+    assert!(assert_rejected(&app, "subscriptions retire billing").contains("approval"));
     let misspelt = "subscriptions retire biling --approval CHG-1";
-    assert!(rejected(&app, misspelt).contains("No subscription named biling"));
+    assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
     assert!(dump_contains(&app, "billing body"));
     operate(&app, RETIRE);
     assert_eq!(
@@ -76,12 +77,12 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     all.set_all_offsets(Offset::End).unwrap();
     app.kafka().delete_records(&all).await;
     let transfer = format!("{RETIRE} --transfer-to invoicing");
-    assert!(rejected(&app, &transfer).contains("No subscription named invoicing"));
+    assert!(assert_rejected(&app, &transfer).contains("No subscription named invoicing"));
 
     app.edit("[subscriptions.billing]", "[subscriptions.invoicing]");
     billing.respond(|_| 200);
     let _serving = app.serve_fast();
-    let about = finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();
+    let about = await_finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();
     assert_eq!(about, "subscription billing");
     rows(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
     operate(&app, &transfer);

@@ -30,6 +30,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
         .find(|line| line.starts_with("billing"))
         .unwrap();
     let columns: Vec<_> = line.split_whitespace().collect();
+    // Three records are retrying, one for each key, and the oldest was stored three hours ago.
     assert_eq!(columns[5..], ["3", "3", "h"], "{status}");
     let server = operator_api(&serving).await;
     let form = "/console/actions/retry_now?name=billing";

@@ -54,7 +54,7 @@ impl Revenue {
         Self { status, stop, task }
     }
 
-    pub(super) async fn applies(&self, events: u64) {
+    pub(super) async fn await_applied(&self, events: u64) {
         eventually(&format!("{events} events are applied"), async || {
             (self.status.progress().applied >= events).then_some(())
         })
@@ -62,7 +62,7 @@ impl Revenue {
         assert_eq!(self.status.progress().applied, events);
     }
 
-    pub(super) async fn owns_every_partition(&self) {
+    pub(super) async fn await_all_partitions(&self) {
         let all: Vec<_> = (0..crate::app::PARTITIONS).collect();
         eventually("it owns every partition", async || {
             (self.status.partitions() == all).then_some(())
@@ -70,7 +70,7 @@ impl Revenue {
         .await;
     }
 
-    pub(super) async fn is_refused(&self) {
+    pub(super) async fn await_refusal(&self) {
         eventually("it is refused as a copy", async || {
             let incidents = self.status.topic_incidents();
             (incidents.first()?.code == "DATABASE_COPY").then_some(())

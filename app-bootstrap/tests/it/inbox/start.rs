@@ -1,4 +1,6 @@
-//! Where a new subscription begins. Each record's id is its number.
+//! A new subscription resolves its `start` setting to offsets once, and stores them in `inbox_subscription`. Crashes
+//! and other replicas do not move that start. Each record's id is its number, and a row in `inbox_filter` shows that
+//! the consumer has started.
 
 use super::external::Reader;
 use crate::app::{TestApp, eventually};
@@ -14,12 +16,12 @@ use testkit::snapshot::Snapshot;
 /// A reader whose topic already has record 1.
 async fn reader(start: &str) -> Reader {
     let reader = Reader::new(&format!("id = 'json:/n'\nstart = '{start}'")).await;
-    reader.send_number(0, 1).await;
+    reader.produce_numbered(0, 1).await;
     reader
 }
 
 /// Waits until all of the topic's records are passed, and returns the applied ones.
-async fn applied(app: &TestApp, records: usize) -> Vec<String> {
+async fn await_applied_ids(app: &TestApp, records: usize) -> Vec<String> {
     wait_for_offset(app, records).await;
     texts(
         app,
@@ -44,10 +46,10 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     drop(blocker);
     grow(app, 7).await;
     for (partition, number) in [(0, 2), (1, 3), (6, 4)] {
-        reader.send_number(partition, number).await;
+        reader.produce_numbered(partition, number).await;
     }
     let _serving = app.serve();
-    assert_eq!(applied(app, 4).await, ["2", "3", "4"]);
+    assert_eq!(await_applied_ids(app, 4).await, ["2", "3", "4"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,12 +66,12 @@ async fn two_replicas_agree_on_one_start() {
         replicas.push(app.serve());
         let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'advisory'";
         crate::wire::wait_for(app, &format!("({waiting}) >= {}", replicas.len())).await;
-        reader.send_number(0, number).await;
+        reader.produce_numbered(0, number).await;
     }
     drop(blocker);
     rows(app, "inbox_filter", 1).await;
-    reader.send_number(0, 4).await;
-    let applied = applied(app, 4).await;
+    reader.produce_numbered(0, 4).await;
+    let applied = await_applied_ids(app, 4).await;
     let [start] = &audited(app, "subscription_started").await[..] else {
         panic!("the subscription started more than once");
     };
@@ -90,7 +92,7 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     let serving = app.serve();
     rows(app, "inbox_filter", 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    reader.send_number(0, 2).await;
+    reader.produce_numbered(0, 2).await;
     backup.restore().await;
 
     let serving = app.serve_fast();
@@ -103,7 +105,7 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     assert_eq!(serving.stop().await, Some(0));
     app.edit("latest", &time);
     let _serving = app.serve();
-    assert_eq!(applied(app, 2).await, ["2"]);
+    assert_eq!(await_applied_ids(app, 2).await, ["2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -126,12 +128,12 @@ async fn takes_over_from_a_group_once_it_is_inactive() {
         .ok()
     })
     .await;
-    reader.send_number(0, 2).await;
-    reader.send_number(1, 3).await;
+    reader.produce_numbered(0, 2).await;
+    reader.produce_numbered(1, 3).await;
     let serving = app.serve();
     serving.logged("to become inactive").await;
     drop(old);
-    assert_eq!(applied(app, 3).await, ["2", "3"]);
+    assert_eq!(await_applied_ids(app, 3).await, ["2", "3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +154,7 @@ async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
         .run(rows(app, "inbox_filter", 1))
         .await
         .unwrap();
-    reader.send_number(0, 2).await;
+    reader.produce_numbered(0, 2).await;
     consumer("new").run(wait_for_offset(app, 2)).await.unwrap();
-    assert_eq!(applied(app, 2).await, ["2"]);
+    assert_eq!(await_applied_ids(app, 2).await, ["2"]);
 }

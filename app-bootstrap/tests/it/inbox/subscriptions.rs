@@ -1,4 +1,5 @@
-//! Webhook subscriptions.
+//! A webhook subscription posts each event with a signature and retries after a 503. It holds an event that gets a 422,
+//! and skipping that event needs an approval.
 
 mod brokers;
 mod certificates;
@@ -8,6 +9,7 @@ mod pause;
 mod proxy;
 mod records;
 
+use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually, get};
 use crate::health::enable_metrics;
 use std::sync::{Arc, Mutex};
@@ -106,7 +108,7 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
     let skip = [&["inbox", "skip", record][..], &why].concat();
     assert_eq!(
         app.output(&skip).status.code(),
-        Some(10),
+        Some(EXIT_REJECTED),
         "without an approval"
     );
     app.run(&[&skip[..], &["--approval", "CHG-1"]].concat());

@@ -1,8 +1,9 @@
-//! Records with the same value and the same id from a rule, but another type or key.
+//! Two records are twins if they have the same value and get the same id from the subscription's `id` rule, but differ
+//! in type or key. The later twin is held as an `IDENTITY_COLLISION`, while a true duplicate is dropped.
 
 use super::external::Reader;
 use crate::inbox::topics::fixture::{rows, texts};
-use crate::wire::consumers::{accept, resolve, wait_for_offset};
+use crate::wire::consumers::{accept_and_record_bodies, resolve_held_record, wait_for_offset};
 use crate::wire::sql;
 use countersign_consumer::{Consumer, Mapping, Received};
 use serde_json::Value;
@@ -10,7 +11,7 @@ use serde_json::Value;
 const VALUE: Option<&[u8]> = Some(br#"{"ref":"p2"}"#);
 const RULE: &str = "id = 'json:/ref'";
 
-async fn collisions(reader: &Reader) -> Vec<String> {
+async fn collision_offsets(reader: &Reader) -> Vec<String> {
     let held = "SELECT record_offset::text FROM countersign.inbox_hold WHERE trouble = 'IDENTITY_COLLISION' ORDER BY 1";
     texts(&reader.app, held).await
 }
@@ -24,13 +25,13 @@ async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_a_twin_and_drops_a_duplicate() {
     let reader = Reader::new(RULE).await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     send_types(&reader, "type", &["Sent", "\"Sent\"", "Lost"]).await;
     let _serving = app.serve();
     wait_for_offset(app, 3).await;
     reader.send(b"other", VALUE, &[("type", "Sent")]).await;
     wait_for_offset(app, 4).await;
-    assert_eq!(collisions(&reader).await, ["2", "3"]);
+    assert_eq!(collision_offsets(&reader).await, ["2", "3"]);
 
     // An earlier release wrote no twin hash.
     sql(
@@ -51,15 +52,15 @@ async fn compares_the_configured_type_header_until_the_setting_changes() {
     send_types(&reader, "kind", &["Sent", "Lost"]).await;
     let serving = app.serve();
     wait_for_offset(app, 2).await;
-    assert_eq!(collisions(&reader).await, ["1"]);
-    resolve(app, "skip", "IDENTITY_COLLISION").await;
+    assert_eq!(collision_offsets(&reader).await, ["1"]);
+    resolve_held_record(app, "skip", "IDENTITY_COLLISION").await;
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit("type-header = 'kind'", "");
     send_types(&reader, "kind", &["Sent"]).await;
     let _serving = app.serve();
     wait_for_offset(app, 3).await;
-    assert_eq!(collisions(&reader).await, [""; 0]);
+    assert_eq!(collision_offsets(&reader).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +71,7 @@ async fn skipping_a_record_keeps_its_twin() {
     send_types(&reader, "type", &["Sent", "Sent", "Lost"]).await;
     let _serving = app.serve();
     wait_for_offset(app, 3).await;
-    resolve(app, "skip", "HANDLER_FAILED").await;
+    resolve_held_record(app, "skip", "HANDLER_FAILED").await;
     assert_eq!(
         texts(
             app,
@@ -93,5 +94,5 @@ async fn a_rust_consumer_holds_a_twin() {
         .subscribe(super::rust_consumer::configuration(app))
         .unwrap();
     consumer.run(wait_for_offset(app, 3)).await.unwrap();
-    assert_eq!(collisions(&reader).await, ["2"]);
+    assert_eq!(collision_offsets(&reader).await, ["2"]);
 }

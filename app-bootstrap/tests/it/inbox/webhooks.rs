@@ -1,4 +1,5 @@
-//! Webhook delivery against slow, flapping, throttling and failing receivers.
+//! Webhook delivery keeps each key's order and respects its limits when a receiver is slow, throttles or fails. Failing
+//! keys do not block the others, and delivery resumes automatically after an outage.
 
 use crate::app::{TestApp, consumer, eventually, within};
 use crate::receiver::{Receiver, append};
@@ -37,6 +38,7 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
     receiver.stalled.send_replace(true);
     append(&app, "order", 100, 50).await;
     let relay = app.serve();
+    // Each of the four subscriptions has the default of 32 requests in flight.
     receiver.accepts(4 * 32).await;
     let connections =
         "pg_stat_activity WHERE datname = current_database() AND application_name = 'countersign'";
@@ -200,6 +202,7 @@ async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
     let _relay = app.serve();
     receiver.accepts(21).await;
     let last = &receiver.requests()[20];
+    // At five requests a second, the 21st is due after four seconds.
     assert!(last.at - started >= Duration::from_millis(3_990));
     assert!(last.head.contains("authorization: Basic YWRhOmh1bnRlckAy"));
 }

@@ -1,4 +1,5 @@
-//! Mistakes in `contracts add`. No command connects to a server.
+//! `contracts add` names a user's mistake, and a corrected command updates the version until it is locked. In the shell
+//! lines, `cs` is the binary. No command connects to a server.
 
 use super::assert_mentions;
 use crate::limits::{assert_fails, project, run};
@@ -10,7 +11,7 @@ const ADD: &str = "cs contracts add --name shop.order.paid";
 const SETTINGS: &str = "messaging/contracts/shop.order.paid.v1.toml";
 
 #[track_caller]
-fn succeeds(folder: &Path, line: &str) -> String {
+fn assert_succeeds(folder: &Path, line: &str) -> String {
     let (code, output) = run(folder, line);
     assert_eq!(code, Some(0), "{line}: {output}");
     output
@@ -20,7 +21,7 @@ fn succeeds(folder: &Path, line: &str) -> String {
 fn corrected_flags_update_a_version_until_it_is_locked() {
     let project = project();
     let (folder, file) = (project.path(), project.path().join(SETTINGS));
-    let add = |flags: &str| succeeds(folder, &format!("{ADD} --sample order.json {flags}"));
+    let add = |flags: &str| assert_succeeds(folder, &format!("{ADD} --sample order.json {flags}"));
     add("--to shop-event --aggregate ordr");
     let edited = "# Owner: billing\n\"destination\" = 'shop-event' # main\naggregate = \"ordr\"\nrequeue-horizon = \"3d\"\n";
     fs::write(&file, edited).unwrap();
@@ -36,7 +37,7 @@ fn corrected_flags_update_a_version_until_it_is_locked() {
         .replace("ordr", "order");
     assert_eq!(fs::read_to_string(&file).unwrap(), corrected);
 
-    succeeds(folder, "cs contracts lock");
+    assert_succeeds(folder, "cs contracts lock");
     assert!(!add("--to shop-events").contains("is locked"));
     let output = add("--to billing --aggregate bill");
     assert_mentions(
@@ -58,7 +59,7 @@ fn a_corrected_attribute_updates_its_contract_and_overrides_a_flag() {
             "#[event(\"shop.order.paid\", to = \"shop-events\", aggregate = {aggregate:?})] struct Paid {{ note: String }}"
         );
         fs::write(project.path().join("events.rs"), source).unwrap();
-        succeeds(
+        assert_succeeds(
             project.path(),
             &format!("cs contracts add events.rs Paid {flags}"),
         )
@@ -96,7 +97,7 @@ fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
         2
     );
 
-    let output = succeeds(
+    let output = assert_succeeds(
         folder,
         &format!("{ADD} --no-schema --to orders --aggregate order"),
     );
@@ -146,11 +147,11 @@ fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
 fn list_shows_each_version_with_its_destination_and_lock() {
     let project = project();
     let folder = project.path();
-    succeeds(folder, "cs contracts lock");
+    assert_succeeds(folder, "cs contracts lock");
     // The schema of a null is incomplete, so `contracts check` rejects it.
     fs::write(folder.join("draft.json"), r#"{"note": null}"#).unwrap();
     for version in [10, 2] {
-        succeeds(
+        assert_succeeds(
             folder,
             &format!(
                 "cs contracts add --name shop.order.placed --version {version} --sample draft.json"
@@ -158,11 +159,11 @@ fn list_shows_each_version_with_its_destination_and_lock() {
         );
     }
     assert_eq!(
-        succeeds(folder, "cs contracts list"),
+        assert_succeeds(folder, "cs contracts list"),
         "shop.order.placed.v1  shop-events  locked\nshop.order.placed.v2  shop-events  not locked\n\
          shop.order.placed.v10  shop-events  not locked\n"
     );
-    let lines = succeeds(folder, "cs contracts list --json");
+    let lines = assert_succeeds(folder, "cs contracts list --json");
     assert_eq!(
         serde_json::from_str::<Value>(lines.lines().next().unwrap()).unwrap(),
         json!({"name": "shop.order.placed", "version": 1, "destination": "shop-events", "locked": true})
@@ -204,7 +205,7 @@ fn rust_types_have_a_nesting_limit() {
     }
     let flags = format!("const FLAGS: &[u8] = &[{}];", "1 << 2, -A, ".repeat(500));
     write(&nested("Box<", ">", 120), &flags);
-    succeeds(project.path(), "cs contracts add events.rs Deep");
+    assert_succeeds(project.path(), "cs contracts add events.rs Deep");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Mistakes on the way to a first event.
+//! Each common mistake on the way to a first event gets a message that names its cause or the next command.
 
 use super::assert_mentions;
 use crate::app::{PARTITIONS, TestApp};
@@ -47,6 +47,7 @@ async fn an_append_before_publishing_fails_with_a_hint() {
         .current_dir(app.path())
         .env("DATABASE_URL", &app.url);
     let output = shell.output().unwrap();
+    // psql exits with 3 when a statement of its script fails.
     assert_eq!(output.status.code(), Some(3), "{output:?}");
 }
 
@@ -113,6 +114,7 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     );
 }
 
+/// A receipts-only database has just the client libraries' inbox, and no outbox.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_recognizes_a_receipts_only_database() {
     let app = TestApp::new().await;

@@ -1,5 +1,7 @@
-//! Incident handling on real processes: from a rejected record to a recovered aggregate, through each operator interface.
+//! An operator can diagnose and resolve failed events through the local CLI, the remote CLI or the HTTP API, and each
+//! writes the same audit row. `developer` is the operator whose token a development relay prints.
 
+use crate::EXIT_REJECTED;
 use crate::app::{PARTITIONS, Serving, TestApp, eventually};
 use serde_json::{Value, json};
 use sqlx::Row as _;
@@ -145,7 +147,7 @@ async fn diagnoses_and_resolves_oversized_events() {
     ]
     .concat();
     let refused = app.output(&[&["events", "skip", &first][..], &skip_flags].concat());
-    assert_eq!(refused.status.code(), Some(10));
+    assert_eq!(refused.status.code(), Some(EXIT_REJECTED));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NO_APPROVAL"));
     run_remote(&app, &api, &skip);
     relay
@@ -291,10 +293,10 @@ async fn every_interface_writes_the_same_audit_row() {
     // One operator cannot skip several events. The last is skipped by a bulk action that a second operator approves.
     let several = ["events", "skip", &events[2], &events[3]];
     let several = app.output(&[&several[..], &audit_flags].concat());
-    assert_eq!(several.status.code(), Some(10), "{several:?}");
+    assert_eq!(several.status.code(), Some(EXIT_REJECTED), "{several:?}");
     let all = ["events", "skip", "--all", "--key", "many", "--no-input"];
     let selected = app.output(&[&all[..], &audit_flags].concat());
-    assert_eq!(selected.status.code(), Some(10), "{selected:?}");
+    assert_eq!(selected.status.code(), Some(EXIT_REJECTED), "{selected:?}");
     let listed = run_remote(&app, &api, &["bulk", "list"]);
     assert!(listed.starts_with("many  PREVIEWED"), "{listed}");
     let early = app.output(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
@@ -318,6 +320,7 @@ async fn every_interface_writes_the_same_audit_row() {
         "{applied}"
     );
 
+    // Compare the four audit rows without the columns and ids that must differ.
     let rows = "SELECT subject, (to_jsonb(a) - '{number,acted_at,seal,command_id,subject,operator}'::text[])::text, \
                        (SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = subject) \
                   FROM countersign.outbox_audit a WHERE subject = ANY ($1) ORDER BY number";
@@ -392,7 +395,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let unconfirmed = app.output(&[&all[..], &audit_flags].concat());
     assert_eq!(
         unconfirmed.status.code(),
-        Some(10),
+        Some(EXIT_REJECTED),
         "confirmation needs a terminal"
     );
     let done = run_remote(

@@ -1,6 +1,8 @@
-//! A bad deploy, resolved with nothing but `countersign status` and the runbook that it names.
+//! An operator can resolve a deploy that appended invalid payloads with only `countersign status` and its runbook. The
+//! tests run the runbook's own commands, which compensate or skip the failed events in bulk.
 
 use super::actions::operator_api;
+use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::wire::sql;
@@ -45,7 +47,11 @@ impl Shell<'_> {
             let output = self.output(line);
             let text = String::from_utf8(output.stdout.clone()).unwrap();
             println!("$ {line}\n{text}");
-            let expected = if line.contains("skip --all") { 10 } else { 0 };
+            let expected = if line.contains("skip --all") {
+                EXIT_REJECTED
+            } else {
+                0
+            };
             assert_eq!(output.status.code(), Some(expected), "{line}: {output:?}");
             if let Some((id, _)) = text.split_once("  PREVIEWED") {
                 self.variables.insert("BULK", id.to_owned());
@@ -87,7 +93,7 @@ async fn append(app: &TestApp, sequence: u32, payload: &str) {
 }
 
 /// Waits until `status` reports the deploy, and returns that problem.
-async fn paged(app: &TestApp, failed: u64) -> Value {
+async fn await_contract_failing(app: &TestApp, failed: u64) -> Value {
     eventually("status reports the failing contract", async || {
         let output = app.output(&["status", "--json"]);
         let status: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -116,7 +122,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     }
     billing.receives(25).await;
 
-    let problem = paged(&app, 50).await;
+    let problem = await_contract_failing(&app, 50).await;
     assert_eq!(problem["runbook"], "runbooks/CONTRACT_FAILING.md");
     let causes = shell.output(problem["next"][0]["command"].as_str().unwrap());
     let causes = String::from_utf8(causes.stdout).unwrap();
@@ -175,7 +181,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     // The next deploy's payloads are wrong, so its events are exported and skipped.
     append(&app, 6, "{}").await;
     append(&app, 7, VALID).await;
-    paged(&app, 25).await;
+    await_contract_failing(&app, 25).await;
     shell.follow("Discard invalid events");
     let exported = std::fs::read_to_string(app.path().join("events.jsonl")).unwrap();
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Checks the commands that `runbooks/` and `docs/` print.
+//! Every `countersign` command in `runbooks/` and the manual is valid, and a runbook's block is safe to paste whole.
 
 use crate::app::{TestApp, eventually};
 use app_bootstrap::cli::Cli;

@@ -1,4 +1,6 @@
-//! The contract option `sequence` and the destination option `unvalidated-payloads`.
+//! Once published, `sequence = "required"` rejects an append without a sequence, and `unvalidated-payloads = "refuse"`
+//! rejects one without `schema_sha256`, by which a writer declares that it validated the payload. `request-ids =
+//! "normalize"` rewrites an invalid correlation or causation id instead of rejecting it with SQLSTATE `CS001`.
 
 use crate::app::TestApp;
 use crate::wire::{PAYLOAD, add_contract, configure, sql};
@@ -8,7 +10,7 @@ use sqlx::postgres::PgDatabaseError;
 const PLACED: &str = "shop.order.placed";
 
 /// The arguments that an append is rejected for. Nothing is kept.
-async fn rejected(
+async fn missing_arguments(
     app: &TestApp,
     contract: &str,
     sequence: Option<i64>,
@@ -76,7 +78,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     let (_, output) = run_as(&app, "relay", &["preflight"]);
     let expected = "! append rules: not published: `sequence` of shop.order.placed.v1, destinations.shop-events.unvalidated-payloads;";
     assert!(output.contains(expected), "{output}");
-    assert_eq!(rejected(&app, PLACED, None, false).await, [""; 0]);
+    assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
 
     publish();
     // A freeze derives the routes again, and a new contract inherits its destination's rule.
@@ -100,7 +102,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         ("clinic.booked", None, true, &[]),
     ] {
         assert_eq!(
-            rejected(&app, contract, sequence, is_validated).await,
+            missing_arguments(&app, contract, sequence, is_validated).await,
             expected,
             "{contract}"
         );
@@ -117,7 +119,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     set_sequence("optional");
     app.edit("\"refuse\"", "\"allow\"");
     publish();
-    assert_eq!(rejected(&app, PLACED, None, false).await, [""; 0]);
+    assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
     let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
     let audited = sqlx::query_scalar::<_, String>(audited)
         .fetch_one(&mut app.connect().await)

@@ -1,4 +1,5 @@
-//! Signed provisioning evidence (`kafka.evidence`), end to end.
+//! `kafka.evidence` names a signed file that states how the cluster was provisioned. The relay delivers only if the
+//! cluster matches it.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, eventually};
 use base64::Engine as _;

@@ -81,6 +81,7 @@ async fn deliver_slow_events(events: usize) {
     let mut latest = std::collections::BTreeMap::new();
     for record in app.records(events).await {
         let sequence = record["aggregate"]["sequence"].as_u64().unwrap();
+        // There are nine aggregates, so each one's sequences are nine apart.
         let latest = latest.entry(sequence % 9).or_insert(0);
         assert!(sequence <= *latest + 9, "{sequence} overtook an event");
         *latest = sequence.max(*latest);

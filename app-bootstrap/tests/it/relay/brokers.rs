@@ -3,7 +3,7 @@
 
 use crate::app::{PARTITIONS, Serving, TestApp, eventually, seen_by};
 use crate::receiver::Receiver;
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::tcp_proxy::TcpProxy;
 use crate::wire::alter_topic;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -48,7 +48,7 @@ impl Cluster {
             receiver,
             delivered: 0,
         };
-        cluster.delivers().await;
+        cluster.assert_delivers().await;
         (cluster, serving)
     }
 
@@ -58,7 +58,7 @@ impl Cluster {
         self.gateway.advertise(self.leader.address);
     }
 
-    async fn delivers(&mut self) {
+    async fn assert_delivers(&mut self) {
         self.app.append(self.delivered..=self.delivered).await;
         self.delivered += 1;
         self.receiver.accepts(self.delivered as usize).await;
@@ -69,12 +69,12 @@ impl Cluster {
 async fn resumes_after_a_network_outage_although_the_listed_broker_is_gone() {
     let (mut cluster, serving) = Cluster::serve().await;
     cluster.listed.cut().await;
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
     cluster.leader.cut().await;
     serving.logged("BROKER_UNAVAILABLE").await;
     cluster.leader.restore().await;
-    cluster.delivers().await;
-    shows(&cluster.app, &[]).await;
+    cluster.assert_delivers().await;
+    await_status_problems(&cluster.app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +83,7 @@ async fn new_clients_connect_although_the_listed_broker_is_gone() {
     cluster.listed.cut().await;
     // A reload replaces every client.
     seen_by([&serving], "secrets reloaded", || serving.signal("-HUP")).await;
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,7 +93,7 @@ async fn follows_the_listed_address_once_every_broker_is_replaced() {
     cluster.gateway.advertise(replacement.address);
     // Before a client can learn of the replacement from the old broker.
     cluster.leader.cut().await;
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,10 +104,10 @@ async fn rejoins_the_group_after_the_broker_restarts_at_a_new_address() {
     serving.logged("BROKER_UNAVAILABLE").await;
     cluster.move_leader().await;
     cluster.listed.restore().await;
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
     // A member that cannot reach its coordinator keeps fetching until its session times out.
     pass(Duration::from_secs(12)).await;
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,8 +130,8 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     assert_eq!(audited(&cluster.app, "change_cluster").await.len(), 0);
     cluster.move_leader().await;
     cluster.listed.restore().await;
-    cluster.delivers().await;
-    shows(&cluster.app, &[]).await;
+    cluster.assert_delivers().await;
+    await_status_problems(&cluster.app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +141,7 @@ async fn survives_metadata_that_requires_a_rebootstrap() {
     serving.logged("RebootstrapRequired").await;
     pass(Duration::from_secs(3)).await;
     cluster.gateway.edit(|_, _| {});
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,13 +151,13 @@ async fn resumes_after_metadata_without_brokers() {
     // Every client refreshes its metadata in this time.
     pass(Duration::from_secs(4)).await;
     cluster.gateway.edit(|_, _| {});
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backs_off_from_brokers_that_close_every_connection() {
     let (mut cluster, serving) = Cluster::serve().await;
-    let (closer, connections) = closer().await;
+    let (closer, connections) = start_closing_server().await;
     for proxy in [&mut cluster.listed, &mut cluster.leader] {
         proxy.cut().await;
         proxy.restore_to(closer).await;
@@ -182,11 +182,11 @@ async fn backs_off_from_brokers_that_close_every_connection() {
     for proxy in [&cluster.listed, &cluster.leader] {
         proxy.redirect(cluster.gateway.address);
     }
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }
 
 /// A server that closes each connection at once, and the number of those.
-async fn closer() -> (SocketAddr, Arc<AtomicUsize>) {
+async fn start_closing_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let (address, count) = (
         listener.local_addr().unwrap(),
@@ -228,5 +228,5 @@ async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     serving.logged("max.message.bytes is 300").await;
     alter_topic(&cluster.app, &[]).await;
     cluster.gateway.edit(|_, _| {});
-    cluster.delivers().await;
+    cluster.assert_delivers().await;
 }

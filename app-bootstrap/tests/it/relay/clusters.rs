@@ -1,6 +1,8 @@
-//! A destination is served on one Kafka cluster at a time.
+//! A destination is served on one Kafka cluster at a time. A relay on another cluster is refused while the first is in
+//! use, until an operator accepts it. `Worker::renew` returns how many of the six lanes the worker owns, and its
+//! problems.
 
-use super::workers::{Worker, copy_with, described, execute, use_documented_roles};
+use super::workers::{Worker, await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::{TestApp, eventually};
 use application_core::relay::ports::RouteProblemKind;
 use testkit::server::Server;
@@ -39,7 +41,7 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     use_documented_roles(&app).await;
     let serve = |app: &TestApp, profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]);
     let relay = serve(&app, MAIN);
-    described(&app, MAIN, true, &[]).await;
+    await_readiness(&app, MAIN, true, &[]).await;
     rows(&app, "outbox_cluster", 1).await;
 
     let mut brokers = second.url().await;
@@ -51,13 +53,13 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     rows(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
     app.append(0..120).await;
     assert_eq!(app.records(120).await.len(), 120);
-    let reasons = described(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
+    let reasons = await_readiness(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
     assert!(
         reasons[0]["text"].as_str().unwrap().contains(&accept),
         "{reasons:?}"
     );
-    described(&app, MAIN, true, &[]).await;
+    await_readiness(&app, MAIN, true, &[]).await;
     let preflight = app.output(&["--profile", OTHER, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
     assert!(
@@ -88,7 +90,7 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     operate(&app, &accept);
     app.brokers = brokers;
     assert_eq!(app.records(10).await.len(), 10);
-    described(&app, OTHER, true, &[]).await;
+    await_readiness(&app, OTHER, true, &[]).await;
     assert_eq!(
         audited(&app, "accept_cluster").await[0]["clusterId"],
         OTHER_CLUSTER

@@ -1,4 +1,4 @@
-//! The connections of an idle relay, which decide how many databases one server can hold.
+//! An idle relay shrinks its pool to a few connections, so that one server can hold many databases with a relay each.
 
 mod release_tier {
     use crate::app::TestApp;

@@ -1,5 +1,7 @@
-//! The relay with a JetStream destination and no Kafka.
+//! The relay delivers to a NATS JetStream stream in key order, without Kafka. Verification, republishing and failed
+//! events work as they do for a topic.
 
+use crate::EXIT_UNHEALTHY;
 use crate::app::eventually;
 use serde_json::json;
 use std::process::Command;
@@ -58,6 +60,7 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     shop.append(1..=50, 7).await;
     let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
+    // Wait until the relay has recorded the stream's size limit.
     shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')")
         .await;
     assert_eq!(shop.query(VERIFY)["expired"], 10);
@@ -70,7 +73,7 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     assert_eq!(report["missing"], 40);
     let id = report["reportId"].as_str().unwrap();
     shop.operate(&format!("events republish --report {id} --no-input"));
-    crate::status::shows(&shop.app, &[]).await;
+    crate::status::await_status_problems(&shop.app, &[]).await;
     assert_eq!(shop.query(VERIFY)["found"], 40);
 }
 
@@ -136,7 +139,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
     let denied = "the NATS user may not publish to shop.events. Add the subject";
     let preflight = shop.app.output(&["preflight"]);
     assert!(
-        preflight.status.code() == Some(7)
+        preflight.status.code() == Some(EXIT_UNHEALTHY)
             && String::from_utf8_lossy(&preflight.stdout).contains(denied),
         "{preflight:?}"
     );
@@ -186,6 +189,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     shop.nats.restart("");
 
     let _relay = shop.app.serve_fast();
+    // The creation time is the topic id, so the relay records a second topic.
     shop.wait_for("(SELECT count(*) = 2 FROM countersign.outbox_topic)")
         .await;
     let report = shop.query(VERIFY);

@@ -1,4 +1,5 @@
-//! The commands of the guide for a database per tenant, on two databases.
+//! One profile can prepare, relay and monitor a database per tenant. The test runs the deployment guide's three shell
+//! loops on two databases.
 
 use crate::app::{TestApp, eventually};
 use std::process::{Command, Output};

@@ -1,5 +1,6 @@
 //! The relay reports database, broker and topic outages promptly, and recovers automatically.
 
+use crate::EXIT_UNHEALTHY;
 use crate::app::{LIMIT, PARTITIONS, Serving, TestApp, eventually};
 use crate::tcp_proxy::TcpProxy;
 use std::collections::HashSet;
@@ -67,7 +68,10 @@ async fn reports_an_unavailable_database_and_recovers() {
     proxy.cut().await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
-    assert_eq!(app.output(&["describe"]).status.code(), Some(7));
+    assert_eq!(
+        app.output(&["describe"]).status.code(),
+        Some(EXIT_UNHEALTHY)
+    );
     eventually("the second outage is logged", async || {
         (relay.warnings().lines().count() > logged).then_some(())
     })

@@ -1,5 +1,6 @@
-//! Rolling upgrades and downgrades: a relay on the schema of a later release.
+//! A relay keeps working on the schema of a later release, which rolling upgrades and downgrades need.
 
+use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;
 use sqlx::{AssertSqlSafe, PgConnection};
 
@@ -71,6 +72,6 @@ async fn a_relay_keeps_working_on_a_newer_schema() {
     earlier.execute(&mut owner).await.unwrap();
     let output = app.output(&["preflight"]);
     let text = String::from_utf8(output.stdout).unwrap();
-    assert_eq!(output.status.code(), Some(7), "{text}");
+    assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{text}");
     assert!(text.contains("run `countersign migrate`"), "{text}");
 }

@@ -1,10 +1,11 @@
-//! Retired contracts and destinations.
+//! A contract version can be retired once it is unused, and then rejects appends. A destination whose contracts are all
+//! retired leaves `status` once its subscribers have finished.
 
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;
 use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, audited, operate, rows};
-use crate::status::{shows, status};
+use crate::status::{await_status_problems, status};
 use crate::wire::{PAYLOAD, append, sql, wait_for, wait_until_delivered};
 use sqlx::Executor as _;
 
@@ -12,7 +13,7 @@ const RETIRE: &str = "contracts retire shop.order.placed.v1";
 const APPEND: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'late')";
 
-fn assert_answer(app: &TestApp, command: &str, expected: &str) {
+fn assert_prints(app: &TestApp, command: &str, expected: &str) {
     let arguments: Vec<_> = command
         .split(' ')
         .chain(["--reference", "CHG-1", "--reason", "use v2"])
@@ -24,7 +25,7 @@ fn assert_answer(app: &TestApp, command: &str, expected: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretired() {
     let app = TestApp::ready().await;
-    assert_answer(
+    assert_prints(
         &app,
         "contracts retire shop.order.placed",
         "Give its name and version",
@@ -34,9 +35,9 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
         "SELECT countersign.schedule(now(), 'shop.order.placed', 'a', '{}', event_id => 's')",
     )
     .await;
-    assert_answer(&app, RETIRE, "Scheduled events use");
+    assert_prints(&app, RETIRE, "Scheduled events use");
     sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
-    assert_answer(&app, RETIRE, "was last appended or scheduled at 2");
+    assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(
         &app,
         "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'",
@@ -56,17 +57,17 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
                         PERFORM pg_sleep(0.02); END LOOP; END $$; COMMIT";
         writer.execute(wait).await.unwrap();
     });
-    assert_answer(&app, RETIRE, "Unresolved events use");
+    assert_prints(&app, RETIRE, "Unresolved events use");
     commit.await.unwrap();
     operate(&app, "events hold open");
     operate(&app, "events skip open --approval CHG-2");
-    assert_answer(&app, RETIRE, "was last appended or scheduled at 2");
+    assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(
         &app,
         "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'",
     )
     .await;
-    assert_answer(
+    assert_prints(
         &app,
         RETIRE,
         "retired; it was last appended or scheduled at 2020-01-01 00:00:00 UTC",
@@ -87,12 +88,12 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     ] {
         assert_rejected(&app, statement, "version: retired by an operator: use v2").await;
     }
-    assert_answer(
+    assert_prints(
         &app,
         "bulk compensate shop.order.placed --to-version 1",
         "is retired",
     );
-    assert_answer(
+    assert_prints(
         &app,
         "contracts unretire shop.order.placed.v1",
         "accepted again",
@@ -125,6 +126,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
             .to_string()
             .contains("shop-events")
     };
+    // Wait until reconciliation knows that `billing` has yet to apply the event.
     wait_for(
         &app,
         "(SELECT in_transit <> '{}' FROM countersign.outbox_account WHERE consumer_id = 'billing')",
@@ -174,7 +176,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     operate(&app, "subscriptions retire billing --approval CHG-1");
     app.kafka().delete().await;
     let _serving = app.serve_fast();
-    let healthy = shows(&app, &[]).await;
+    let healthy = await_status_problems(&app, &[]).await;
     assert!(
         !is_listed()
             && !healthy["reconciliation"]

@@ -1,4 +1,5 @@
-//! The relay at scale: a busy aggregate, many partitions and many failed events.
+//! The relay keeps delivering in order with a busy aggregate, many or added partitions, and thousands of failed events.
+//! The operator's pages stay fast too.
 
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer, eventually, within};
 use crate::operator::actions::{app, operator_api};

@@ -1,20 +1,22 @@
-//! Scheduled events.
+//! A scheduled event waits in `outbox_scheduled` until it is due, and a background job then moves it to the outbox. It
+//! is either cancelled or sent, and never early.
 
 use super::append_rules::run_as;
 use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::topics::fixture::{audited, operate, rows, texts};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::{
     PAYLOAD, REASON, append, assert_fails, read, sql, wait_for, wait_until_delivered,
 };
 use sqlx::{AssertSqlSafe, Executor as _};
 use testkit::snapshot::Snapshot;
 
+/// Runs one step of that job.
 const RELEASE: &str = "SET ROLE countersign_relay; SELECT countersign.release_scheduled()";
 
 /// The aggregate is the id's first letter.
-fn call(time: &str, id: &str) -> String {
+fn schedule_sql(time: &str, id: &str) -> String {
     format!(
         "SET ROLE countersign_business; SELECT countersign.schedule({time}, 'shop.order.placed', '{}', '{PAYLOAD}', event_id => '{id}')",
         &id[..1]
@@ -23,11 +25,11 @@ fn call(time: &str, id: &str) -> String {
 
 async fn schedule(app: &TestApp, time: &str, ids: &[&str]) {
     for id in ids {
-        sql(app, &call(time, id)).await;
+        sql(app, &schedule_sql(time, id)).await;
     }
 }
 
-async fn stored(app: &TestApp) -> Vec<String> {
+async fn outbox_event_ids(app: &TestApp) -> Vec<String> {
     texts(
         app,
         "SELECT event_id FROM countersign.outbox_event ORDER BY position",
@@ -65,6 +67,7 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
         killed.kill();
     });
     rows(&app, "outbox_scheduled", 0).await;
+    // Events that were both cancelled and sent, or neither, or were sent early or out of order.
     let wrong = "SELECT event_id FROM (SELECT *, lag(position) OVER (PARTITION BY n % 7, cancelled ORDER BY n) AS previous
                                          FROM plan LEFT JOIN countersign.outbox_event USING (event_id)) AS outcome
                   WHERE cancelled = (position IS NOT NULL) OR created_at < due OR position < previous";
@@ -86,29 +89,34 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
     ] {
         assert_rejected(
             &app,
-            &call(time, "a1"),
+            &schedule_sql(time, "a1"),
             "deliver_at: must be a time with a zone",
         )
         .await;
     }
     schedule(&app, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
     append(&app, "shop.order.placed", "a2", "a", PAYLOAD).await;
+    // SQLSTATE 23505 is a unique violation.
     for (id, expected) in [
         ("a1", "23505"),
         ("a2", "23505"),
         ("a b", "event_id: must be"),
     ] {
-        assert_rejected(&app, &call("now()", id), expected).await;
+        assert_rejected(&app, &schedule_sql("now()", id), expected).await;
     }
-    sql(&app, &call("now()", "a3").replace("}'", "}'::jsonb")).await;
+    sql(
+        &app,
+        &schedule_sql("now()", "a3").replace("}'", "}'::jsonb"),
+    )
+    .await;
     sql(
         &app,
         "SELECT countersign.require_sequence('shop.order.placed', 1, true)",
     )
     .await;
-    assert_rejected(&app, &call("now()", "a4"), "cannot be scheduled").await;
+    assert_rejected(&app, &schedule_sql("now()", "a4"), "cannot be scheduled").await;
     sql(&app, RELEASE).await;
-    assert_eq!(stored(&app).await, ["a2", "a3"]);
+    assert_eq!(outbox_event_ids(&app).await, ["a2", "a3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,15 +124,15 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     let app = TestApp::ready().await;
     // An append does not see the id of a schedule that has not committed.
     let mut writer = app.connect().await;
-    let open = format!("BEGIN; {}", call("now()", "a1"));
+    let open = format!("BEGIN; {}", schedule_sql("now()", "a1"));
     writer.execute(AssertSqlSafe(open)).await.unwrap();
     append(&app, "shop.order.placed", "a1", "c", PAYLOAD).await;
     writer.execute("COMMIT").await.unwrap();
     schedule(&app, "now()", &["a2", "b1"]).await;
     let relay = app.serve();
     relay.logged("a due event cannot enter the outbox").await;
-    shows(&app, &["DELIVERY_STALLED"]).await;
-    assert_eq!(stored(&app).await, ["a1", "b1"]);
+    await_status_problems(&app, &["DELIVERY_STALLED"]).await;
+    assert_eq!(outbox_event_ids(&app).await, ["a1", "b1"]);
     let (_, listed) = run_as(&app, "operator", &["scheduled", "list", "--aggregate", "a"]);
     assert!(
         listed.starts_with("a1  FAILED") && listed.contains("this id was appended\na2  DUE"),
@@ -147,23 +155,24 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
         "shop.order.placed.v1"
     );
     rows(&app, "outbox_event", 3).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     let app = TestApp::ready().await;
     schedule(&app, "now() - interval '1 year'", &["a1"]).await;
-    shows(&app, &["DOWN"]).await;
+    await_status_problems(&app, &["DOWN"]).await;
     let age = "UPDATE countersign.outbox_scheduled SET due_at = due_at - interval '3 minutes'";
     sql(&app, age).await;
-    shows(&app, &["DOWN", "DELIVERY_STALLED"]).await;
+    await_status_problems(&app, &["DOWN", "DELIVERY_STALLED"]).await;
 
     operate(&app, "outbox freeze");
-    assert_rejected(&app, &call("now()", "a2"), "CS002").await;
+    // CS002 is the SQLSTATE of a frozen outbox.
+    assert_rejected(&app, &schedule_sql("now()", "a2"), "CS002").await;
     sql(&app, RELEASE).await;
-    shows(&app, &["DOWN", "FROZEN"]).await;
-    assert_eq!(stored(&app).await, [""; 0]);
+    await_status_problems(&app, &["DOWN", "FROZEN"]).await;
+    assert_eq!(outbox_event_ids(&app).await, [""; 0]);
     operate(&app, "outbox unfreeze");
     sql(&app, RELEASE).await;
 
@@ -172,9 +181,9 @@ async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     operate(&app, "outbox detach --approval CHG-1");
     schedule(&app, "now()", &["a3"]).await;
     sql(&app, RELEASE).await;
-    assert_eq!(stored(&app).await, ["a1", "a3"]);
+    assert_eq!(outbox_event_ids(&app).await, ["a1", "a3"]);
     assert!(app.run(&["scheduled", "list"]).starts_with("a2  SUSPENDED"));
-    shows(&app, &["DOWN", "TROUBLE"]).await;
+    await_status_problems(&app, &["DOWN", "TROUBLE"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,6 +195,7 @@ async fn a_restore_sends_the_same_record_again() {
     read(&app, &app.topic, 1);
     assert_eq!(relay.stop().await, Some(0));
     backup.restore().await;
+    // The event gets another position this time, which must not change its record.
     sql(&app, "SELECT nextval('countersign.outbox_position')").await;
     let _relay = app.serve_fast();
     let records = read(&app, &app.topic, 2);
@@ -193,14 +203,15 @@ async fn a_restore_sends_the_same_record_again() {
         (&records[0].key, &records[0].value),
         (&records[1].key, &records[1].value)
     );
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_deletes_scheduled_events() {
     let app = TestApp::ready().await;
     schedule(&app, "'2100-01-01 00:00Z'", &["a1", "a2"]).await;
-    let keyed = call("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
+    let keyed =
+        schedule_sql("'remind Grace', now()", "b1").replace("schedule(", "schedule_by_key(");
     sql(&app, &keyed.replace("event_id", "tenant_id")).await;
     for (subject, events) in [("--aggregate a", 2), ("--tenant b1", 1)] {
         assert!(dump_contains(&app, "Adä") && dump_contains(&app, "Grace"));

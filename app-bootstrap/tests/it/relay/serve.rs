@@ -1,4 +1,5 @@
-//! The main path: from an empty folder to an event in a topic.
+//! `countersign serve` delivers appended events with only the relay's role, takes over a killed relay's lanes, and
+//! reports its state in its descriptor, the output of `describe`.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
 use sqlx::{AssertSqlSafe, PgConnection, Row as _};

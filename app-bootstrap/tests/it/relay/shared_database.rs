@@ -1,6 +1,7 @@
-//! Two services that share a database, each with its own profile, contracts and destination.
+//! Two services can share a database, each with its own profile, contracts and destination. A relay delivers and
+//! verifies only its own profile's destinations.
 
-use super::workers::{copy_with, described, execute, use_documented_roles};
+use super::workers::{await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::TestApp;
 use testkit::service::billing::rows;
 
@@ -50,7 +51,7 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
     for profile in [SHOP, BILLING] {
         app.run(&["--profile", profile, "contracts", "publish"]);
         app.run(&["--profile", profile, "preflight"]);
-        described(&app, profile, true, &[]).await;
+        await_readiness(&app, profile, true, &[]).await;
     }
     let orders = app.records(120).await;
     assert!(
@@ -96,7 +97,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
         execute(&app, &request).await;
     }
     let _shop = app.serve_fast();
-    let reasons = described(&app, SHOP, true, &["DESTINATION_MISSING"]).await;
+    let reasons = await_readiness(&app, SHOP, true, &["DESTINATION_MISSING"]).await;
     assert_eq!(reasons[0]["about"], "billing-events");
     rows(
         &app,
@@ -114,5 +115,5 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     let _billing = app.serve_with(BILLING, &[TestApp::SHORT_INTERVALS]);
     rows(&app, "outbox_waiting", 0).await;
     rows(&app, "outbox_verification WHERE state = 'DONE'", 2).await;
-    described(&app, SHOP, true, &[]).await;
+    await_readiness(&app, SHOP, true, &[]).await;
 }

@@ -82,7 +82,7 @@ pub(super) fn copy_with(app: &TestApp, from: &str, to: &str, replacements: &[(&s
 }
 
 /// Waits until `describe` shows a profile's relay with this readiness and exactly these codes, and returns the reasons.
-pub(super) async fn described(
+pub(super) async fn await_readiness(
     app: &TestApp,
     profile: &str,
     ready: bool,

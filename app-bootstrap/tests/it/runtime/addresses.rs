@@ -1,6 +1,6 @@
 //! `serve` follows a changed address or credential in its profile although the old one is dead.
 
-use super::reload::secret;
+use super::reload::write_secret;
 use crate::app::{PARTITIONS, TestApp, environment, eventually, seen_by};
 use crate::receiver::Receiver;
 use crate::runtime::dev::execute;
@@ -103,11 +103,14 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     let app = TestApp::ready().await;
     let [old, replacement, moved, other] = [(); 4].map(|()| Receiver::start(Duration::ZERO));
     let mut address = TcpProxy::to(old.address).await;
-    let headers = secret(&app, "headers", "X-Team: archive");
+    let headers = write_secret(&app, "headers", "X-Team: archive");
     other.subscribe(&app, "archive", &format!("headers = '{headers}'"));
     old.subscribe(&app, "billing", "");
     app.edit(&old.address.to_string(), &address.address.to_string());
-    app.edit(SIGNING_SECRET, &secret(&app, "signing", SIGNING_SECRET));
+    app.edit(
+        SIGNING_SECRET,
+        &write_secret(&app, "signing", SIGNING_SECRET),
+    );
     let relay = app.serve_fast();
     app.append(0..10).await;
     old.accepts(10).await;
@@ -130,7 +133,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     // Secret files still reload while the profile is invalid.
     app.edit("[kafka]", "[kafka]\nunknown = 1");
     relay.logged("kafka.unknown").await;
-    secret(&app, "headers", "X-Team: storage");
+    write_secret(&app, "headers", "X-Team: storage");
     relay.logged("secrets reloaded").await;
     let mut numbers = 30..;
     eventually("the new header is sent", async || {
@@ -166,8 +169,8 @@ async fn follows_kafka_connect_and_the_operators_database() {
     let tables = format!(
         "[cdc]\nconnect-url = 'http://{old_address}'\nconnect-auth = '{}'\n\
          [operators]\nlisten = '127.0.0.1:0'\ndatabase = '{}'\n[kafka]",
-        secret(&app, "connect", "ada:first"),
-        secret(&app, "operators", &url("first"))
+        write_secret(&app, "connect", "ada:first"),
+        write_secret(&app, "operators", &url("first"))
     );
     app.edit("[kafka]", &tables);
     let _relay = app.serve_fast();
@@ -179,13 +182,13 @@ async fn follows_kafka_connect_and_the_operators_database() {
          SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = '{user}'"
     );
     execute(&app, &revoke).await.unwrap();
-    secret(&app, "operators", &url("second"));
+    write_secret(&app, "operators", &url("second"));
     // The operators' pool writes this row.
     rows(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
 
     let new = TcpListener::bind(loopback(0)).await.unwrap();
     drop(old);
-    secret(&app, "connect", "ada:second");
+    write_secret(&app, "connect", "ada:second");
     app.edit(&old_address, &new.local_addr().unwrap().to_string());
     assert_eq!(authorization(&new).await, "Basic YWRhOnNlY29uZA==");
 }

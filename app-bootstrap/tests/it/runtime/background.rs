@@ -1,5 +1,6 @@
 //! Background jobs run in every `serve` process, whatever else its profile enables.
 
+use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,7 +17,7 @@ async fn finishes_a_bulk_action_without_an_operator_endpoint() {
     let select =
         "events skip --all --key many --no-input --reference INC-1 --reason test --approval CHG-1";
     let preview = app.output(&select.split(' ').collect::<Vec<_>>());
-    assert_eq!(preview.status.code(), Some(10), "{preview:?}");
+    assert_eq!(preview.status.code(), Some(EXIT_REJECTED), "{preview:?}");
 
     // As if `bulk apply` had been killed right after starting the approved action.
     let start = "UPDATE countersign.outbox_bulk SET state = 'RUNNING', approver = 'bob', approval = 'bob', operator = 'ada', \

@@ -1,4 +1,5 @@
-//! `countersign demo` delivers and applies every event, even after a kill.
+//! `countersign demo` delivers and applies every event, even after a kill. It runs a writer, a relay and a consumer in
+//! one process, by default on SQLite with a journal file as the broker.
 
 use crate::app::{LIMIT, TestApp};
 use serde_json::{Value, json};
@@ -6,6 +7,9 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
+
+/// The [`counts`] of the built-in input: twelve events are delivered and applied, one is sent again, and none fails.
+const DEFAULT_COUNTS: [u32; 7] = [12, 12, 1, 0, 0, 12, 0];
 
 fn demo(folder: &Path, input: Option<&Path>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
@@ -25,6 +29,8 @@ fn run_for_summary(command: &mut Command) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
+/// The events that were committed, recorded as delivered, sent more than once, exhausted, held and applied, and then
+/// the rejected input lines.
 fn counts(summary: &Value) -> Value {
     let names = [
         "committed",
@@ -43,11 +49,12 @@ fn delivers_twelve_events_and_stores_no_rejected_input() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(
         counts(&run_for_summary(&mut demo(folder.path(), None))),
-        json!([12, 12, 1, 0, 0, 12, 0])
+        json!(DEFAULT_COUNTS)
     );
     let refusals = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../examples/portfolio/data/portfolio-with-refusals.ndjson");
     let summary = run_for_summary(&mut demo(folder.path(), Some(&refusals)));
+    // The file adds three events to the first run's twelve, and 15 of its lines are rejected.
     assert_eq!(counts(&summary), json!([15, 15, 2, 0, 0, 15, 15]));
     let refusal = summary["refusals"][0].as_str().unwrap();
     assert!(
@@ -74,7 +81,7 @@ fn resumes_in_the_same_folder_after_a_kill() {
         .unwrap();
     }
     std::fs::write(&input, lines).unwrap();
-    // While the business commits, and while the relay publishes.
+    // Kill it twice: while the writer commits and SQLite's log grows, and once the relay has begun the journal.
     for (file, bytes) in [("countersign.db-wal", 500_000), ("events.journal", 1)] {
         let mut killed = demo(folder.path(), Some(&input))
             .stdout(Stdio::null())
@@ -105,10 +112,11 @@ fn recovers_from_a_torn_last_record() {
     let journal = folder.path().join("events.journal");
     for copy in ["events.journal.torn-1", "events.journal.torn-2"] {
         let mut bytes = std::fs::read(&journal).unwrap();
+        // Append an incomplete record. The demo must recover, and keep a copy of the damaged file.
         bytes.extend_from_within(..100);
         std::fs::write(&journal, &bytes).unwrap();
         let after = counts(&run_for_summary(&mut demo(folder.path(), None)));
-        assert_eq!(after, json!([12, 12, 1, 0, 0, 12, 0]));
+        assert_eq!(after, json!(DEFAULT_COUNTS));
         assert_eq!(std::fs::read(folder.path().join(copy)).unwrap(), bytes);
     }
 }
@@ -119,6 +127,8 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     run_for_summary(&mut demo(folder.path(), None));
     let journal = folder.path().join("events.journal");
     let mut bytes = std::fs::read(&journal).unwrap();
+    // A record has a 3-byte header: a tag byte, and the length of the rest in two bytes. Follow them to the last
+    // record.
     let length = |bytes: &[u8], at: usize| u16::from_le_bytes([bytes[at + 1], bytes[at + 2]]);
     let next = |at: &usize| {
         Some(at + 3 + usize::from(length(&bytes, *at))).filter(|next| *next < bytes.len())
@@ -149,7 +159,7 @@ async fn runs_on_postgresql_and_kafka() {
     let output = app.output(&["demo", "--json", "--profile", "countersign.toml"]);
     assert!(output.status.success(), "{output:?}");
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(counts(&summary), json!([12, 12, 1, 0, 0, 12, 0]));
+    assert_eq!(counts(&summary), json!(DEFAULT_COUNTS));
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The operator endpoint, client certificates and rebalances in `describe` and the metrics.
+//! `describe` and the metrics show whether a process serves the operator API, when its client certificates expire, and
+//! how often its consumers rebalance.
 
 use crate::app::{TestApp, eventually, get};
 use crate::receiver::Receiver;
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use testkit::replace_file;
 
-async fn described(app: &TestApp) -> Value {
+async fn await_descriptor(app: &TestApp) -> Value {
     eventually("the relay starts", async || {
         app.described()
             .pop()
@@ -32,11 +33,11 @@ fn subscribe(app: &TestApp, settings: &str) -> (String, String) {
 async fn reports_whether_the_operator_endpoint_is_served() {
     let app = TestApp::ready().await;
     let serving = app.serve();
-    assert_eq!(described(&app).await["operatorEndpoint"], false);
+    assert_eq!(await_descriptor(&app).await["operatorEndpoint"], false);
     serving.stop().await;
     app.edit("[kafka]", "[operators]\nlisten = '127.0.0.1:0'\n[kafka]");
     let _serving = app.serve();
-    assert_eq!(described(&app).await["operatorEndpoint"], true);
+    assert_eq!(await_descriptor(&app).await["operatorEndpoint"], true);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,7 +69,7 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     let (url, metrics) = subscribe(&app, &["certificate", "key"].map(setting).concat());
     app.edit(&url, &url.replace("http", "https"));
     let serving = app.serve_fast();
-    let expiry = async || described(&app).await["clientCertificates"].take();
+    let expiry = async || await_descriptor(&app).await["clientCertificates"].take();
     let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
     eventually("the certificate is listed", async || {
         (expiry().await == until(2100)).then_some(())
@@ -77,6 +78,7 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     let gauge = r#"certificate_expiry_timestamp_seconds{name="subscriptions.billing.certificate"} 4102444800"#;
     assert!(get(&metrics, "/metrics").unwrap().contains(gauge));
 
+    // This certificate does not match the key file, so the previous one stays in use.
     issue(2101, &KeyPair::generate().unwrap());
     serving.logged("SECRETS_REFUSED").await;
     assert_eq!(expiry().await, until(2100));

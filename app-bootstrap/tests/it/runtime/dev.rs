@@ -1,4 +1,6 @@
-//! Working without Kafka: `countersign dev`, `contracts publish --offline` and `migrate --sql`.
+//! A developer can work without Kafka. `countersign dev` relays to a local journal and reloads edited contracts, and
+//! `contracts publish --offline` and `migrate --sql` need no broker. `dev` marks its database with a row in
+//! `outbox_development`, which production refuses.
 
 use crate::app::{PARTITIONS, TestApp, eventually, signal};
 use crate::receiver::{self, Receiver};
@@ -27,7 +29,7 @@ impl Dev {
             child: command.spawn().unwrap(),
             directory: directory.to_owned(),
         };
-        dev.logs("waiting for events", 1).await;
+        dev.await_log("waiting for events", 1).await;
         dev
     }
 
@@ -39,12 +41,12 @@ impl Dev {
         fs::read_to_string(self.directory.join(file)).unwrap()
     }
 
-    async fn logs(&self, text: &str, times: usize) {
+    async fn await_log(&self, text: &str, times: usize) {
         let found = || self.read("dev.err").matches(text).count() >= times;
         eventually(text, async || found().then_some(())).await;
     }
 
-    pub(crate) async fn prints(&self, text: &str) -> String {
+    pub(crate) async fn await_output(&self, text: &str) -> String {
         let output =
             || Some(self.read("dev.out")).filter(|out| out.contains(text) && out.ends_with('\n'));
         eventually(text, async || output()).await
@@ -52,7 +54,10 @@ impl Dev {
 
     /// Follows the first printed event's link as a signed-in browser, until the page shows the delivery.
     pub(crate) async fn console_page(&self) -> String {
-        let (output, log) = (self.prints("/console/events/").await, self.read("dev.err"));
+        let (output, log) = (
+            self.await_output("/console/events/").await,
+            self.read("dev.err"),
+        );
         let link = output
             .lines()
             .find_map(|line| line.strip_prefix("  http://"));
@@ -208,18 +213,18 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     let log = dev.read("dev.err");
     assert_eq!(log.matches("migrat").count(), 1, "{log}");
     append(&app, "before", &order("Ada")).await;
-    dev.prints("v1 before").await;
+    dev.await_output("v1 before").await;
 
     edit_schema(&app, |schema| {
         schema["properties"]["note"] = json!({"type": "string"});
         schema["required"] = json!(["note"]);
     });
-    dev.logs("loaded contracts", 2).await;
+    dev.await_log("loaded contracts", 2).await;
     append(&app, "outdated", &order("Ada")).await;
     append(&app, "edited", "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}").await;
-    dev.prints(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#)
+    dev.await_output(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#)
         .await;
-    dev.logs("/note", 1).await;
+    dev.await_log("/note", 1).await;
     assert!(!dev.read("dev.out").contains("outdated"));
     let schema = fs::read_to_string(app.path().join(SCHEMA)).unwrap();
     let prevalidated = "SELECT countersign.append('shop.order.placed', 'client', '{\"note\": \"\"}', \
@@ -231,9 +236,9 @@ async fn reloads_an_edited_version_and_locks_nothing() {
         .unwrap();
 
     testkit::replace_file(app.path().join(SCHEMA), "{");
-    dev.logs("cannot load the contracts", 1).await;
+    dev.await_log("cannot load the contracts", 1).await;
     append(&app, "meanwhile", r#"{"note": ""}"#).await;
-    dev.prints("v1 meanwhile").await;
+    dev.await_output("v1 meanwhile").await;
     testkit::replace_file(app.path().join(SCHEMA), schema);
     app.edit(
         "[kafka]",
@@ -242,7 +247,8 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     let add =
         "contracts add --sample order.json --name shop.bill.sent --to billing --aggregate bill";
     app.run(&add.split(' ').collect::<Vec<_>>());
-    dev.logs("loaded contracts: shop.bill.sent.v1", 1).await;
+    dev.await_log("loaded contracts: shop.bill.sent.v1", 1)
+        .await;
     dev.stop().await;
 
     assert!(
@@ -251,6 +257,7 @@ async fn reloads_an_edited_version_and_locks_nothing() {
             .exists()
     );
     assert!(kafka.accept().is_err());
+    // Published contracts are still protected from deletion. SQLSTATE 23001 is a restrict violation.
     let immutable = execute(&app, "DELETE FROM countersign.outbox_contract").await;
     let error = immutable.unwrap_err().into_database_error().unwrap();
     assert_eq!(error.code().unwrap(), "23001");
@@ -267,9 +274,10 @@ async fn prints_parked_events_with_commands_that_free_them() {
             r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#,
         )
         .await;
-        dev.logs(&format!("order {aggregate} is blocked"), 1).await;
+        dev.await_log(&format!("order {aggregate} is blocked"), 1)
+            .await;
         append(&app, aggregate, &order("Ada")).await;
-        dev.logs(&format!("shop.order.placed {aggregate} (event"), 1)
+        dev.await_log(&format!("shop.order.placed {aggregate} (event"), 1)
             .await;
     };
     let printed = |verb: &str| -> Vec<String> {
@@ -281,7 +289,7 @@ async fn prints_parked_events_with_commands_that_free_them() {
 
     block("skipped").await;
     assert!(run(&printed("skip")).status.success());
-    assert!(!dev.prints("v1 skipped").await.contains("Wrong"));
+    assert!(!dev.await_output("v1 skipped").await.contains("Wrong"));
 
     block("requeued").await;
     let requeue = printed("requeue");
@@ -290,10 +298,11 @@ async fn prints_parked_events_with_commands_that_free_them() {
         shown.contains("events requeue") && !shown.contains("compensate"),
         "{shown}"
     );
-    dev.logs("edit the schema while", 2).await;
+    dev.await_log("edit the schema while", 2).await;
     edit_schema(&app, |schema| schema["properties"]["total"] = json!(true));
-    dev.logs("loaded contracts", 2).await;
+    dev.await_log("loaded contracts", 2).await;
 
+    // Only a development database allows the requeue of an invalid payload.
     execute(&app, "DELETE FROM countersign.outbox_development")
         .await
         .unwrap();
@@ -306,7 +315,9 @@ async fn prints_parked_events_with_commands_that_free_them() {
     .await
     .unwrap();
     assert!(run(&requeue).status.success());
-    let output = dev.prints(&format!("v1 requeued {}", order("Ada"))).await;
+    let output = dev
+        .await_output(&format!("v1 requeued {}", order("Ada")))
+        .await;
     assert!(
         output.contains(r#"v1 requeued {"customer": "Wrong""#),
         "{output}"
@@ -325,7 +336,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     receiver::append(&app, "small", 30, 3).await;
     let large = "é".repeat(50_000);
     append(&app, "large", &order(&large)).await;
-    dev.prints(&large).await;
+    dev.await_output(&large).await;
     let recorded = async |expected| {
         let all =
             async || (count(&app, "countersign.inbox_consumption").await == expected).then_some(());
@@ -334,7 +345,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     recorded(31).await;
     let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
     for id in ids.fetch_all(&mut app.connect().await).await.unwrap() {
-        dev.logs(
+        dev.await_log(
             &format!("billing: delivered shop.order.placed v1, event {id}"),
             1,
         )
@@ -343,7 +354,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
 
     receiver.answer(|_, _| "503 Service Unavailable");
     append(&app, "late", &order(&large)).await;
-    dev.prints("v1 late").await;
+    dev.await_output("v1 late").await;
     dev.stop().await;
     let journals = fs::read_dir(app.path().join(".countersign")).unwrap();
     let mut journals = journals.map(|entry| entry.unwrap().path());
@@ -367,7 +378,7 @@ async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     for (aggregate, held) in [("first", 1), ("second", 2)] {
         let dev = Dev::start(&app).await;
         append(&app, aggregate, &order("Ada")).await;
-        dev.logs("held a record", 1).await;
+        dev.await_log("held a record", 1).await;
         assert_eq!(count(&app, "countersign.inbox_hold").await, held);
         dev.stop().await;
         fs::remove_dir_all(app.path().join(".countersign")).unwrap();
@@ -453,6 +464,7 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
         );
         assert!(last.insert(id.to_string(), sequence).flatten() < sequence);
     }
+    // No batch was sent on the single lane that the offline publish assumed.
     let on_assumed_lane = "countersign.outbox_window JOIN countersign.outbox_lane USING (lane) WHERE binding_revision = 1";
     assert_eq!(count(&app, on_assumed_lane).await, 0);
 }
@@ -533,5 +545,5 @@ async fn kafka_does_not_owe_the_events_that_dev_delivered() {
     let checked = "(SELECT count(*) = 2 FROM countersign.reconciliation_status() \
                     WHERE not_checked IS NULL AND behind IS NULL AND in_transit = 0)";
     crate::wire::wait_for(&app, checked).await;
-    crate::status::shows(&app, &[]).await;
+    crate::status::await_status_problems(&app, &[]).await;
 }

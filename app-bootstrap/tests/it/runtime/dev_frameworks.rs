@@ -67,6 +67,7 @@ async fn assert_migrates(tool: &str) {
     let app = TestApp::new().await;
     run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
     assert_migrate_changes_nothing(&app);
+    // A later migration of the application sees the default `lock_timeout`, so the script's setting did not leak.
     assert_eq!(
         count(&app, "public.after_countersign WHERE lock_timeout = '0'").await,
         1

@@ -1,4 +1,5 @@
-//! The reports of `serve` and `preflight` after the outbox's schema was dropped.
+//! If the outbox's schema is renamed, dropped or recreated, a running relay reports `SCHEMA_MISSING` with the cause. It
+//! becomes ready again only if the same outbox returns.
 
 use crate::app::{TestApp, eventually};
 use crate::runtime::dev::execute;
@@ -9,12 +10,12 @@ const DROP_TABLES: &str = "DO $$ BEGIN EXECUTE (
       FROM pg_tables WHERE schemaname = 'countersign'); END $$";
 
 /// Repeats a statement that may deadlock with the relay.
-async fn apply(app: &TestApp, sql: &str) {
+async fn execute_with_retry(app: &TestApp, sql: &str) {
     eventually(sql, async || execute(app, sql).await.ok()).await;
 }
 
 /// Waits until the process is not ready, and has the finding with this text.
-async fn reports(app: &TestApp, text: &str) {
+async fn await_schema_missing(app: &TestApp, text: &str) {
     eventually(text, async || {
         let process = app.described().pop()?;
         let all = process.to_string();
@@ -24,7 +25,7 @@ async fn reports(app: &TestApp, text: &str) {
     .await;
 }
 
-async fn becomes_ready(app: &TestApp) {
+async fn await_ready(app: &TestApp) {
     eventually("readiness", async || {
         let ready = app.output(&["describe"]).status.success();
         ready.then_some(())
@@ -36,16 +37,16 @@ async fn becomes_ready(app: &TestApp) {
 async fn reports_a_vanished_schema_until_the_same_outbox_is_back() {
     let app = TestApp::ready().await;
     let relay = app.serve_fast();
-    becomes_ready(&app).await;
+    await_ready(&app).await;
 
-    apply(&app, "ALTER SCHEMA countersign RENAME TO moved").await;
-    reports(&app, "has vanished").await;
+    execute_with_retry(&app, "ALTER SCHEMA countersign RENAME TO moved").await;
+    await_schema_missing(&app, "has vanished").await;
     relay.logged("has vanished").await;
-    apply(&app, "ALTER SCHEMA moved RENAME TO countersign").await;
-    becomes_ready(&app).await;
+    execute_with_retry(&app, "ALTER SCHEMA moved RENAME TO countersign").await;
+    await_ready(&app).await;
 
-    apply(&app, DROP_TABLES).await;
-    reports(&app, "were dropped").await;
+    execute_with_retry(&app, DROP_TABLES).await;
+    await_schema_missing(&app, "were dropped").await;
     for command in ["serve", "preflight"] {
         let output = app.output(&[command]);
         assert!(!output.status.success(), "{command}");
@@ -54,7 +55,7 @@ async fn reports_a_vanished_schema_until_the_same_outbox_is_back() {
         assert!(text.contains("also deletes the inboxes"), "{text}");
     }
 
-    apply(&app, "DROP SCHEMA countersign CASCADE").await;
+    execute_with_retry(&app, "DROP SCHEMA countersign CASCADE").await;
     app.run(&["migrate"]);
-    reports(&app, "was created again").await;
+    await_schema_missing(&app, "was created again").await;
 }

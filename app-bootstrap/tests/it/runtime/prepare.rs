@@ -1,5 +1,8 @@
-//! `countersign prepare`, and the profile check that precedes it.
+//! `countersign prepare` migrates as the schema's owner, grants the roles and publishes the contracts. It changes
+//! nothing if the owner's URL names another database than the profile. `config check` finds profile mistakes before
+//! that.
 
+use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::texts;
 use crate::wire::sql;
@@ -14,6 +17,7 @@ fn prepare(app: &TestApp, owner: &str) -> Output {
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_the_owner_url_of_another_deployment() {
     let (app, other) = (TestApp::migrated().await, TestApp::ready().await);
+    // Make a migration pending, so that a wrongful `migrate` would show.
     sql(
         &other,
         "DELETE FROM countersign.migration WHERE version = 43",
@@ -23,7 +27,7 @@ async fn refuses_the_owner_url_of_another_deployment() {
     let before = texts(&other, state).await;
     let output = prepare(&app, &other.url);
     assert_eq!(texts(&other, state).await, before);
-    assert_eq!(output.status.code(), Some(7));
+    assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY));
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(message.contains("different databases"), "{message}");
 }

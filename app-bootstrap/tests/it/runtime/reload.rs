@@ -8,7 +8,7 @@ use std::time::Duration;
 use url::Url;
 
 /// Writes a secret file and returns its reference.
-pub(super) fn secret(app: &TestApp, name: &str, value: &str) -> String {
+pub(super) fn write_secret(app: &TestApp, name: &str, value: &str) -> String {
     let file = app.path().join(name);
     testkit::replace_file(&file, value);
     format!("secret://file{}", file.display())
@@ -26,7 +26,7 @@ async fn create_user(app: &TestApp) -> Url {
     url.set_password(Some("first")).unwrap();
     app.edit(
         "secret://env/DATABASE_URL",
-        &secret(app, "url", url.as_str()),
+        &write_secret(app, "url", url.as_str()),
     );
     url
 }
@@ -56,7 +56,7 @@ async fn recovers_after_the_database_password_is_revoked() {
     let url = revoke(&app, url).await;
     relay.logged("password authentication failed").await;
     app.append(5..10).await;
-    secret(&app, "url", url.as_str());
+    write_secret(&app, "url", url.as_str());
 
     relay.logged("secrets reloaded").await;
     receiver.accepts(10).await;
@@ -85,7 +85,7 @@ async fn recovers_after_the_database_address_is_gone() {
     url.set_port(Some(proxy.address.port())).unwrap();
     app.edit(
         "secret://env/DATABASE_URL",
-        &secret(&app, "url", url.as_str()),
+        &write_secret(&app, "url", url.as_str()),
     );
     let relay = app.serve_fast();
     app.append(0..5).await;
@@ -93,7 +93,7 @@ async fn recovers_after_the_database_address_is_gone() {
 
     proxy.cut().await;
     app.append(5..10).await;
-    secret(&app, "url", &app.url);
+    write_secret(&app, "url", &app.url);
 
     relay.logged("secrets reloaded").await;
     app.records(10).await;
@@ -102,9 +102,9 @@ async fn recovers_after_the_database_address_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reloads_the_database_password_while_other_secrets_are_broken() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
-    let headers = secret(&app, "headers", "X-Team: billing");
+    let headers = write_secret(&app, "headers", "X-Team: billing");
     receiver.subscribe(&app, "billing", &format!("headers = '{headers}'"));
-    let operators = secret(&app, "operators", &app.url);
+    let operators = write_secret(&app, "operators", &app.url);
     app.edit(
         "[kafka]",
         &format!("[operators]\ndatabase = '{operators}'\n[kafka]"),
@@ -115,14 +115,14 @@ async fn reloads_the_database_password_while_other_secrets_are_broken() {
     receiver.accepts(5).await;
 
     std::fs::remove_file(app.path().join("headers")).unwrap();
-    secret(&app, "operators", "not a URL");
+    write_secret(&app, "operators", "not a URL");
     relay.logged("SECRETS_REFUSED").await;
-    secret(&app, "url", revoke(&app, url).await.as_str());
+    write_secret(&app, "url", revoke(&app, url).await.as_str());
     app.append(5..10).await;
     receiver.accepts(10).await;
     assert!(!relay.log().contains("secrets reloaded"), "{}", relay.log());
 
-    secret(&app, "headers", "X-Team: billing");
-    secret(&app, "operators", &app.url);
+    write_secret(&app, "headers", "X-Team: billing");
+    write_secret(&app, "operators", &app.url);
     relay.logged("secrets reloaded").await;
 }

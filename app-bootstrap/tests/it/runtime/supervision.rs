@@ -1,4 +1,6 @@
-//! A task that dies stops `serve` and `dev` with its cause. The faults are those of `src/runtime/fault.rs`.
+//! If a supervised task panics or returns early, `serve` and `dev` release their lanes, log the cause and exit with 1.
+//! A panic in an HTTP request ends only that request. A test injects a fault by writing `FAULT:TASK` to a file that
+//! `src/runtime/fault.rs` watches.
 
 use crate::app::{TestApp, eventually, get, signal};
 use crate::health::enable_metrics;
@@ -39,9 +41,9 @@ impl Process {
     }
 
     /// Injects the fault, asserts that the process exits with 1 and names the task and cause, and returns its log.
-    async fn dies(mut self, fault: &str, task: &str, cause: &str) -> String {
+    async fn inject_and_assert_exit(mut self, fault: &str, task: &str, cause: &str) -> String {
         testkit::replace_file(&self.fault, fault);
-        assert_eq!(self.exit_code().await, Some(1));
+        assert_eq!(self.await_exit_code().await, Some(1));
         let log = self.log();
         let fields = format!("code=\"TASK_FAILED\" task=\"{task}\" cause=\"{cause}");
         assert_eq!(log.matches(&fields).count(), 1, "{fields}");
@@ -50,7 +52,7 @@ impl Process {
         log
     }
 
-    async fn exit_code(&mut self) -> Option<i32> {
+    async fn await_exit_code(&mut self) -> Option<i32> {
         let exited = async || self.child.try_wait().unwrap();
         eventually("the process exits", exited).await.code()
     }
@@ -71,11 +73,13 @@ impl Drop for Process {
 }
 
 /// Injects each kind of fault into a new process, which must release its lanes and exit.
-async fn exits_for_each_fault(arguments: &[&str]) {
+async fn assert_exits_for_each_fault(arguments: &[&str]) {
     let app = TestApp::ready().await;
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
     let panicked = "panicked at app-bootstrap/src/runtime/fault.rs:";
+    // A task panics, a thread that a task spawned panics, and a task returns. Each case has the task and cause that the
+    // log must name.
     for (fault, task, cause) in [
         ("panic:background jobs", "background jobs", panicked),
         ("thread:relay", "thread detached", panicked),
@@ -86,7 +90,8 @@ async fn exits_for_each_fault(arguments: &[&str]) {
         ),
     ] {
         let process = Process::start(&app, arguments).await;
-        let log = process.dies(fault, task, cause).await;
+        let log = process.inject_and_assert_exit(fault, task, cause).await;
+        // The panic's message contains the fault's text. A real one could contain a payload, so it must not be logged.
         assert!(!log.contains(fault), "a panic's data was logged: {log}");
         assert_eq!(count(&app, OWNED_LANES).await, 0, "{log}");
     }
@@ -94,12 +99,12 @@ async fn exits_for_each_fault(arguments: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serve_releases_its_lanes_and_exits_when_a_task_dies() {
-    exits_for_each_fault(SERVE).await;
+    assert_exits_for_each_fault(SERVE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dev_releases_its_lanes_and_exits_when_a_task_dies() {
-    exits_for_each_fault(DEV).await;
+    assert_exits_for_each_fault(DEV).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -108,6 +113,7 @@ async fn serve_survives_a_panic_in_an_http_request() {
     let address = enable_metrics(&app);
     let mut process = Process::start(&app, SERVE).await;
 
+    // This test-only route panics, so the connection closes without a response.
     assert_eq!(get(&address, "/panic").unwrap_or_default(), "");
     assert!(process.log().contains("HTTP request panicked at "));
 
@@ -115,5 +121,5 @@ async fn serve_survives_a_panic_in_an_http_request() {
     app.records(1).await;
     assert!(get(&address, "/livez").unwrap().starts_with("HTTP/1.0 200"));
     signal(process.child.id(), "-TERM");
-    assert_eq!(process.exit_code().await, Some(0));
+    assert_eq!(process.await_exit_code().await, Some(0));
 }

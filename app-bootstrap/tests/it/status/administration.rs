@@ -1,6 +1,7 @@
-//! The status during routine administration.
+//! `status` shows a starting relay as a notice and not as a problem. It also counts thousands of failed events when the
+//! planner's statistics are stale.
 
-use super::{codes, shows, status};
+use super::{await_status_problems, codes, status};
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::rows;
 use sqlx::Executor as _;
@@ -16,6 +17,7 @@ async fn a_starting_relay_is_a_notice() {
                  COMMIT; SELECT pg_advisory_lock(1)";
     blocker.execute(block).await.unwrap();
     let _serving = app.serve_fast();
+    // Wait until that check is the relay's only finding.
     let only_waits = "outbox_process WHERE jsonb_array_length(findings) = 1 AND findings -> 0 ->> 'about' = 'consumer groups'";
     rows(&app, only_waits, 1).await;
     let starting = status(&app);
@@ -24,7 +26,10 @@ async fn a_starting_relay_is_a_notice() {
     assert_eq!(starting["notices"][0]["severity"], "notice");
     assert_eq!(starting["relays"][0]["state"], "STARTING");
     drop(blocker);
-    assert_eq!(shows(&app, &[]).await["relays"][0]["state"], "ACTIVE");
+    assert_eq!(
+        await_status_problems(&app, &[]).await["relays"][0]["state"],
+        "ACTIVE"
+    );
 }
 
 mod release_tier {

@@ -1,9 +1,11 @@
-//! `countersign status`, the console's view of it, and the top-level help.
+//! `countersign status` and the console name each problem of a deployment with its next step, and `status` succeeds
+//! only if there is none. `DOWN` means that no relay runs. The last test checks the top-level help.
 
 mod administration;
 mod progress;
 mod recovery;
 
+use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{operate, texts};
@@ -19,7 +21,11 @@ pub(crate) fn status(app: &TestApp) -> Value {
     let output = app.output(&["status", "--json"]);
     let status: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let exit = if codes(&status).is_empty() { 0 } else { 7 };
+    let exit = if codes(&status).is_empty() {
+        0
+    } else {
+        EXIT_UNHEALTHY
+    };
     assert_eq!(output.status.code(), Some(exit), "{status}");
     assert_eq!(status["healthy"], exit == 0);
     status
@@ -31,7 +37,7 @@ fn codes(status: &Value) -> Vec<&str> {
 }
 
 /// Waits until the status has exactly these problems, and no relay is starting.
-pub(crate) async fn shows(app: &TestApp, wanted: &[&str]) -> Value {
+pub(crate) async fn await_status_problems(app: &TestApp, wanted: &[&str]) -> Value {
     eventually(&format!("status shows {wanted:?}"), async || {
         let status = status(app);
         println!("{:?}", codes(&status));
@@ -54,7 +60,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
 
     let mut serving = app.serve_fast();
     let api = operator_api(&serving).await;
-    let healthy = shows(&app, &[]).await;
+    let healthy = await_status_problems(&app, &[]).await;
     let name = healthy["relays"][0]["name"].as_str().unwrap();
     assert!(name.ends_with(&format!(":{}", serving.id())), "{healthy}");
 
@@ -68,6 +74,7 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     }
     assert!(watch.wait().unwrap().success());
 
+    // A row's `xmin` changes whenever it is written.
     let version = "SELECT xmin::text FROM countersign.outbox_process";
     let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
     eventually("an unchanged report writes nothing", async || {
@@ -78,13 +85,13 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     .await;
 
     append(&app, "shop.order.placed", "bad", "a", "{}").await;
-    let failed = shows(&app, &["TROUBLE"]).await;
+    let failed = await_status_problems(&app, &["TROUBLE"]).await;
     assert_eq!(failed["destinations"][0]["failed"], 1);
     let mut remote = app.command(&["status", "--server", &api[0].1]);
     let remote = remote.env(&api[1].0, &api[1].1).output().unwrap();
     let text = String::from_utf8(remote.stdout).unwrap();
     println!("{text}");
-    assert_eq!(remote.status.code(), Some(7), "{text}");
+    assert_eq!(remote.status.code(), Some(EXIT_UNHEALTHY), "{text}");
     for part in [
         "! Failed events need an operator. (TROUBLE",
         &format!("next: countersign events causes --server {}", api[0].1),
@@ -142,13 +149,16 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         audit.contains("a test (#4711)") && audit.contains(url),
         "{audit}"
     );
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 
     operate(&app, "outbox freeze");
-    shows(&app, &["FROZEN"]).await;
+    await_status_problems(&app, &["FROZEN"]).await;
     operate(&app, "outbox unfreeze");
     serving.kill();
-    assert_eq!(shows(&app, &["DOWN"]).await["relays"], json!([]));
+    assert_eq!(
+        await_status_problems(&app, &["DOWN"]).await["relays"],
+        json!([])
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 //! The status names any job, lane or subscription that has work but makes no progress, even without an outage.
 
-use super::{shows, status};
+use super::{await_status_problems, status};
 use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, operate, recreate, texts};
@@ -37,7 +37,7 @@ const PRIVILEGES: [(&str, &str); 15] = [
     ),
 ];
 
-fn serve(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
+fn serve_with_stall_limit(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
     let variables = [
         (TestApp::SHORT_INTERVALS.0, interval_ms),
         ("COUNTERSIGN_TEST_STALL_LIMIT_MS", stall_limit_ms),
@@ -46,7 +46,7 @@ fn serve(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
 }
 
 /// Waits for a problem with this code whose JSON has all these parts.
-async fn names(app: &TestApp, code: &str, parts: &[&str]) {
+async fn await_problem(app: &TestApp, code: &str, parts: &[&str]) {
     eventually(&format!("{code} with {parts:?}"), async || {
         let status = status(app);
         let mut problems = status["problems"].as_array()?.iter();
@@ -73,15 +73,15 @@ async fn grant(app: &TestApp, privilege: &str) {
 }
 
 /// Withholds a job's privilege until the status names the job and its error.
-async fn stall(app: &TestApp, job: &str, privilege: &str) {
+async fn assert_stall_is_reported(app: &TestApp, job: &str, privilege: &str) {
     revoke(app, privilege).await;
     let summary = format!("stalled: {job}.");
-    names(app, "JOB_STALLED", &[&summary, "SQLSTATE 42501"]).await;
+    await_problem(app, "JOB_STALLED", &[&summary, "SQLSTATE 42501"]).await;
     grant(app, privilege).await;
 }
 
 /// Waits for each job separately, because on a busy machine some job is always late for a short limit.
-async fn recover(app: &TestApp, mut jobs: Vec<&str>) {
+async fn await_recovery(app: &TestApp, mut jobs: Vec<&str>) {
     eventually("each job has recovered", async || {
         let status = status(app);
         status["relays"].get(0)?;
@@ -96,9 +96,9 @@ async fn recover(app: &TestApp, mut jobs: Vec<&str>) {
 async fn names_each_stalled_job_until_it_recovers() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
-    let serving = serve(&app, "100", "250");
+    let serving = serve_with_stall_limit(&app, "100", "250");
     for (job, privilege) in PRIVILEGES {
-        stall(&app, job, privilege).await;
+        assert_stall_is_reported(&app, job, privilege).await;
     }
     // These two are idle without their privileges, so their requests hang instead.
     let mut session = app.connect().await;
@@ -113,12 +113,12 @@ async fn names_each_stalled_job_until_it_recovers() {
         ),
     ] {
         session.execute(lock).await.unwrap();
-        names(&app, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
+        await_problem(&app, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
         session.execute("ROLLBACK").await.unwrap();
     }
     let mut stalled = vec!["bulk actions", "erasure"];
     stalled.extend(PRIVILEGES.map(|(job, _)| job));
-    recover(&app, stalled).await;
+    await_recovery(&app, stalled).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // The CDC monitor always waits two seconds, so it needs a longer limit. Without a connector it never calls Connect.
@@ -126,10 +126,10 @@ async fn names_each_stalled_job_until_it_recovers() {
     let address = connect.local_addr().unwrap();
     let cdc = format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]");
     app.edit("[kafka]", &cdc);
-    let serving = serve(&app, "300", "2500");
-    shows(&app, &[]).await;
-    stall(&app, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
-    shows(&app, &[]).await;
+    let serving = serve_with_stall_limit(&app, "300", "2500");
+    await_status_problems(&app, &[]).await;
+    assert_stall_is_reported(&app, "CDC monitoring", "SELECT ON outbox_cdc_connector").await;
+    await_status_problems(&app, &[]).await;
 
     // This job cannot report its own stall, so `status` goes by the age of the last report.
     let privilege = "EXECUTE ON FUNCTION report_process";
@@ -144,12 +144,13 @@ async fn names_each_stalled_job_until_it_recovers() {
     })
     .await;
     grant(&app, privilege).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     let app = TestApp::ready().await;
+    // Makes a retention step of more events fail as a statement timeout does, with SQLSTATE 57014.
     let times_out_above = async |events: u32| {
         let replace = format!(
             "CREATE OR REPLACE FUNCTION countersign.forget_selections(older_than interval, most bigint) RETURNS void \
@@ -159,8 +160,8 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     };
     times_out_above(0).await;
     let address = crate::health::enable_metrics(&app);
-    let serving = serve(&app, "200", "2000");
-    names(&app, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
+    let serving = serve_with_stall_limit(&app, "200", "2000");
+    await_problem(&app, "JOB_STALLED", &["retention", "SQLSTATE 57014"]).await;
     let line = "retention: a background job failed";
     serving.logged(line).await;
     assert!(
@@ -176,21 +177,22 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     .await;
     assert_eq!(serving.log().matches(line).count(), 1);
     times_out_above(100).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     let app = TestApp::ready().await;
+    // Give every lane to a worker that has a lease but does not exist.
     let stuck = "INSERT INTO countersign.outbox_worker (token, worker, workers, leaving, lease_until) \
                  VALUES ('stuck', 'stuck', 1, false, now() + interval '1 hour'); \
                  UPDATE countersign.outbox_lane SET owner = 'stuck', owned_since = now()";
     sql(&app, stuck).await;
     app.append(0..3).await;
-    let _serving = serve(&app, "200", "1500");
-    names(&app, "DELIVERY_STALLED", &["shop-events"]).await;
+    let _serving = serve_with_stall_limit(&app, "200", "1500");
+    await_problem(&app, "DELIVERY_STALLED", &["shop-events"]).await;
     operate(&app, "outbox pause --all");
-    shows(&app, &["FENCED"]).await;
+    await_status_problems(&app, &["FENCED"]).await;
     operate(&app, "outbox unpause --all");
     sql(
         &app,
@@ -198,7 +200,7 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     )
     .await;
     wait_until_delivered(&app).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -219,8 +221,8 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
         .unwrap();
     producer.flush(LIMIT).unwrap();
     app.append(0..3).await;
-    let _serving = serve(&app, "300", "2000");
-    names(&app, "OPEN_TRANSACTION", &["billing", "ticket", "offset 0"]).await;
+    let _serving = serve_with_stall_limit(&app, "300", "2000");
+    await_problem(&app, "OPEN_TRANSACTION", &["billing", "ticket", "offset 0"]).await;
     assert!(!status(&app).to_string().contains("CONSUMER_WAITS"));
     eventually("the process is ready", async || {
         (app.described().first()?["ready"] == true).then_some(())
@@ -233,7 +235,7 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
         "(SELECT next_offset = end_offset FROM countersign.inbox_partition)",
     )
     .await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -245,8 +247,8 @@ async fn pages_for_a_subscription_that_hangs_beyond_its_timeout() {
     let mut session = app.connect().await;
     let lock = "BEGIN; LOCK countersign.inbox_consumption IN EXCLUSIVE MODE";
     session.execute(lock).await.unwrap();
-    let _serving = serve(&app, "300", "1000");
-    names(&app, "CONSUMER_WAITS", &["page", "none for over 1.1s"]).await;
+    let _serving = serve_with_stall_limit(&app, "300", "1000");
+    await_problem(&app, "CONSUMER_WAITS", &["page", "none for over 1.1s"]).await;
 }
 
 /// Sends one request at a time, with a stall limit of one second.
@@ -255,7 +257,7 @@ async fn assert_no_stall(timeout: &str, latency: Duration, events: u32) {
     let settings = format!("timeout = '{timeout}'\nconcurrency = 1");
     Receiver::start(latency).subscribe(&app, "billing", &settings);
     app.append(0..events).await;
-    let _serving = serve(&app, "300", "1000");
+    let _serving = serve_with_stall_limit(&app, "300", "1000");
     let applied = "SELECT count(*)::text FROM countersign.inbox_consumption";
     eventually("every event is applied", async || {
         let problems = status(&app)["problems"].to_string();
@@ -290,26 +292,27 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     let backend = sqlx::query_scalar("SELECT 'backend ' || pg_backend_pid()");
     let backend: String = backend.fetch_one(&mut writer).await.unwrap();
     app.append(0..3).await;
+    // Lose three events. Reconciliation cannot report them while the earlier transaction is open.
     sql(&app, "DELETE FROM countersign.outbox_waiting").await;
-    let _serving = serve(&app, "300", "600000");
+    let _serving = serve_with_stall_limit(&app, "300", "600000");
     wait_for(
         &app,
         "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
     )
     .await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 
     let later = "UPDATE countersign.outbox_event SET created_at = created_at - interval '2 hours'; \
                  UPDATE countersign.outbox_account SET advanced_at = advanced_at - interval '2 hours'";
     sql(&app, later).await;
-    names(&app, "RECONCILIATION_STALLED", &[&backend, "importer"]).await;
+    await_problem(&app, "RECONCILIATION_STALLED", &[&backend, "importer"]).await;
     writer.execute("PREPARE TRANSACTION 'xa-7'").await.unwrap();
-    names(
+    await_problem(
         &app,
         "RECONCILIATION_STALLED",
         &["prepared transaction 'xa-7'"],
     )
     .await;
     sql(&app, "ROLLBACK PREPARED 'xa-7'").await;
-    shows(&app, &["EVENTS_MISSING"]).await;
+    await_status_problems(&app, &["EVENTS_MISSING"]).await;
 }

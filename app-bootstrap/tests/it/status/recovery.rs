@@ -1,6 +1,6 @@
 //! Incidents that an operator resolves with nothing but the commands that `countersign status` prints.
 
-use super::shows;
+use super::await_status_problems;
 use crate::app::{Serving, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, listed, recreate, rows};
@@ -127,8 +127,8 @@ async fn append_all(app: &TestApp, numbers: RangeInclusive<u32>) {
 }
 
 /// The last step of every runbook.
-async fn is_accounted_for(app: &TestApp) {
-    shows(app, &[]).await;
+async fn assert_healthy_and_reconciled(app: &TestApp) {
+    await_status_problems(app, &[]).await;
     app.run(&["reconciliation", "status"]);
 }
 
@@ -139,11 +139,12 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     append_all(&app, 1..=3).await;
     billing.receives(3).await;
     listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    // Wait until reconciliation knows the original topic.
     rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
 
     app.kafka().delete().await;
     append_all(&app, 4..=6).await;
-    let broken = shows(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
+    let broken = await_status_problems(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
     listed(&app, json!({"state": "STALLED"})).await;
     // A Rust consumer has only this way to report it.
@@ -155,7 +156,7 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     rows(&app, "outbox_waiting", 0).await;
     let verified = app.run(&["outbox", "verify", "--destination", "shop-events"]);
     assert!(verified.contains(" 6  found"), "{verified}");
-    is_accounted_for(&app).await;
+    assert_healthy_and_reconciled(&app).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -192,5 +193,5 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     billing.receives(6).await;
     assert_eq!(billing.ids(), ids(1..=6));
     billing.assert_order();
-    is_accounted_for(&app).await;
+    assert_healthy_and_reconciled(&app).await;
 }

@@ -1,4 +1,5 @@
-//! Webhook subscriptions on topics in every wire format: deduplication, holds, dead letters and replays.
+//! A webhook gets the same envelope whatever the topic's wire format, so deduplication, holds, dead letters and replays
+//! work in all of them. A record without a contract gets one from the subscription's mapping.
 
 use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{Billing, operate, rows, texts};
@@ -21,7 +22,7 @@ const FORMATS: [&str; 5] = [
 const SUBSCRIBED: &str = r#"contracts = ["shop.order.placed"]"#;
 
 /// Makes the receiver accept everything, and returns the bodies that it gets from now on.
-pub(crate) fn accept(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
+pub(crate) fn accept_and_record_bodies(billing: &Billing) -> Arc<Mutex<Vec<Value>>> {
     let bodies = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&bodies);
     billing.respond(move |body| {
@@ -65,6 +66,7 @@ async fn stored_envelopes(app: &TestApp) -> Vec<Value> {
         .collect()
 }
 
+/// Waits until the consumers' checkpoints, summed over all partitions, have passed this many records.
 pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
     wait_for(
         app,
@@ -74,7 +76,7 @@ pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
 }
 
 /// Retries or skips the one held record that has a failure.
-pub(crate) async fn resolve(app: &TestApp, action: &str, class: &str) {
+pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str) {
     rows(
         app,
         &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"),
@@ -135,8 +137,8 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
     )
     .await;
     rows(&app, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
-    let bodies = accept(&billing);
-    resolve(&app, "retry", "HANDLER_FAILED").await;
+    let bodies = accept_and_record_bodies(&billing);
+    resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
     rows(&app, "inbox_hold", 0).await;
     // The inbox has the hashes of the stored envelopes, so they were rebuilt byte for byte.
     rows(
@@ -155,6 +157,7 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
         append(&app, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;
     }
+    // Four events, their four duplicates and four tombstones.
     wait_for_offset(&app, 12).await;
     let stored = stored_envelopes(&app).await;
     assert_eq!(*bodies.lock().unwrap(), stored);
@@ -188,7 +191,7 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
         };
         assert!(originals.iter().any(same), "{letter:?}");
     }
-    let bodies = accept(&billing);
+    let bodies = accept_and_record_bodies(&billing);
     replay(&app, &dead_letters, 5).await;
     let stored = stored_envelopes(&app).await;
     let bodies = bodies.lock().unwrap();
@@ -202,7 +205,7 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract() {
     let (app, billing) = subscribed_app("").await;
-    let bodies = accept(&billing);
+    let bodies = accept_and_record_bodies(&billing);
     let payload = Some(r#"{"tenantId": "not-the-tenant", "n": 1}"#);
     let booked = |id| [("id", id), ("kind", "Booked")];
     produce(&app, "a-1", payload, &booked("1")).await;
@@ -222,7 +225,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
          [\"Booked=clinic.booked.v3\"]\ntombstone-contract = \"clinic.erased\"",
     );
     let _serving = app.serve();
-    resolve(&app, "retry", "UNKNOWN_CONTRACT").await;
+    resolve_held_record(&app, "retry", "UNKNOWN_CONTRACT").await;
     rows(&app, "inbox_hold", 0).await;
     produce(
         &app,
@@ -236,7 +239,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     produce(&app, "a-1", None, &booked("3")).await;
     for (key, value) in [("a-1", Some("{}")), ("a-2", payload)] {
         produce(&app, key, value, &booked("1")).await;
-        resolve(&app, "skip", "IDENTITY_COLLISION").await;
+        resolve_held_record(&app, "skip", "IDENTITY_COLLISION").await;
     }
     wait_for_offset(&app, 7).await;
     {

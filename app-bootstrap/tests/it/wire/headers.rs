@@ -1,4 +1,6 @@
-//! Declared headers, and the guard that keeps older relays away from them.
+//! A destination can declare extra record headers, as constants or as templates such as `{/to/region}` for a payload
+//! field. An event keeps the headers that were declared at its append. Releases that do not know them cannot serve the
+//! destination.
 
 use super::{
     add_contract, append, assert_fails, configure, read, resend, sql, wait_for_state,
@@ -102,6 +104,7 @@ async fn a_payload_cannot_start_another_nats_header() {
 #[tokio::test(flavor = "multi_thread")]
 async fn older_releases_can_neither_serve_nor_change_the_destination() {
     let app = TestApp::ready().await;
+    // Registers a worker as an earlier release does.
     let renew = |destinations| {
         format!(
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"

@@ -1,4 +1,5 @@
-//! Order and partitioning when the record key is the aggregate id.
+//! With `key = "aggregate-id"`, the record key decides an event's partition and order, even across aggregate types.
+//! That still holds when `rebind` reassigns pending events to added partitions.
 
 use super::{REASON, add_contract, configure, read, sql, wait_for, wait_until_delivered};
 use crate::app::{PARTITIONS, TestApp};

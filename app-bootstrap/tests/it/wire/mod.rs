@@ -91,6 +91,7 @@ pub(crate) fn read(app: &TestApp, topic: &str, count: usize) -> Vec<Sent> {
     records
 }
 
+/// Adds settings to the profile's `shop-events` destination.
 pub(crate) fn configure(app: &TestApp, settings: &str) {
     app.edit(DESTINATION, &format!("{DESTINATION}\n{settings}"));
 }
@@ -117,6 +118,7 @@ pub(crate) async fn sql(app: &TestApp, statements: &str) {
     app.connect().await.execute(statements).await.unwrap();
 }
 
+/// Waits until a SQL condition is true.
 pub(crate) async fn wait_for(app: &TestApp, condition: &str) {
     let mut connection = app.connect().await;
     eventually(condition, async || {

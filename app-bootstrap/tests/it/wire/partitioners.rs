@@ -1,4 +1,5 @@
-//! Taking over a topic that another producer has filled.
+//! When the relay takes over another producer's topic, each key must stay in its partition. `preflight` detects that
+//! producer's partitioner and names the matching setting.
 
 use super::{
     PAYLOAD, REASON, add_contract, assert_fails, configure, read, sql, wait_until_delivered,
@@ -32,7 +33,7 @@ async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTree
     join_all((0..keys).map(send)).await.into_iter().collect()
 }
 
-async fn takes_over_from(theirs: &str, ours: Partitioner) {
+async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
     let app = TestApp::migrated().await;
     let topic = format!("{}.seven", app.topic);
     app.create_topic(&topic, 7).await;
@@ -72,6 +73,7 @@ async fn takes_over_from(theirs: &str, ours: Partitioner) {
         "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
     )
     .await;
+    // Each of the 1,000 keys has the other producer's record, the relay's and the resent one.
     for record in read(&app, &topic, 3_000) {
         let key = record.key.unwrap();
         assert_eq!(record.partition, partitions[&key], "{key}");
@@ -91,12 +93,12 @@ async fn takes_over_from(theirs: &str, ours: Partitioner) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crc32_keeps_the_partitions_of_librdkafka() {
-    takes_over_from("consistent_random", Partitioner::Crc32).await;
+    assert_takes_over_from("consistent_random", Partitioner::Crc32).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fnv1a_keeps_the_partitions_of_librdkafka() {
-    takes_over_from("fnv1a", Partitioner::Fnv1a).await;
+    assert_takes_over_from("fnv1a", Partitioner::Fnv1a).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

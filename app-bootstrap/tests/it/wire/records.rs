@@ -1,4 +1,5 @@
-//! The bytes that the relay sends in each wire format.
+//! The relay sends exactly these keys, values and headers in each wire format, and resends an event in its original
+//! format. In the `record` format, the payload itself describes the Kafka record.
 
 use super::{
     PAYLOAD, REASON, Sent, TRACEPARENT, add_contract, append, append_full, assert_fails, configure,

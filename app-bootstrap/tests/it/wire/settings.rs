@@ -1,4 +1,5 @@
-//! The rules for setting and changing a format, a key and an event type.
+//! A destination's format can change only while it has no unresolved events, and its key only with a new topic. A
+//! locked contract's event type and tombstone setting cannot change.
 
 use super::{
     PAYLOAD, REASON, Sent, add_contract, append, assert_fails, configure, read, resend, sql,

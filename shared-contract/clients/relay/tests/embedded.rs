@@ -1,4 +1,5 @@
-//! The relay inside the test's own process, on a real PostgreSQL and Kafka.
+//! `countersign_relay::run` delivers events and runs the background jobs inside a service's process. It leaves the
+//! service's panic hook, signal handlers and logger alone.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,6 +57,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
                                                   '{"customer": "Ada", "total": "1", "lines": []}')"#;
     texts(&app, schedule).await;
     app.records(4).await;
+    // The reconciliation job creates this row.
     rows(&app, "outbox_account", 1).await;
 
     drop(stop);

@@ -147,6 +147,7 @@ impl TestApp {
         self.folder.path()
     }
 
+    /// Replaces text in the profile, which must contain it.
     pub fn edit(&self, from: &str, to: &str) {
         let file = self.path().join("countersign.toml");
         let text = std::fs::read_to_string(&file).unwrap();
@@ -338,6 +339,7 @@ impl Serving {
             .code()
     }
 
+    /// Waits until the log contains the text.
     pub async fn logged(&self, text: &str) {
         eventually(text, async || self.log().contains(text).then_some(())).await;
     }

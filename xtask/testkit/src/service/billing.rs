@@ -116,6 +116,7 @@ impl Billing {
             .collect()
     }
 
+    /// Waits until this many distinct events were accepted, and asserts that there are no more.
     pub async fn receives(&self, events: usize) {
         eventually(&format!("{events} events"), async || {
             (self.ids().len() >= events).then_some(())
@@ -145,6 +146,7 @@ impl Billing {
     }
 }
 
+/// Deletes the app's topic and creates it again, empty.
 pub async fn recreate(app: &TestApp, partitions: i32) {
     app.kafka().delete().await;
     app.create_topic(&app.topic, partitions).await;
@@ -175,6 +177,7 @@ pub async fn listed(app: &TestApp, wanted: Value) -> Value {
     .await
 }
 
+/// Runs a query and returns its first column.
 pub async fn texts(app: &TestApp, query: &str) -> Vec<String> {
     sqlx::query_scalar(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut app.connect().await)

@@ -1,7 +1,11 @@
-//! Setups in which evidence is incomplete: compaction, CDC, adopted rows and a topic that the relay may not read.
+//! Reconciliation reports an event as missing only if it has evidence. With compaction, CDC or adopted rows, an absent
+//! event can be `undecidable` instead, and an unreadable topic is `NOT_CHECKED`. An event that may still arrive is `in
+//! transit`.
 
 use super::subscriptions::{fall_behind, move_offset};
-use super::{app, balances, events, ids, list, lists, status};
+use super::{
+    app, append_events_sql, await_discrepancies, await_reconciled, discrepancies, ids, status,
+};
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
 use crate::wire::{configure, sql};
@@ -37,7 +41,11 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     configure(&app, "compaction = \"allowed\"");
     let _billing = fall_behind(&app).await;
     // Compaction may delete e-3, which e-11 supersedes.
-    sql(&app, &events(11, 11).replace("'order-' || n", "'order-3'")).await;
+    sql(
+        &app,
+        &append_events_sql(11, 11).replace("'order-' || n", "'order-3'"),
+    )
+    .await;
     let relay = app.serve_profile(RELAY_ONLY);
     rows(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -54,7 +62,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let group = "SELECT group_id FROM countersign.inbox_subscription";
     move_offset(&app, &texts(&app, group).await[0], 11).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_CONSUMED", &ids(5..=11)).await;
+    await_discrepancies(&app, "NOT_CONSUMED", &ids(5..=11)).await;
     assert_eq!(
         billing_counts(&app).await,
         "0 in transit, 2 undecidable, 7 missing"
@@ -66,7 +74,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let app = app().await;
     let _billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
     // Simulates `cdc_activate`.
     let activate = "SET search_path = countersign; \
@@ -75,7 +83,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
                     SELECT 'connector', 'production', '{}', true, true, epoch FROM outbox_gate; \
                     CREATE TRIGGER cdc_production BEFORE INSERT ON outbox_event FOR EACH ROW EXECUTE FUNCTION cdc_stamp('1')";
     sql(&app, activate).await;
-    sql(&app, &events(1, 2)).await;
+    sql(&app, &append_events_sql(1, 2)).await;
     reconcile(&app).await;
     assert_eq!(
         billing_counts(&app).await,
@@ -92,7 +100,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
         billing_counts(&app).await,
         "0 in transit, 1 undecidable, 0 missing"
     );
-    assert!(list(&app, &[]).is_empty());
+    assert!(discrepancies(&app, &[]).is_empty());
 }
 
 /// A cluster on which the relay has no Read ACL.
@@ -120,6 +128,8 @@ impl TopicDescriber for Denied {
 async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     let app = app().await;
     reconcile(&app).await;
+    // Simulate a database restart, after which reconciliation requests a verification: a comparison of the topic's
+    // records with the outbox.
     let restart = "UPDATE countersign.outbox_account SET server = 'another'";
     sql(&app, restart).await;
     reconcile(&app).await;
@@ -157,7 +167,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     tokio::time::timeout(Duration::from_secs(80), verified)
         .await
         .unwrap();
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
 }
 
 /// Signals the verifier's first pause.

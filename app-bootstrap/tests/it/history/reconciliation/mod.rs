@@ -1,4 +1,6 @@
-//! Continuous reconciliation: events are lost in ways that nothing else notices, and repaired with the documented commands.
+//! Reconciliation reports each committed event that did not reach its topic or a subscription as a discrepancy, which
+//! an operator repairs or acknowledges. It keeps an account, a row of `outbox_account`, for each destination and each
+//! subscription. The account's watermark is the position below which it has examined every event.
 
 mod limits;
 mod quiet;
@@ -14,6 +16,7 @@ use crate::inbox::topics::fixture::{Billing, REASON, audited, operate, recreate,
 use crate::operator::actions::operator_api;
 use crate::relay::scale::http_get;
 use crate::wire::{sql, wait_for};
+use crate::{EXIT_REJECTED, EXIT_UNHEALTHY};
 use serde_json::Value;
 use sqlx::{Executor as _, PgConnection};
 use std::collections::BTreeSet;
@@ -38,7 +41,7 @@ async fn move_topic(app: &TestApp) -> String {
 }
 
 /// The statement that appends `e-FIRST` to `e-LAST`, each to an aggregate of its own.
-fn events(first: u32, last: u32) -> String {
+fn append_events_sql(first: u32, last: u32) -> String {
     format!(
         "SELECT countersign.append('shop.order.placed', 'order-' || n, \
          '{{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}}', event_id => 'e-' || n) \
@@ -49,13 +52,17 @@ fn events(first: u32, last: u32) -> String {
 /// Appends one event and deletes its queue row in the same transaction.
 async fn append_and_dequeue(app: &TestApp, number: u32) {
     let delete = "DELETE FROM countersign.outbox_waiting WHERE position = currval('countersign.outbox_position')";
-    sql(app, &format!("{}; {delete}", events(number, number))).await;
+    sql(
+        app,
+        &format!("{}; {delete}", append_events_sql(number, number)),
+    )
+    .await;
 }
 
 /// Leaves a transaction open that has appended this event. The watermark cannot pass it.
 async fn open_writer(app: &TestApp, number: u32) -> PgConnection {
     let mut writer = app.connect().await;
-    let begin = sqlx::AssertSqlSafe(format!("BEGIN; {}", events(number, number)));
+    let begin = sqlx::AssertSqlSafe(format!("BEGIN; {}", append_events_sql(number, number)));
     writer.execute(begin).await.unwrap();
     writer
 }
@@ -67,7 +74,7 @@ fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
         .collect()
 }
 
-fn list(app: &TestApp, options: &[&str]) -> Vec<Value> {
+fn discrepancies(app: &TestApp, options: &[&str]) -> Vec<Value> {
     let list = app.run(&[&["--json", "reconciliation", "list"], options].concat());
     list.lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -75,9 +82,9 @@ fn list(app: &TestApp, options: &[&str]) -> Vec<Value> {
 }
 
 /// Waits until exactly these events are listed with this kind.
-async fn lists(app: &TestApp, kind: &str, wanted: &BTreeSet<String>) {
+async fn await_discrepancies(app: &TestApp, kind: &str, wanted: &BTreeSet<String>) {
     eventually(&format!("{kind} lists {wanted:?}"), async || {
-        let listed = list(app, &["--kind", kind]);
+        let listed = discrepancies(app, &["--kind", kind]);
         let listed = listed
             .iter()
             .map(|one| one["eventId"].as_str().unwrap().to_owned());
@@ -95,7 +102,7 @@ fn status(app: &TestApp) -> (Option<i32>, Value) {
 }
 
 /// Waits until this many accounts have a verdict for every event, and nothing is missing.
-async fn balances(app: &TestApp, accounts: usize) {
+async fn await_reconciled(app: &TestApp, accounts: usize) {
     eventually("the accounts balance", async || {
         let (exit, status) = status(app);
         let all = status["accounts"].as_array()?;
@@ -106,13 +113,13 @@ async fn balances(app: &TestApp, accounts: usize) {
 }
 
 /// Waits until `describe` fails with this finding, or succeeds if there is none.
-async fn describes(app: &TestApp, finding: Option<&str>) {
+async fn await_finding(app: &TestApp, finding: Option<&str>) {
     eventually(&format!("describe shows {finding:?}"), async || {
         let output = app.output(&["describe"]);
         let text = String::from_utf8(output.stdout).unwrap();
         let shown = match finding {
             Some(code) => {
-                output.status.code() == Some(7)
+                output.status.code() == Some(EXIT_UNHEALTHY)
                     && text.contains(code)
                     && !text.contains("not ready")
             }
@@ -127,14 +134,14 @@ async fn describes(app: &TestApp, finding: Option<&str>) {
 async fn reports_and_repairs_a_deleted_queue_row() {
     let app = app().await;
     let billing = Billing::subscribe(&app, "").await;
-    sql(&app, &events(1, 2)).await;
+    sql(&app, &append_events_sql(1, 2)).await;
     append_and_dequeue(&app, 3).await;
     let metrics = crate::health::enable_metrics(&app);
     let serving = app.serve_fast();
-    lists(&app, "NOT_PUBLISHED", &ids([3])).await;
-    describes(&app, Some("EVENTS_MISSING")).await;
-    assert_eq!(status(&app).0, Some(7));
-    assert_eq!(list(&app, &[]).len(), 1);
+    await_discrepancies(&app, "NOT_PUBLISHED", &ids([3])).await;
+    await_finding(&app, Some("EVENTS_MISSING")).await;
+    assert_eq!(status(&app).0, Some(EXIT_UNHEALTHY));
+    assert_eq!(discrepancies(&app, &[]).len(), 1);
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
     eventually(gauge, async || {
         get(&metrics, "/metrics")?.contains(gauge).then_some(())
@@ -153,11 +160,11 @@ async fn reports_and_repairs_a_deleted_queue_row() {
         .unwrap();
     assert!(repaired.status.success(), "{repaired:?}");
     billing.receives(3).await;
-    balances(&app, 2).await;
-    describes(&app, None).await;
+    await_reconciled(&app, 2).await;
+    await_finding(&app, None).await;
     assert_eq!(audited(&app, "repair_missing_events").await[0]["resent"], 1);
     let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
-    assert_eq!(again.status.code(), Some(10));
+    assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,9 +172,9 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     let app = app().await;
     append_and_dequeue(&app, 1).await;
     let serving = app.serve_fast();
-    lists(&app, "NOT_PUBLISHED", &ids([1])).await;
+    await_discrepancies(&app, "NOT_PUBLISHED", &ids([1])).await;
     let _writer = open_writer(&app, 99).await;
-    sql(&app, &events(2, 4)).await;
+    sql(&app, &append_events_sql(2, 4)).await;
     rows(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
@@ -182,7 +189,10 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
 
     operate(&app, "reconciliation acknowledge --event e-1");
     assert_eq!(status(&app).0, Some(0));
-    assert_eq!(list(&app, &["--acknowledged"])[0]["eventId"], "e-1");
+    assert_eq!(
+        discrepancies(&app, &["--acknowledged"])[0]["eventId"],
+        "e-1"
+    );
     assert_eq!(
         audited(&app, "acknowledge_discrepancies").await[0]["eventIds"][0],
         "e-1"
@@ -196,7 +206,8 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     let age = "SET session_replication_role = replica; \
                UPDATE countersign.outbox_event SET created_at = created_at - interval '11 minutes'";
     let stalls = "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL";
-    sql(&app, &events(1, 1)).await;
+    sql(&app, &append_events_sql(1, 1)).await;
+    // An account is FULL when it waits for 10,000 events, and its next event is more than ten minutes old.
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
     sql(&app, fill).await;
@@ -208,19 +219,19 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
     billing.receives(1).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
     let topic = format!("{}.new", app.topic);
     app.create_topic(&topic, 1).await;
     let setting = |topic: &str| format!("topic = \"{topic}\"");
     app.edit(&setting(&app.topic), &setting(&topic));
     app.run(&["contracts", "publish"]);
-    sql(&app, &events(2, 2)).await;
+    sql(&app, &append_events_sql(2, 2)).await;
     sql(&app, age).await;
     // The subscription stays on the old topic while no process has it.
     app.edit("[subscriptions.billing]", "[subscriptions.other]");
     let serving = app.serve_fast();
-    describes(&app, Some("RECONCILIATION_STALLED")).await;
+    await_finding(&app, Some("RECONCILIATION_STALLED")).await;
     assert_eq!(texts(&app, stalls).await, ["OLD_TOPIC"]);
     assert_eq!(serving.stop().await, Some(0));
 
@@ -233,7 +244,10 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
 }
 
 mod soak {
-    use super::{Billing, app, describes, events, ids, lists, open_writer, sql, wait_for};
+    use super::{
+        Billing, app, append_events_sql, await_discrepancies, await_finding, ids, open_writer, sql,
+        wait_for,
+    };
     use sqlx::Executor as _;
 
     #[tokio::test(flavor = "multi_thread")]
@@ -242,7 +256,7 @@ mod soak {
         let _billing = Billing::subscribe(&app, "").await;
         let mut writer = open_writer(&app, 1).await;
         let _serving = app.serve();
-        sql(&app, &events(2, 4)).await;
+        sql(&app, &append_events_sql(2, 4)).await;
         wait_for(
             &app,
             "(SELECT count(*) = 3 FROM countersign.inbox_consumption)",
@@ -256,9 +270,9 @@ mod soak {
         super::append_and_dequeue(&app, 5).await;
         writer.execute("COMMIT").await.unwrap();
         let reported = async {
-            lists(&app, "NOT_CONSUMED", &ids([3])).await;
-            lists(&app, "NOT_PUBLISHED", &ids([5])).await;
-            describes(&app, Some("EVENTS_MISSING")).await;
+            await_discrepancies(&app, "NOT_CONSUMED", &ids([3])).await;
+            await_discrepancies(&app, "NOT_PUBLISHED", &ids([5])).await;
+            await_finding(&app, Some("EVENTS_MISSING")).await;
         };
         tokio::time::timeout(std::time::Duration::from_mins(2), reported)
             .await

@@ -1,7 +1,8 @@
-//! Situations in which an event is rightly absent from an inbox, and must raise no alarm.
+//! Reconciliation reports no discrepancy (missing event) for an event that a subscription was never meant to apply,
+//! such as one that was dead-lettered, erased, filtered out or sent before its start.
 
 use super::subscriptions::{fall_behind, move_offset};
-use super::{app, balances, events, move_topic, open_writer, status};
+use super::{app, append_events_sql, await_reconciled, move_topic, open_writer, status};
 use crate::app::{TestApp, eventually};
 use crate::history::erasure::erase;
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
@@ -32,14 +33,15 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     billing.respond(|event| if event["eventId"] == "e-2" { 422 } else { 200 });
     let mut writer = open_writer(&app, 1).await;
     let _serving = [app.serve_fast(), app.serve_fast()];
-    sql(&app, &events(2, 3)).await;
+    sql(&app, &append_events_sql(2, 3)).await;
     sql(
         &app,
-        &events(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"),
+        &append_events_sql(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"),
     )
     .await;
     billing.receives(3).await;
     rows(&app, "inbox_dead_letter", 1).await;
+    // Wait until reconciliation has noticed the open transaction.
     wait_for(
         &app,
         "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
@@ -49,7 +51,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
 
     writer.execute("COMMIT").await.unwrap();
     billing.receives(4).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
 }
 
@@ -62,14 +64,14 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     let billing = Billing::subscribe(&app, "").await;
     // Nothing is examined before the filter has changed.
     let mut writer = open_writer(&app, 99).await;
-    sql(&app, &events(1, 3)).await;
+    sql(&app, &append_events_sql(1, 3)).await;
     let _relay = app.serve_profile(RELAY_ONLY);
     rows(&app, "outbox_waiting", 0).await;
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
     move_offset(&app, &texts(&app, group).await[0], 3).await;
 
     append(&app, "shop.order.paid", "filtered", "a", "{}").await;
-    sql(&app, &events(4, 4)).await;
+    sql(&app, &append_events_sql(4, 4)).await;
     let serving = app.serve_fast();
     rows(&app, "inbox_partition WHERE next_offset = 5", 1).await;
     assert_eq!(serving.stop().await, Some(0));
@@ -82,7 +84,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     billing.receives(2).await;
 
     writer.execute("ROLLBACK").await.unwrap();
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
     rows(&app, "inbox_filter", 2).await;
 }
@@ -92,22 +94,23 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     let app = app().await;
     log_alarms(&app).await;
     let billing = Billing::subscribe(&app, "").await;
-    sql(&app, &events(1, 3)).await;
+    sql(&app, &append_events_sql(1, 3)).await;
     let serving = app.serve_fast();
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     erase(&app, "--aggregate order-2").await;
     assert_eq!(serving.stop().await, Some(0));
-    sql(&app, &events(4, 5)).await;
+    sql(&app, &append_events_sql(4, 5)).await;
     let backup = Snapshot::take(&app.topic).await;
     let serving = app.serve_fast();
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // The topic now has the erased event, and two events that the restored database will send again.
     backup.restore().await;
     let _serving = app.serve_fast();
+    // Wait until the topic has been verified.
     rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     billing.receives(5).await;
     assert_no_alarm(&app).await;
 }
@@ -117,6 +120,7 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     let app = app().await;
     log_alarms(&app).await;
     let billing = fall_behind(&app).await;
+    // Moving the stored times forward has the same effect as setting the clock back.
     let ahead = "SET search_path = countersign; \
                  UPDATE outbox_event SET created_at = created_at + interval '10 minutes'; \
                  UPDATE outbox_window SET written_at = written_at + interval '10 minutes'; \
@@ -124,11 +128,11 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
                                          last_seen_at = last_seen_at + interval '10 minutes'";
     sql(&app, ahead).await;
     move_topic(&app).await;
-    sql(&app, &events(11, 12)).await;
+    sql(&app, &append_events_sql(11, 12)).await;
     let _serving = app.serve_fast();
     billing.receives(12).await;
     rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
 }
 
@@ -136,19 +140,19 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
 async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let app = app().await;
     log_alarms(&app).await;
-    sql(&app, &events(1, 3)).await;
+    sql(&app, &append_events_sql(1, 3)).await;
     let serving = app.serve_fast();
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
     // The events were sent after the old topic's last sighting, so their times fit either topic.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
     sql(&app, unseen).await;
     move_topic(&app).await;
     let billing = Billing::subscribe(&app, "").await;
-    sql(&app, &events(4, 8)).await;
+    sql(&app, &append_events_sql(4, 8)).await;
     let _serving = app.serve_fast();
     billing.receives(5).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
 }
 
@@ -162,7 +166,7 @@ async fn shows_subscriptions_that_cannot_be_checked() {
          VALUES ('released', '{topic}', 'a'), ('foreign', 'elsewhere', 'b')"
     );
     sql(&app, &attach).await;
-    sql(&app, &events(1, 1)).await;
+    sql(&app, &append_events_sql(1, 1)).await;
     let _serving = app.serve_fast();
     eventually("the publication is checked", async || {
         (status(&app).1["accounts"][0]["state"] == "CHECKED").then_some(())
@@ -203,6 +207,7 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
                                                                      ARRAY(SELECT position FROM countersign.outbox_event))";
     assert_eq!(texts(&app, verdicts).await, [""; 0]);
 
+    // As a control, the event is missing if the subscription kept the contract.
     texts(
         &app,
         "UPDATE countersign.inbox_filter SET contracts = '{shop.order.placed}' WHERE number = 2",

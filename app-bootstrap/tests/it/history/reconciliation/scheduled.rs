@@ -1,6 +1,7 @@
-//! Scheduled events that a restore revives.
+//! A restore can bring back a scheduled event that was replaced and sent after the backup. In every wire format,
+//! reconciliation reports the sent record as `UNEXPLAINED`, unless it equals the restored event.
 
-use super::{app, list, lists};
+use super::{app, await_discrepancies, discrepancies};
 use crate::inbox::topics::fixture::{rows, texts};
 use crate::wire::{PAYLOAD, sql, wait_for};
 use std::collections::BTreeSet;
@@ -43,7 +44,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
 
     backup.restore().await;
     let _serving = app.serve_fast();
-    lists(&app, "UNEXPLAINED", &lost).await;
+    await_discrepancies(&app, "UNEXPLAINED", &lost).await;
 
     // Sending the revived event does not explain the record that has its id.
     sql(
@@ -54,7 +55,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     rows(&app, "outbox_event", 3).await;
     let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
     wait_for(&app, checked).await;
-    assert_eq!(list(&app, &[]).len(), lost.len());
+    assert_eq!(discrepancies(&app, &[]).len(), lost.len());
 }
 
 macro_rules! formats {

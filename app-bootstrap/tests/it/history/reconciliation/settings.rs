@@ -1,7 +1,8 @@
-//! A deletion that a topic's settings explained stays explained after they change.
+//! `outbox verify` judges a deleted record by the retention and compaction settings that the topic had at the time. A
+//! later change of settings turns no expired record into a missing one.
 
-use super::verdicts::{VERIFY, age, delete_before, deliver};
-use super::{app, events, ids, lists};
+use super::verdicts::{VERIFY, backdate_deliveries, delete_before, deliver};
+use super::{app, append_events_sql, await_discrepancies, ids};
 use crate::app::TestApp;
 use crate::inbox::topics::fixture::{recreate, texts};
 use crate::wire::{alter_topic, configure, sql};
@@ -25,11 +26,12 @@ async fn assert_no_verification(app: &TestApp) {
     assert_eq!(reports.await, [""; 0]);
 }
 
+/// The topic starts with Kafka's default retention of seven days.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_longer_retention_applies_only_to_later_deletions() {
     let app = app().await;
-    deliver(&app, &events(1, 30)).await;
-    age(&app, "8 days").await;
+    deliver(&app, &append_events_sql(1, 30)).await;
+    backdate_deliveries(&app, "8 days").await;
     // No check runs between the deletion and the change.
     delete_before(&app, 25).await;
     alter_topic(&app, &MONTH).await;
@@ -38,12 +40,12 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
         &[" 5  found", " 25  deleted by the topic's retention"],
     );
     sql(&app, "DELETE FROM countersign.outbox_verification").await;
-    deliver(&app, &events(31, 32)).await;
+    deliver(&app, &append_events_sql(31, 32)).await;
     assert_no_verification(&app).await;
 
     delete_before(&app, 28).await;
     let serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(26..=28)).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(26..=28)).await;
     drop(serving);
     recreate(&app, 1).await;
     alter_topic(&app, &MONTH).await;
@@ -57,6 +59,7 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
 async fn a_declared_retention_explains_expired_records_and_no_others() {
     let app = app().await;
     let gateway = Gateway::to(&app.brokers).await;
+    // Hide `retention.ms`, so that only the profile's declared value is known.
     gateway.edit(|key, response| {
         if key == DESCRIBE_CONFIGS {
             replace(response, b"retention.ms", b"retention.xx");
@@ -64,10 +67,10 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
     });
     app.edit(&app.brokers, &gateway.address.to_string());
     configure(&app, "declared.retention.ms = 604800000");
-    deliver(&app, &events(1, 10)).await;
-    age(&app, "8 days").await;
+    deliver(&app, &append_events_sql(1, 10)).await;
+    backdate_deliveries(&app, "8 days").await;
     delete_before(&app, 10).await;
-    deliver(&app, &events(11, 15)).await;
+    deliver(&app, &append_events_sql(11, 15)).await;
     assert_no_verification(&app).await;
     assert_verifies(
         &app,
@@ -76,7 +79,7 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
 
     delete_before(&app, 12).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(11..=12)).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(11..=12)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,11 +88,11 @@ async fn an_empty_cleanup_policy_is_accepted_and_explains_no_deletion() {
     alter_topic(&app, &[("cleanup.policy", ""), ("retention.ms", "1000")]).await;
     let preflight = app.run(&["preflight"]);
     assert!(!preflight.contains("retention.ms"), "{preflight}");
-    sql(&app, &events(1, 5)).await;
+    sql(&app, &append_events_sql(1, 5)).await;
     let serving = app.serve_fast();
-    super::balances(&app, 1).await;
+    super::await_reconciled(&app, 1).await;
     drop(serving);
-    age(&app, "8 days").await;
+    backdate_deliveries(&app, "8 days").await;
     // Kafka deletes records on request only under a policy with `delete`.
     alter_topic(&app, &[]).await;
     delete_before(&app, 2).await;
@@ -106,7 +109,7 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     // e-9 and e-10 share a key.
     deliver(
         &app,
-        &events(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"),
+        &append_events_sql(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"),
     )
     .await;
     delete_before(&app, 4).await;
@@ -118,7 +121,7 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
         &[("cleanup.policy", "delete"), ("retention.bytes", "-1")],
     )
     .await;
-    deliver(&app, &events(11, 12)).await;
+    deliver(&app, &append_events_sql(11, 12)).await;
     assert_no_verification(&app).await;
     assert_verifies(
         &app,
@@ -135,15 +138,15 @@ async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
     let shop = JetStreamApp::ready(1).await;
     let (app, day) = (&shop.app, 86_400_000_000_000_i64);
     shop.stream().update(json!({ "max_age": 7 * day }));
-    deliver(app, &events(1, 5)).await;
-    age(app, "8 days").await;
+    deliver(app, &append_events_sql(1, 5)).await;
+    backdate_deliveries(app, "8 days").await;
     shop.stream().call("PURGE", json!({}));
     shop.stream()
         .update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
     assert_verifies(app, &[" 5  deleted by the topic's retention"]);
-    deliver(app, &events(6, 20)).await;
+    deliver(app, &append_events_sql(6, 20)).await;
     shop.stream().update(json!({ "max_msgs": 20 }));
-    deliver(app, &events(21, 22)).await;
+    deliver(app, &append_events_sql(21, 22)).await;
     assert_verifies(
         app,
         &[" 12  found", " 10  deleted by the topic's retention"],
@@ -151,14 +154,15 @@ async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
 
     shop.stream().call("PURGE", json!({ "keep": 2 }));
     let _serving = app.serve_fast();
-    lists(app, "NOT_IN_TOPIC", &ids(11..=20)).await;
+    await_discrepancies(app, "NOT_IN_TOPIC", &ids(11..=20)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_from_before_the_upgrade_is_unknown() {
     let app = app().await;
-    deliver(&app, &events(1, 10)).await;
+    deliver(&app, &append_events_sql(1, 10)).await;
     delete_before(&app, 4).await;
+    // Simulate a release that kept no history of the topic's settings.
     let downgrade = "DROP TABLE IF EXISTS countersign.outbox_cleanup_rule; \
                      DELETE FROM countersign.migration WHERE description LIKE 'cleanup_rules'";
     sql(&app, downgrade).await;

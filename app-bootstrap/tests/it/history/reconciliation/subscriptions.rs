@@ -1,6 +1,10 @@
-//! Events that were published and never reached a subscription.
+//! If a subscription's offset passes a published event that it never applied, reconciliation reports the event as
+//! `NOT_CONSUMED` until it arrives.
 
-use super::{app, balances, describes, events, ids, list, lists, move_topic};
+use super::{
+    app, append_events_sql, await_discrepancies, await_finding, await_reconciled, discrepancies,
+    ids, move_topic,
+};
 use crate::app::{TestApp, eventually};
 use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, listed, operate, rows, texts};
 use crate::wire::sql;
@@ -31,12 +35,12 @@ pub(super) async fn move_offset(app: &TestApp, group: &str, next: i64) {
 /// Delivers `e-1` and `e-2`, and publishes `e-3` to `e-10` while the subscription is stopped.
 pub(super) async fn fall_behind(app: &TestApp) -> Billing {
     let billing = Billing::subscribe(app, "").await;
-    sql(app, &events(1, 2)).await;
+    sql(app, &append_events_sql(1, 2)).await;
     let serving = app.serve_fast();
     rows(app, "inbox_partition WHERE next_offset = 2", 1).await;
     rows(app, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    sql(app, &events(3, 10)).await;
+    sql(app, &append_events_sql(3, 10)).await;
     let relay = app.serve_profile(RELAY_ONLY);
     rows(app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -51,8 +55,8 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     let _serving = app.serve_fast();
     listed(&app, json!({"state": "LOG_TRUNCATED"})).await;
     operate(&app, "subscriptions reset billing");
-    lists(&app, "NOT_CONSUMED", &ids(3..=8)).await;
-    let first = list(&app, &["--subscription", "billing"]).remove(0);
+    await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=8)).await;
+    let first = discrepancies(&app, &["--subscription", "billing"]).remove(0);
     assert_eq!(
         (&first["eventId"], &first["offset"]),
         (&json!("e-3"), &json!(2))
@@ -64,7 +68,7 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
         "{repaired}"
     );
     billing.receives(10).await;
-    lists(&app, "NOT_CONSUMED", &ids([])).await;
+    await_discrepancies(&app, "NOT_CONSUMED", &ids([])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,14 +81,14 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
     let setting = |topic: &str| format!("topic = \"{topic}\"");
     let profile = profile.replace(&setting(&app.topic), &setting(&topic));
     std::fs::write(relay_only, profile).unwrap();
-    sql(&app, &events(11, 13)).await;
+    sql(&app, &append_events_sql(11, 13)).await;
     let relay = app.serve_profile(RELAY_ONLY);
     rows(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
     app.topic_named(&topic).delete_before(0, 2).await;
 
     let _serving = app.serve_fast();
-    lists(&app, "NOT_CONSUMED", &ids(11..=12)).await;
+    await_discrepancies(&app, "NOT_CONSUMED", &ids(11..=12)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,26 +100,28 @@ async fn reports_a_moved_offset_until_the_events_arrive_late() {
         .remove(0);
     move_offset(&app, &group, 7).await;
     let serving = app.serve_fast();
-    lists(&app, "NOT_CONSUMED", &ids(3..=7)).await;
-    describes(&app, Some("EVENTS_MISSING")).await;
+    await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=7)).await;
+    await_finding(&app, Some("EVENTS_MISSING")).await;
     assert_eq!(serving.stop().await, Some(0));
 
     move_offset(&app, &group, 2).await;
     let _serving = app.serve_fast();
     billing.receives(10).await;
-    balances(&app, 2).await;
+    await_reconciled(&app, 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missed_events_cost_the_same_with_a_larger_inbox() {
     let app = app().await;
     let _billing = Billing::subscribe(&app, "").await;
-    let of_tenant = events(11, 20).replace("event_id =>", "tenant_id => 'acme', event_id =>");
-    sql(&app, &format!("{}; {of_tenant}", events(1, 10))).await;
+    let of_tenant =
+        append_events_sql(11, 20).replace("event_id =>", "tenant_id => 'acme', event_id =>");
+    sql(&app, &format!("{}; {of_tenant}", append_events_sql(1, 10))).await;
     let serving = app.serve_fast();
     rows(&app, "inbox_consumption", 20).await;
     rows(&app, "outbox_acknowledgement", 20).await;
     assert_eq!(serving.stop().await, Some(0));
+    // Simulate a replaced topic with two unapplied events, which `inbox_missed_event` must list.
     let replace = "INSERT INTO countersign.outbox_topic (destination, incarnation, topic) VALUES ('shop-events', 2, 'other'); \
                    DELETE FROM countersign.inbox_consumption WHERE event_id IN ('e-1', 'e-11')";
     sql(&app, replace).await;

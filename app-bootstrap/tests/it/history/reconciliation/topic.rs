@@ -1,6 +1,11 @@
-//! Topics that disagree with the database after a failover or a recreation.
+//! After a failover, a restore or a recreation, reconciliation compares the topic with the outbox. A record without an
+//! event is `UNEXPLAINED`, and a delivered event without a record is `NOT_IN_TOPIC`.
 
-use super::{app, balances, describes, events, ids, list, lists, status};
+use super::{
+    app, append_events_sql, await_discrepancies, await_finding, await_reconciled, discrepancies,
+    ids, status,
+};
+use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, environment};
 use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
 use crate::wire::{sql, wait_for};
@@ -19,15 +24,15 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let mut app = TestApp::on(primary.url().await, brokers).await;
     app.prepare();
-    sql(&app, &events(1, 10)).await;
+    sql(&app, &append_events_sql(1, 10)).await;
     let serving = app.serve_fast();
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
 
     // The standby has no upstream, so it receives none of the later commits.
     let folder = primary.copy().await;
     std::fs::write(folder.join("data/standby.signal"), "").unwrap();
     let mut standby = Server::start_on(folder, "postgres", &[]);
-    sql(&app, &events(11, 210)).await;
+    sql(&app, &append_events_sql(11, 210)).await;
     rows(&app, "outbox_waiting", 0).await;
     // The primary's restart starts a verification too, which finds nothing.
     rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
@@ -42,18 +47,18 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     sql(&app, "SELECT pg_promote()").await;
 
     let _serving = app.serve_fast();
-    lists(&app, "UNEXPLAINED", &ids(11..=210)).await;
-    describes(&app, Some("UNEXPLAINED_RECORDS")).await;
+    await_discrepancies(&app, "UNEXPLAINED", &ids(11..=210)).await;
+    await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;
     let verified = app.output(&VERIFY);
     let text = String::from_utf8(verified.stdout).unwrap();
     assert!(text.contains(" 200  unexplained"), "{text}");
-    assert_eq!(verified.status.code(), Some(7));
+    assert_eq!(verified.status.code(), Some(EXIT_UNHEALTHY));
 
     // The application repeats one of the lost transactions.
-    sql(&app, &events(11, 11)).await;
-    lists(&app, "UNEXPLAINED", &ids(12..=210)).await;
+    sql(&app, &append_events_sql(11, 11)).await;
+    await_discrepancies(&app, "UNEXPLAINED", &ids(12..=210)).await;
     operate(&app, "reconciliation acknowledge --kind UNEXPLAINED");
-    describes(&app, None).await;
+    await_finding(&app, None).await;
     app.run(&VERIFY);
 }
 
@@ -61,9 +66,9 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
 async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let app = app().await;
     let publish = async |first, last| {
-        sql(&app, &events(first, last)).await;
+        sql(&app, &append_events_sql(first, last)).await;
         let serving = app.serve_fast();
-        balances(&app, 1).await;
+        await_reconciled(&app, 1).await;
         rows(&app, "outbox_account WHERE incarnation IS NOT NULL", 1).await;
         assert_eq!(serving.stop().await, Some(0));
     };
@@ -80,24 +85,25 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     backup.restore().await;
     app.run(&["contracts", "publish"]);
     let _serving = app.serve_fast();
-    lists(&app, "UNEXPLAINED", &ids(3..=6)).await;
-    describes(&app, Some("UNEXPLAINED_RECORDS")).await;
-    let topics: Vec<_> = list(&app, &[])
+    await_discrepancies(&app, "UNEXPLAINED", &ids(3..=6)).await;
+    await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;
+    let topics: Vec<_> = discrepancies(&app, &[])
         .iter()
         .map(|one| one["topic"] == topic)
         .collect();
     assert_eq!(topics, [false, false, false, true]);
     operate(&app, "reconciliation acknowledge");
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_and_restores_the_events_of_a_recreated_topic() {
     let app = app().await;
     // More than one page of the list.
-    sql(&app, &events(1, 1_100)).await;
+    sql(&app, &append_events_sql(1, 1_100)).await;
     let _serving = app.serve_fast();
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
+    // Wait until reconciliation knows the original topic, so that it notices the new one.
     rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
     recreate(&app, 1).await;
     rows(
@@ -106,7 +112,7 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
         1_100,
     )
     .await;
-    let listed = list(&app, &["--limit", "2000"]);
+    let listed = discrepancies(&app, &["--limit", "2000"]);
     let listed = listed
         .iter()
         .map(|one| one["eventId"].as_str().unwrap().to_owned());
@@ -125,11 +131,11 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
         .send(BaseRecord::to(&app.topic).key(&first[0]).payload(&first[1]))
         .unwrap();
     mirror.flush(LIMIT).unwrap();
-    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     rows(&app, "outbox_discrepancy", 1_099).await;
 
     operate(&app, "reconciliation repair");
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
     assert!(app.run(&VERIFY).contains(" 1100  found"));
 }
 
@@ -147,7 +153,7 @@ async fn verification_waits_for_another_producers_transaction() {
         .send(BaseRecord::to(&app.topic).key("other").payload("{}"))
         .unwrap();
     producer.flush(LIMIT).unwrap();
-    sql(&app, &events(1, 3)).await;
+    sql(&app, &append_events_sql(1, 3)).await;
     let _serving = app.serve();
     rows(&app, "outbox_waiting", 0).await;
 
@@ -179,23 +185,23 @@ mod soak {
         app.prepare();
         let _serving = app.serve_fast();
         rows(&app, "outbox_topic", 1).await;
-        sql(&app, &events(1, 10)).await;
-        balances(&app, 1).await;
+        sql(&app, &append_events_sql(1, 10)).await;
+        await_reconciled(&app, 1).await;
         let backup = broker.copy().await;
-        sql(&app, &events(11, 20)).await;
-        balances(&app, 1).await;
+        sql(&app, &append_events_sql(11, 20)).await;
+        await_reconciled(&app, 1).await;
 
         broker.kill().await;
         let data = broker.folder().join("data");
         std::fs::remove_dir_all(&data).unwrap();
         std::fs::rename(backup.join("data"), data).unwrap();
         broker.start_again().await;
-        sql(&app, &events(21, 50)).await;
-        lists(&app, "NOT_IN_TOPIC", &ids(11..=20)).await;
-        describes(&app, Some("EVENTS_MISSING")).await;
+        sql(&app, &append_events_sql(21, 50)).await;
+        await_discrepancies(&app, "NOT_IN_TOPIC", &ids(11..=20)).await;
+        await_finding(&app, Some("EVENTS_MISSING")).await;
 
         operate(&app, "reconciliation repair");
-        balances(&app, 1).await;
+        await_reconciled(&app, 1).await;
         let verified = app.run(&VERIFY);
         assert!(verified.contains(" 50  found"), "{verified}");
     }

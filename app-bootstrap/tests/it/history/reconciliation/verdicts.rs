@@ -1,28 +1,32 @@
-//! Losses that must not pass as healthy, and changes that must not pass as losses.
+//! A delivered event that is absent from its topic is reported as `NOT_IN_TOPIC`, unless retention, compaction or a
+//! move explains that. A topic "owes" the events that it is expected to contain. Topics have Kafka's default retention
+//! of seven days.
 
-use super::{app, balances, events, ids, lists, move_topic};
+use super::{app, append_events_sql, await_discrepancies, await_reconciled, ids, move_topic};
+use crate::EXIT_UNHEALTHY;
 use crate::app::{LIMIT, TestApp};
 use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::{alter_topic, configure, read, sql, wait_for};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 pub(super) const VERIFY: [&str; 4] = ["outbox", "verify", "--destination", "shop-events"];
+/// The destination's reconciliation row, once a verification of its topic has finished.
 const VERIFIED: &str = "outbox_account WHERE topic_checked_at IS NOT NULL AND report_id IS NULL";
 
 /// Appends and delivers events, and stops the relay once it has seen the topic again.
 pub(super) async fn deliver(app: &TestApp, append: &str) {
     sql(app, append).await;
     let serving = app.serve_with("countersign.toml", &[(TestApp::SHORT_INTERVALS.0, "300")]);
-    balances(app, 1).await;
+    await_reconciled(app, 1).await;
     wait_for(app, "EXISTS (SELECT FROM countersign.outbox_topic WHERE last_seen_tick > (SELECT max(tick) FROM countersign.outbox_window))").await;
     wait_for(app, "EXISTS (SELECT FROM countersign.outbox_cleanup_rule)").await;
     assert_eq!(serving.stop().await, Some(0));
 }
 
 /// Moves everything that has been delivered into the past.
-pub(super) async fn age(app: &TestApp, by: &str) {
+pub(super) async fn backdate_deliveries(app: &TestApp, by: &str) {
     let age = format!(
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '{by}'; \
          UPDATE countersign.outbox_window SET written_at = written_at - interval '{by}'"
@@ -54,21 +58,21 @@ pub(super) async fn delete_before(app: &TestApp, offset: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_topic_owes_its_older_events_too() {
     let app = app().await;
-    deliver(&app, &events(1, 50)).await;
-    age(&app, "30 minutes").await;
-    deliver(&app, &events(51, 60)).await;
+    deliver(&app, &append_events_sql(1, 50)).await;
+    backdate_deliveries(&app, "30 minutes").await;
+    deliver(&app, &append_events_sql(51, 60)).await;
     recreate(&app, 1).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(1..=60)).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(1..=60)).await;
     operate(&app, "reconciliation repair");
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     let app = app().await;
-    deliver(&app, &events(1, 5)).await;
+    deliver(&app, &append_events_sql(1, 5)).await;
     // No offset shows this difference.
     sql(
         &app,
@@ -76,46 +80,46 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     )
     .await;
     let _serving = app.serve_fast();
-    shows(&app, &[]).await;
-    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    await_status_problems(&app, &[]).await;
+    assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(crate::status::status(&app)["healthy"], false);
-    lists(&app, "NOT_IN_TOPIC", &ids([3])).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
     operate(&app, "reconciliation acknowledge");
-    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
-    shows(&app, &[]).await;
+    assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     let app = app().await;
-    deliver(&app, &events(1, 10)).await;
-    age(&app, "8 days").await;
+    deliver(&app, &append_events_sql(1, 10)).await;
+    backdate_deliveries(&app, "8 days").await;
     delete_before(&app, 10).await;
-    deliver(&app, &events(11, 20)).await;
+    deliver(&app, &append_events_sql(11, 20)).await;
     alter_topic(&app, &[("retention.bytes", "2147483648")]).await;
     delete_before(&app, 15).await;
-    deliver(&app, &events(21, 30)).await;
+    deliver(&app, &append_events_sql(21, 30)).await;
     let verifications = "SELECT count(*)::text FROM countersign.outbox_verification";
     assert_eq!(texts(&app, verifications).await, ["0"]);
 
     delete_before(&app, 30).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(16..=30)).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(16..=30)).await;
     operate(&app, "reconciliation repair");
-    balances(&app, 1).await;
+    await_reconciled(&app, 1).await;
     assert_eq!(texts(&app, verifications).await, ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
     let mut app = app().await;
-    deliver(&app, &events(1, 60)).await;
+    deliver(&app, &append_events_sql(1, 60)).await;
     move_to_mirror(&mut app, 60, |number| number <= 40).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(41..=60)).await;
-    assert_eq!(app.output(&VERIFY).status.code(), Some(7));
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(41..=60)).await;
+    assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     operate(&app, "reconciliation repair");
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
@@ -123,11 +127,11 @@ async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
 async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     let mut app = app().await;
     configure(&app, "compaction = \"allowed\"");
-    deliver(&app, &events(1, 20)).await;
-    age(&app, "8 days").await;
+    deliver(&app, &append_events_sql(1, 20)).await;
+    backdate_deliveries(&app, "8 days").await;
     deliver(
         &app,
-        &events(21, 121).replace("'order-' || n", "'hot-' || n % 10"),
+        &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10"),
     )
     .await;
     // Each of ten keys keeps one record. For the key of e-121, that is an earlier one, which explains nothing.
@@ -137,13 +141,14 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     rows(&app, VERIFIED, 1).await;
     let counts = "SELECT concat_ws(' ', found, expired, compacted, missing) FROM countersign.outbox_verification";
     assert_eq!(texts(&app, counts).await, ["10 20 90 1"]);
-    lists(&app, "NOT_IN_TOPIC", &ids([121])).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     let app = app().await;
-    deliver(&app, &events(1, 10)).await;
+    deliver(&app, &append_events_sql(1, 10)).await;
+    // Pretend that the events were sent to another cluster.
     sql(
         &app,
         "UPDATE countersign.outbox_topic SET cluster_id = 'former', topic_id = 'former'",
@@ -151,7 +156,7 @@ async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     .await;
     delete_before(&app, 4).await;
     let _serving = app.serve_fast();
-    lists(&app, "NOT_IN_TOPIC", &ids(1..=4)).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids(1..=4)).await;
     delete_before(&app, 10).await;
     let report = app.run(&[&["--json"][..], &VERIFY].concat());
     assert!(report.contains("\"otherTopic\":10"), "{report}");
@@ -162,13 +167,16 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     let (app, other) = (app().await, TestApp::migrated().await);
     other.edit(&other.topic, &app.topic);
     other.prepare();
-    deliver(&other, &events(1, 3)).await;
-    deliver(&app, &events(4, 5)).await;
+    deliver(&other, &append_events_sql(1, 3)).await;
+    deliver(&app, &append_events_sql(4, 5)).await;
+    // Simulate a database restart, which starts a verification.
     let restart = "UPDATE countersign.outbox_account SET server = 'before', topic_checked_at = NULL; \
                    DELETE FROM countersign.outbox_discrepancy";
     sql(&app, restart).await;
     let serving = app.serve_fast();
-    let status = shows(&app, &["UNEXPLAINED_RECORDS"]).await.to_string();
+    let status = await_status_problems(&app, &["UNEXPLAINED_RECORDS"])
+        .await
+        .to_string();
     assert!(
         status.contains("destinations.shop-events.shared-topic = true"),
         "{status}"
@@ -179,7 +187,7 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     sql(&app, restart).await;
     let _serving = app.serve_fast();
     rows(&app, VERIFIED, 1).await;
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +198,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     // e-3 and e-4 share a key.
     deliver(
         &app,
-        &events(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"),
+        &append_events_sql(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"),
     )
     .await;
     delete_before(&app, 2).await;
@@ -200,7 +208,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let verify = || String::from_utf8(app.output(&VERIFY).stdout).unwrap();
     let unchecked = || super::status(&app).1["accounts"][0]["notChecked"].to_string();
 
-    age(&app, "2 days").await;
+    backdate_deliveries(&app, "2 days").await;
     let report = verify();
     for count in [" 1  found", " 1  missing", " 2  unknown"] {
         assert!(report.contains(count), "{report}");
@@ -209,17 +217,18 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     assert_eq!(reconciled(&app).await, ["e-5"]);
 
     // No tombstone can have expired within `delete.retention.ms`, which is one day.
-    age(&app, "-2 days").await;
+    backdate_deliveries(&app, "-2 days").await;
     assert!(verify().contains(" 3  missing"));
     assert!(!unchecked().contains("without usable evidence"));
     assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
     // A known loss stays one.
-    age(&app, "2 days").await;
+    backdate_deliveries(&app, "2 days").await;
     let json = app.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
     assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));
     assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
+    // Pretend that the topic was replaced. The unknown events then count as missing.
     sql(
         &app,
         "UPDATE countersign.outbox_topic SET topic_id = 'former'",
@@ -241,8 +250,8 @@ async fn reconciled(app: &TestApp) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn verifies_a_topic_after_a_period_with_wrong_settings() {
     let app = app().await;
-    deliver(&app, &events(1, 5)).await;
-    age(&app, "30 minutes").await;
+    deliver(&app, &append_events_sql(1, 5)).await;
+    backdate_deliveries(&app, "30 minutes").await;
     alter_topic(&app, &[("cleanup.policy", "compact")]).await;
     // Like compaction, this changes neither end of the log.
     let lose =
@@ -252,7 +261,7 @@ async fn verifies_a_topic_after_a_period_with_wrong_settings() {
     rows(&app, "outbox_changed_destination", 1).await;
 
     alter_topic(&app, &[("cleanup.policy", "delete")]).await;
-    lists(&app, "NOT_IN_TOPIC", &ids([3])).await;
+    await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
     operate(&app, "reconciliation acknowledge");
-    shows(&app, &[]).await;
+    await_status_problems(&app, &[]).await;
 }

@@ -1,4 +1,5 @@
-//! A broker that changes the spelling of its name, or is slow to log clients in.
+//! A subscription tolerates a broker that changes the letter case of its host name or is slow to log clients in, and
+//! does not blame the database for a Kafka error. `Gateway` is a proxy that edits the broker's responses.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;

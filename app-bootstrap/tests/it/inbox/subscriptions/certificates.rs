@@ -1,4 +1,5 @@
-//! `preflight` with certificates as the `openssl` command writes them, against its test server.
+//! `preflight` tries a TLS handshake with a webhook's receiver, and explains what is wrong with a certificate. The
+//! `openssl` command writes the certificates and plays the receiver.
 
 use crate::app::TestApp;
 use crate::receiver::Receiver;

@@ -1,16 +1,18 @@
-//! The findings of a failing subscription, in `status` and in the process that the alerts watch.
+//! `status` and the process report the same findings for a failing subscription. Ten keys that fail for 5 minutes, or
+//! one record that is retried for an hour, raise a ticket. Ten keys that fail for 15 minutes page if a quarter of the
+//! recent records are stuck.
 
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{listed, operate, rows};
 use crate::receiver::{Receiver, append};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::sql;
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Waits until `status` and the process both have exactly these findings, and the process is ready.
-pub(super) async fn reports(app: &TestApp, codes: &[&str]) -> Value {
+pub(super) async fn await_findings(app: &TestApp, codes: &[&str]) -> Value {
     eventually(&format!("the process reports {codes:?}"), async || {
         let process = app.described().pop()?;
         let reasons = process["reasons"].as_array()?.iter();
@@ -19,11 +21,11 @@ pub(super) async fn reports(app: &TestApp, codes: &[&str]) -> Value {
         (is_same && process["ready"] == true).then_some(())
     })
     .await;
-    shows(app, codes).await
+    await_status_problems(app, codes).await
 }
 
 /// Gives every record in backoff one failure of this age and status.
-async fn failed(app: &TestApp, minutes: u32, status: u16) {
+async fn set_failure_age_and_status(app: &TestApp, minutes: u32, status: u16) {
     let update = format!(
         "UPDATE countersign.inbox_hold SET failures = jsonb_build_array(
              jsonb_build_object('at', now() - interval '{minutes} minutes', 'status', {status}, 'reason', 'failed'))"
@@ -49,34 +51,35 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     // Time in a backlog does not count.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
                  UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
-    reports(&app, &[]).await;
+    await_findings(&app, &[]).await;
 
-    failed(&app, 11, 500).await;
-    let status = reports(&app, &["DELIVERY_RETRIED"]).await;
+    set_failure_age_and_status(&app, 11, 500).await;
+    let status = await_findings(&app, &["DELIVERY_RETRIED"]).await;
     assert_eq!(status["problems"][0]["severity"], "ticket");
     assert!(status["subscriptions"][0]["oldestFailureSeconds"].as_u64() >= Some(660));
-    failed(&app, 16, 429).await;
-    reports(&app, &[]).await;
-    failed(&app, 61, 429).await;
-    reports(&app, &["DELIVERY_RETRIED"]).await;
-    failed(&app, 16, 500).await;
-    let status = reports(&app, &["SUBSCRIPTION_FAILING"]).await;
+    // A 429 is throttling, and counts only after an hour.
+    set_failure_age_and_status(&app, 16, 429).await;
+    await_findings(&app, &[]).await;
+    set_failure_age_and_status(&app, 61, 429).await;
+    await_findings(&app, &["DELIVERY_RETRIED"]).await;
+    set_failure_age_and_status(&app, 16, 500).await;
+    let status = await_findings(&app, &["SUBSCRIPTION_FAILING"]).await;
     assert_eq!(status["problems"][0]["severity"], "page");
 
     // The same keys are a small share of more traffic.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = now()").await;
     receiver.answer(|_, _| "200 OK");
     append(&app, "more", 37, 37).await;
-    reports(&app, &["DELIVERY_RETRIED"]).await;
+    await_findings(&app, &["DELIVERY_RETRIED"]).await;
 
     operate(&app, "subscriptions pause billing");
     listed(&app, json!({"state": "PAUSED"})).await;
-    reports(&app, &["SUBSCRIPTION_PAUSED"]).await;
+    await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     // The records stay stored, but their periods start again.
     receiver.stalled.send_replace(true);
     operate(&app, "subscriptions unpause billing");
     listed(&app, json!({"state": "ACTIVE", "retrying": 12})).await;
-    reports(&app, &[]).await;
+    await_findings(&app, &[]).await;
     receiver.stalled.send_replace(false);
     rows(&app, "inbox_hold", 0).await;
 }
@@ -98,7 +101,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     )
     .await;
     let serving = app.serve_fast();
-    reports(&app, &["INBOX_KEEPS_ALL"]).await;
+    await_findings(&app, &["INBOX_KEEPS_ALL"]).await;
     sql(
         &app,
         "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer",
@@ -107,7 +110,8 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
 
     receiver.answer(|_, _| "422 Unprocessable Content");
     append(&app, "order", 1, 1).await;
-    reports(&app, &["DEAD_LETTER"]).await;
+    await_findings(&app, &["DEAD_LETTER"]).await;
+    // Age the dead letter's finding, so that it ends.
     sql(
         &app,
         "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'",
@@ -115,10 +119,10 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     .await;
 
     app.edit("MfKQ9r8G", "not-base64!");
-    let status = reports(&app, &["SECRETS_REFUSED"]).await;
+    let status = await_findings(&app, &["SECRETS_REFUSED"]).await;
     assert!(!status.to_string().contains("not-base64"));
     app.edit("not-base64!", "MfKQ9r8G");
-    reports(&app, &[]).await;
+    await_findings(&app, &[]).await;
 
     assert!(!serving.log().contains("need a restart"));
     receiver.subscribe(&app, "shipping", "");
@@ -138,7 +142,7 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
     );
     app.edit("[kafka]", &operators);
     let _serving = app.serve_fast();
-    shows(&app, &["NO_SOCKET"]).await;
+    await_status_problems(&app, &["NO_SOCKET"]).await;
     // Its header is {"alg":"ES256","kid":"a"}.
     let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImEifQ.e30.AA";
     let mut request = app.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
@@ -150,5 +154,5 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
             .status
             .success()
     );
-    shows(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
+    await_status_problems(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
 }

@@ -1,10 +1,11 @@
-//! A receiver behind a private CA, and a cluster that prescribes the consumer group's prefix.
+//! A subscription reaches a receiver that requires mutual TLS under a private CA, without a restart. A changed
+//! `group-prefix` moves it to a new consumer group at the same position.
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::inbox::topics::fixture::{Billing, audited, grow, listed, rows};
 use crate::receiver::{Receiver, append};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::assert_fails;
 use crate::wire::registry::mutual_tls;
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
@@ -47,7 +48,9 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     assert!(app.run(&["prepare"]).contains("? subscription billing"));
     let _serving = app.serve_fast();
     app.append(0..1).await;
-    let status = shows(&app, &["CONSUMER_WAITS"]).await.to_string();
+    let status = await_status_problems(&app, &["CONSUMER_WAITS"])
+        .await
+        .to_string();
     assert!(status.contains("Check the subscription's `ca`"), "{status}");
 
     set("ca", &ca.pem);

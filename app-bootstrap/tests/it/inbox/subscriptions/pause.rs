@@ -1,12 +1,13 @@
-//! An operator pauses a webhook subscription or a Rust consumer.
+//! A paused subscription or Rust consumer finishes its requests in flight, and then delivers nothing until it is
+//! unpaused. It warns before the topic's retention can delete its unread records.
 
-use super::failing::reports;
+use super::failing::await_findings;
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::inbox::rust_consumer::{Revenue, configuration};
 use crate::inbox::topics::fixture::{Billing, REASON, audited, grow, listed, operate, rows, texts};
 use crate::receiver::{Receiver, append};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::{assert_fails, sql, wait_for};
 use serde_json::json;
 use std::time::Duration;
@@ -33,6 +34,7 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     receiver.accepts(1).await;
     operate(&app, "subscriptions pause billing");
     assert_rejected(&app, "subscriptions pause billing", "paused already");
+    // Wait until every partition has reported since the pause. The request is still in flight.
     wait_for(&app, "(SELECT min(reported_at) FROM countersign.inbox_partition) > (SELECT paused_at FROM countersign.inbox_pause)").await;
     listed(&app, json!({"state": "PAUSE_PENDING"})).await;
     receiver.stalled.send_replace(false);
@@ -57,7 +59,7 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     operate(&app, "replay begin again");
     // Longer than a partition may go without progress.
     testkit::wait::pass(Duration::from_secs(6)).await;
-    reports(&app, &["SUBSCRIPTION_PAUSED"]).await;
+    await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     app.kafka().grow(7).await;
     assert_fails(&app, &["contracts", "publish"], "are paused: billing");
     rows(&app, "outbox_destination WHERE partitions = 6", 1).await;
@@ -78,14 +80,14 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     let app = TestApp::ready().await;
     let _serving = app.serve_fast();
     let revenue = Revenue::start(&app, configuration(&app));
-    revenue.owns_every_partition().await;
+    revenue.await_all_partitions().await;
     operate(&app, "subscriptions pause revenue");
     listed(&app, json!({"state": "PAUSED"})).await;
     app.append(0..5).await;
     listed(&app, json!({"state": "PAUSED", "lag": 5})).await;
-    revenue.owns_every_partition().await;
+    revenue.await_all_partitions().await;
     assert_eq!(revenue.status.progress().applied, 0);
-    reports(&app, &["SUBSCRIPTION_PAUSED"]).await;
+    await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     revenue.stop().await;
 
     // The position is now at the start of a log that a size limit may have shortened. A new session checks at once.
@@ -94,7 +96,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
         .await;
     operate(&app, "subscriptions unpause revenue");
     let revenue = Revenue::start(&app, configuration(&app));
-    revenue.applies(5).await;
+    revenue.await_applied(5).await;
     revenue.stop().await;
     operate(&app, "subscriptions pause revenue");
     let read =
@@ -132,6 +134,7 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
         .set("bootstrap.servers", &app.brokers)
         .create()
         .unwrap();
+    // Only partition 2's record is older than half of the seven days.
     for (partition, days) in [(1, 3), (2, 4)] {
         let at = std::time::UNIX_EPOCH
             .elapsed()
@@ -147,7 +150,7 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     }
     producer.flush(Duration::from_secs(30)).unwrap();
     let revenue = Revenue::start(&app, configuration(&app));
-    let status = shows(
+    let status = await_status_problems(
         &app,
         &["DOWN", "PAUSE_NEARS_RETENTION", "SUBSCRIPTION_PAUSED"],
     )
@@ -159,6 +162,8 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     revenue.stop().await;
 }
 
+/// A handover to added partitions waits for the subscription, so a pause can block publishing. Reconciliation is FULL
+/// when it waits for 10,000 events, which is no stall while the subscription is paused or catching up.
 #[tokio::test(flavor = "multi_thread")]
 async fn warns_of_a_handover_and_explains_a_full_account() {
     let app = TestApp::ready().await;

@@ -1,4 +1,5 @@
-//! Forwarded headers through nginx and gunicorn with their default settings, as the Python client reads them.
+//! Forwarded record headers with `_` or `.` in their names reach the Python client intact, through nginx and gunicorn
+//! with their default settings.
 
 use crate::inbox::external::Reader;
 use crate::wire::consumers::wait_for_offset;

@@ -1,4 +1,5 @@
-//! An operator lists, holds and skips stored records, and previews their republish.
+//! An operator lists, holds and skips stored records, and previews their republish. A stored record is a row of
+//! `inbox_hold`: it is held, is in backoff, or waits behind another record of its key.
 
 use super::pause::assert_rejected;
 use crate::app::{TestApp, eventually};
@@ -69,6 +70,7 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
 async fn filters_and_counts_beyond_the_first_thousand() {
     let app = TestApp::ready().await;
     use_least_privilege(&app).await;
+    // Store 1,100 held and 1,100 retrying records for `billing`, and one of each for `shipping`.
     let store = r#"
         INSERT INTO countersign.inbox_hold (consumer_id, effect_generation, topic, partition, record_offset, scope, record_value,
                                             envelope_sha256, tenant_scope, contract_id, trouble, reason, retry_at, failures, stored_at)

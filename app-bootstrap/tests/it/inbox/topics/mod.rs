@@ -1,8 +1,11 @@
-//! Topics that are recreated, truncated or grown under a webhook subscription.
+//! A subscription reads a recreated topic from its start, and stops at a truncated log until an operator intervenes.
+//! When partitions are added, the relay waits until the consumer groups have read the old ones; this handover keeps
+//! each key's order.
 
 mod operation;
 mod recovery;
 
+use crate::EXIT_REJECTED;
 use crate::app::{LIMIT, Serving, TestApp, eventually};
 use fixture::{
     Billing, REASON, RELAY_ONLY, audited, grow, listed, operate, recreate, resend_missed, rows,
@@ -212,7 +215,7 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     let reset = [&["subscriptions", "reset", "billing"][..], &REASON].concat();
     assert_eq!(
         app.output(&reset).status.code(),
-        Some(10),
+        Some(EXIT_REJECTED),
         "nothing is stopped yet"
     );
     app.kafka().delete_before(0, 12).await;

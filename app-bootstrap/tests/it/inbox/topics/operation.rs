@@ -1,9 +1,11 @@
-//! Operating subscriptions: lag, bulk decisions, failed attempts and filtered replays.
+//! A subscription's lag counts each unread or stored record once; a stored record is one in `inbox_hold`. Operators can
+//! retry or skip held records in bulk, read their failed attempts and replay one contract, within their permissions.
 
 use super::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
 use super::{app, client};
 use crate::app::{LIMIT, TestApp, eventually, get};
 use crate::health::enable_metrics;
+use crate::{EXIT_PARTIAL, EXIT_REJECTED};
 use application_core::inbox::ports::{
     AttachOutcome, Consumer, Headers, Inbox as _, Record, TopicStore as _,
 };
@@ -127,6 +129,7 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     producer.abort_transaction(LIMIT).unwrap();
 
     let _serving = app.serve();
+    // Five records and two transaction markers.
     rows(&app, "inbox_partition WHERE next_offset = 7", 1).await;
     listed(
         &app,
@@ -258,7 +261,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     ] {
         assert_eq!(
             exit(&format!("inbox retry --all --no-input --{filter}")),
-            Some(10),
+            Some(EXIT_REJECTED),
             "{filter}"
         );
     }
@@ -278,7 +281,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     // One record fails again after the preview, and another arrives.
     hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
     hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
-    assert_eq!(exit("bulk apply r"), Some(12));
+    assert_eq!(exit("bulk apply r"), Some(EXIT_PARTIAL));
     rows(&app, "inbox_hold WHERE released", 2).await;
     assert_eq!(audited(&app, "retry_held_record").await.len(), 2);
 
@@ -286,12 +289,12 @@ async fn retries_and_skips_held_records_in_bulk() {
         exit(
             "inbox skip --all --subscription mail --tenant system --no-input --approval CHG-1 --key s"
         ),
-        Some(10)
+        Some(EXIT_REJECTED)
     );
     operate(&app, "bulk approve s");
     assert_eq!(
         exit("bulk apply s"),
-        Some(10),
+        Some(EXIT_REJECTED),
         "the approver must be another person"
     );
     let (operators, grace, why) = operators(&app);
@@ -392,6 +395,7 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
 async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions() {
     let app = app(1).await;
     let inbox = inbox(&app, "billing");
+    // Reports the topic's id and partition count. The revision increases when the inbox sees a recreated topic.
     let revision = async |topic_id: Option<&str>, partitions| {
         let observed = TopicIdentity {
             cluster_id: Some("c".to_owned()),

@@ -1,4 +1,6 @@
-//! Restores and topic moves under a webhook subscription.
+//! A subscription loses and reorders no event when its database is restored or its destination moves. After a restore
+//! it rewinds to the database's checkpoint, `inbox_partition.next_offset`. After a move it finishes the previous topic
+//! first.
 
 use super::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
 use super::{app, client};
@@ -22,7 +24,7 @@ impl countersign::Event for OrderPlaced {
 }
 
 /// Sends events to the topic without running the subscription.
-async fn relay(app: &TestApp, aggregates: impl Iterator<Item = u32>) {
+async fn publish_only(app: &TestApp, aggregates: impl Iterator<Item = u32>) {
     let relay = app.serve_profile(RELAY_ONLY);
     app.append(aggregates).await;
     rows(app, "outbox_waiting", 0).await;
@@ -53,7 +55,7 @@ async fn posts_events_whose_backoff_was_lost_in_a_restore() {
     app.append(0..1).await;
     rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
     serving.stop().await;
-    relay(&app, [1, 1, 2].into_iter()).await;
+    publish_only(&app, [1, 1, 2].into_iter()).await;
     let backup = Snapshot::take(&app.topic).await;
 
     billing.respond(|_| 500);
@@ -108,7 +110,7 @@ async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     let serving = app.serve();
     rows(&app, "inbox_partition", 1).await;
     serving.stop().await;
-    relay(&app, 0..3).await;
+    publish_only(&app, 0..3).await;
     let topic = move_destination(&app, 1).await;
     let disable = "CREATE OR REPLACE FUNCTION countersign.previous_topics(
                        consumer text, topic_name text, declared text[], single_topic boolean
@@ -131,7 +133,7 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     app.append([1, 1, 2].into_iter()).await;
     rows(&app, "inbox_hold", 3).await;
     serving.stop().await;
-    relay(&app, [1, 3, 3].into_iter()).await;
+    publish_only(&app, [1, 3, 3].into_iter()).await;
 
     let topic = move_destination(&app, 1).await;
     billing.respond(|_| 200);

@@ -1,12 +1,14 @@
-//! Staged incidents, resolved by following their runbooks in the printed order.
+//! Following a runbook's steps in their printed order resolves its incident. Each test stages one incident, pastes the
+//! runbook's code blocks into a shell, and performs the steps that are given only in prose.
 
 mod terminal;
 
 use crate::app::{TestApp, eventually};
-use crate::inbox::copies::{finding, sent};
+use crate::inbox::copies::{await_finding, sent};
 use crate::receiver::{self, Receiver};
 use crate::second_operator::{approve_bulk, approve_erasure};
 use crate::wire::{append, sql, wait_until_delivered};
+use crate::{EXIT_REJECTED, EXIT_UNHEALTHY};
 use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::{Terminal, steps};
@@ -44,7 +46,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
-    terminal.expect(
+    terminal.assert_exit(
         0,
         &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#),
     );
@@ -59,7 +61,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     let relay = app.serve_fast();
     rows(&app, "inbox_consumption", 3).await;
     relay.stop().await;
-    terminal.expect(
+    terminal.assert_exit(
         0,
         &format!(r#"{tools} psql -q -v ON_ERROR_STOP=1 "$SERVER_URL" -f backup.sql"#),
     );
@@ -75,11 +77,11 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
             let sent = sent(&app).await;
             assert_eq!(sent, ["a-evidence", "a-later", "a-pending"]);
             assert_eq!(holds.len(), 1);
-            finding(&app, "UNEXPLAINED_RECORDS").await;
+            await_finding(&app, "UNEXPLAINED_RECORDS").await;
         }
         let is_hold = step.block.contains("legal-hold");
         terminal.set("EVENT", if is_hold { "a-evidence" } else { "a-skipped" });
-        let printed = terminal.expect(0, &step.block);
+        let printed = terminal.assert_exit(0, &step.block);
         if printed.contains("erasures approve") {
             approve_erasure(&app, first_word(&printed)).await;
             terminal.set("ERASURE", first_word(&printed));
@@ -133,7 +135,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
             let line: Value = serde_json::from_str(&printed).unwrap();
             table = step.block.replace("GROUP", line["group"].as_str().unwrap());
         } else {
-            printed = terminal.expect(0, &step.block);
+            printed = terminal.assert_exit(0, &step.block);
         }
         if step.text.contains("until it has no stored records") {
             listed(&app, json!({"stored": 0})).await;
@@ -168,19 +170,23 @@ async fn restore_deleted_topic(is_old: bool) {
     for step in steps("topics.md", "DESTINATION_MISSING") {
         if step.block.contains("outbox verify") {
             append_orders(&app, &["a-3", "b-2"]).await;
-            let printed = terminal.expect(7, &step.block);
+            let printed = terminal.assert_exit(EXIT_UNHEALTHY, &step.block);
             terminal.set(
                 "REPORT",
                 first_word(printed.split_once("--report").unwrap().1),
             );
         } else if is_old && step.block.contains("republish") {
-            let preview = terminal.expect(10, &step.block);
-            assert!(terminal.expect(7, "countersign status").contains("FENCED"));
+            let preview = terminal.assert_exit(EXIT_REJECTED, &step.block);
+            assert!(
+                terminal
+                    .assert_exit(EXIT_UNHEALTHY, "countersign status")
+                    .contains("FENCED")
+            );
             approve_bulk(&app, first_word(&preview)).await;
             operate(&app, &format!("bulk apply {}", first_word(&preview)));
-            terminal.expect(0, step.block.lines().last().unwrap());
+            terminal.assert_exit(0, step.block.lines().last().unwrap());
         } else {
-            terminal.expect(0, &step.block);
+            terminal.assert_exit(0, &step.block);
         }
     }
     let _subscription = app.serve_fast();
@@ -219,12 +225,12 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let billing = Billing::subscribe(&production, "").await;
     append_orders(&production, &["a-1", "a-2"]).await;
     let _relay = production.serve_fast();
-    finding(&production, "DATABASE_COPY").await;
+    await_finding(&production, "DATABASE_COPY").await;
 
     let steps = steps("database.md", "DATABASE_COPY");
     let block = |cue| &steps.iter().find(|it| it.text.contains(cue)).unwrap().block;
-    terminal.expect(0, block("only on production"));
-    finding(&staging, "DATABASE_COPY").await;
+    terminal.assert_exit(0, block("only on production"));
+    await_finding(&staging, "DATABASE_COPY").await;
     append_orders(&production, &["a-3"]).await;
     billing.receives(3).await;
     billing.assert_order();
@@ -232,7 +238,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
 
     staging_relay.stop().await;
     staging.edit(&topic(&staging), &topic(&production));
-    staging_terminal.expect(0, block("To detach a staging"));
+    staging_terminal.assert_exit(0, block("To detach a staging"));
     let _staging_relay = staging.serve_fast();
     append_orders(&staging, &["a-test"]).await;
     eventually("staging gets its own event", async || {
@@ -260,7 +266,7 @@ async fn a_recreated_schema_delivers_nothing_again() {
         line["group"].as_str().unwrap()
     );
     app.edit("[subscriptions.billing]", &table);
-    terminal.expect(0, &steps("database.md", "SCHEMA_MISSING")[0].block);
+    terminal.assert_exit(0, &steps("database.md", "SCHEMA_MISSING")[0].block);
     let _relay = app.serve_fast();
     receiver::append(&app, "new", 12, 12).await;
     receiver.accepts(24).await;

@@ -76,7 +76,7 @@ impl<'s> Terminal<'s> {
 
     /// Runs a block that must end with this exit code, and returns its standard output.
     #[track_caller]
-    pub(super) fn expect(&self, code: i32, block: &str) -> String {
+    pub(super) fn assert_exit(&self, code: i32, block: &str) -> String {
         let output = self.paste(block);
         assert_eq!(output.status.code(), Some(code), "{block}");
         String::from_utf8(output.stdout).unwrap()

@@ -1,11 +1,13 @@
-//! Features of Confluent's registry that Apicurio lacks. The mocks follow `SubjectsResource.java`, `RuleSet.java` and
-//! `getSchemaKeyUsingContexts` in `AbstractSchemaRegistry.java`.
+//! Publishing pins a contract to a registry's schema id, and refuses a schema with a rule that Countersign cannot
+//! apply, such as encryption. These tests use mocks, because Apicurio, the registry of the other tests, lacks these
+//! features of Confluent's. The mocks follow `SubjectsResource.java`, `RuleSet.java` and `getSchemaKeyUsingContexts` in
+//! `AbstractSchemaRegistry.java`.
 
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
 use crate::app::TestApp;
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::{rows, texts};
-use crate::wire::consumers::{accept, wait_for_offset};
+use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use crate::wire::{append, assert_fails, sql, wait_for_state};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -133,7 +135,7 @@ async fn registering_fails_if_the_pinned_id_names_another_schema() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     let reader = Reader::new("id = 'offset'").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     let (subject, is_known) = (
         format!("subject={}-value", app.topic),
         AtomicBool::new(false),
@@ -152,6 +154,7 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         Some(json!({"schema": record(field, "int"), "ruleSet": rules}))
     })
     .await;
+    // A value is byte 0 and a 4-byte schema id, or byte 1 and a GUID. The last byte is the Avro integer 1.
     for id in 1..=4 {
         reader
             .send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[])

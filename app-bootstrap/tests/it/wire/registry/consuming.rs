@@ -1,24 +1,29 @@
-//! Subscriptions that decode registry formats.
+//! A subscription decodes records with the schema registry, and delivers them as JSON. It waits during a registry
+//! outage, and holds only the records that cannot be decoded.
 
 use super::{PUBLISH, add_destination, add_version, use_mock, values};
 use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::{Billing, rows, texts};
-use crate::status::shows;
+use crate::status::await_status_problems;
 use crate::wire::append;
-use crate::wire::consumers::{accept, replay, resolve, wait_for_offset};
+use crate::wire::consumers::{
+    accept_and_record_bodies, replay, resolve_held_record, wait_for_offset,
+};
 use serde_json::{Value, json};
 
+/// `{"item": "tea"}` in Avro, after Confluent's prefix: a zero byte and schema id 1.
 const TEA: &[u8] = b"\0\0\0\0\x01\x06tea";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     let reader = Reader::new("id = 'json:/item'").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     let mut registry = use_mock(app).await;
     registry.cut().await;
     let deep = [&b"\0\0\0\0\x02"[..], &vec![2; 100_000]].concat();
+    // Truncated, an unknown schema id, an impossible string length, nested too deeply, and valid.
     let records = [
         &TEA[..8],
         b"\0\0\0\0\x09\x06tea",
@@ -30,7 +35,9 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
         reader.send(&[key], Some(value), &[]).await;
     }
     let _serving = app.serve_fast();
-    let status = shows(app, &["CONSUMER_WAITS"]).await.to_string();
+    let status = await_status_problems(app, &["CONSUMER_WAITS"])
+        .await
+        .to_string();
     assert!(
         status.contains("the schema registry is unavailable"),
         "{status}"
@@ -46,7 +53,7 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
     )
     .await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
-    shows(app, &["RECORDS_HELD"]).await;
+    await_status_problems(app, &["RECORDS_HELD"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +70,7 @@ async fn a_dead_letter_keeps_its_bytes_and_can_be_replayed() {
     let _serving = app.serve();
     assert_eq!(values(app, &dead, 1), [TEA]);
     rows(app, "inbox_hold", 0).await;
-    let bodies = accept(&reader.billing);
+    let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
 }
@@ -98,8 +105,8 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     assert!(!dump_contains(&app, "a private matter"));
     assert_eq!(serving.stop().await, Some(0));
 
-    let bodies = accept(&billing);
-    resolve(&app, "retry", "HANDLER_FAILED").await;
+    let bodies = accept_and_record_bodies(&billing);
+    resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
     let _serving = app.serve();
     rows(&app, "inbox_hold", 0).await;
     let stored = texts(
@@ -123,7 +130,11 @@ mod release_tier {
     async fn confluent_records_reach_a_webhook_and_a_rust_handler_once() {
         let mut registry = testkit::server::Server::start("registry", &[]);
         let reader = Reader::new("id = 'json:/item'").await;
-        let (app, bodies, url) = (&reader.app, accept(&reader.billing), registry.url().await);
+        let (app, bodies, url) = (
+            &reader.app,
+            accept_and_record_bodies(&reader.billing),
+            registry.url().await,
+        );
         super::super::use_registry(app, &url);
         let mut requests = Vec::new();
         for format in FORMATS {
@@ -161,6 +172,7 @@ mod release_tier {
             .registry(Registry::new(&url, None).unwrap())
             .subscribe(crate::inbox::rust_consumer::configuration(app))
             .unwrap();
+        // Two consumers each read six records that were sent twice.
         consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
         assert_eq!(

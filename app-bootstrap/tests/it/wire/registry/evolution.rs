@@ -1,4 +1,5 @@
-//! New versions of a contract that has an Avro or Protobuf schema.
+//! `contracts check` judges a new version of an Avro or Protobuf contract by that format's own compatibility rules. A
+//! locked version that the registry refuses can be withdrawn.
 
 use super::{REGISTER, add_destination, add_version, run, use_mock_with};
 use crate::app::TestApp;

@@ -1,12 +1,13 @@
-//! Keys that a registry's serializer wrote, as Kafka Connect's converters do. The framing follows
-//! `DualSchemaIdDeserializer.java`, and a key of type `bytes` follows `AbstractKafkaAvroSerializer.java`.
+//! With `key-format = 'registry'`, a subscription decodes a record's key and uses it as the aggregate id. Such a key is
+//! a zero byte, a 4-byte schema id and the encoded value. The framing follows `DualSchemaIdDeserializer.java`, and a
+//! key of type `bytes` follows `AbstractKafkaAvroSerializer.java`.
 
 use super::use_mock_with;
 use crate::history::erasure::erase;
 use crate::inbox::external::Reader;
 use crate::inbox::topics::fixture::rows;
 use crate::wire::assert_fails;
-use crate::wire::consumers::{accept, wait_for_offset};
+use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use serde_json::{Value, json};
 use testkit::tcp_proxy::TcpProxy;
 
@@ -44,7 +45,7 @@ fn aggregate_ids(bodies: &[Value]) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tombstone_names_its_entity_only_after_opting_in() {
     let reader = Reader::new("id = 'offset'").await;
-    let (app, bodies) = (&reader.app, accept(&reader.billing));
+    let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     let _registry = use_key_schemas(&reader).await;
     reader.send(ROW_KEY, None, &[]).await;
     let serving = app.serve();

@@ -1,4 +1,4 @@
-//! A registry that requires a client certificate.
+//! The registry client presents the profile's client certificate, and explains a missing or unusable key.
 
 use super::{add_destination, use_registry};
 use crate::app::TestApp;

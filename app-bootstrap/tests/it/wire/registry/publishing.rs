@@ -1,4 +1,5 @@
-//! From `contracts add` to Confluent's deserializers.
+//! Confluent's deserializers can read the relay's Avro, Protobuf and JSON Schema records. `contracts publish` pins each
+//! schema's registry id in the database, so the relay needs no registry.
 
 use super::{
     PUBLISH, REGISTER, add_destination, add_version, contract, run, use_mock, use_registry, values,
@@ -49,6 +50,7 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     }
     requests.push(request("official", "order2.proto", &new));
     let results = convert(&app, &url, &requests);
+    // Avro and Protobuf readers drop version 2's new field. The JSON Schema reader keeps it.
     assert_eq!(json!(results[..6]), json!([old, old, old, new, old, old]));
     // The message indexes and the body follow the id.
     assert_eq!(

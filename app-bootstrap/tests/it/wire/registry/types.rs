@@ -1,11 +1,13 @@
-//! Topics with several types: schema type names, Avro unions and `Any`. Also the framings that are not Confluent's.
+//! On a topic with several schema types, a subscription passes each record's type name to its receiver and can filter
+//! by it, also inside an Avro union. A value is a zero byte, a 4-byte schema id from `use_bank_schemas` and the body. A
+//! record in Apicurio's own framing is held.
 
 use super::{PUBLISH, add_destination, run, use_mock_with, values};
 use crate::app::TestApp;
 use crate::inbox::external::Reader;
 use crate::inbox::external_metadata::record_requests;
 use crate::inbox::topics::fixture::{Billing, rows, texts};
-use crate::wire::consumers::{resolve, wait_for_offset};
+use crate::wire::consumers::{resolve_held_record, wait_for_offset};
 use crate::wire::{append, assert_fails};
 use serde_json::{Value, json};
 use testkit::service::mock_registry::{bank_union, bank_value};
@@ -133,7 +135,7 @@ async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
         "id = 'json:/bank.Withdrawn/id'\nunions = 'unwrap'",
     );
     let serving = app.serve();
-    resolve(app, "retry", "UNREADABLE").await;
+    resolve_held_record(app, "retry", "UNREADABLE").await;
     rows(app, "inbox_consumption WHERE event_id = 'b'", 1).await;
     assert_eq!(
         requests("payload"),

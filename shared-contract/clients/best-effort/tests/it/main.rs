@@ -1,4 +1,5 @@
-//! The typed best-effort API on a real broker.
+//! The best-effort publisher sends an event straight to Kafka, without an outbox. It builds the record as the relay
+//! would, reports and counts each outcome, and never sends a rejected event later.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use countersign::Event;
@@ -31,7 +32,7 @@ struct Unbound {
     path: String,
 }
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn viewed(path: &str) -> Viewed {
     Viewed {
@@ -64,16 +65,16 @@ async fn start(destination: &Destination) -> BestEffort {
 }
 
 /// Creates the topic and waits until the publisher sees it.
-async fn create(destination: &Destination, publisher: &BestEffort) {
-    create_with(destination, publisher, 1).await;
+async fn create_topic(destination: &Destination, publisher: &BestEffort) {
+    create_topic_with(destination, publisher, 1).await;
 }
 
-async fn create_with(destination: &Destination, publisher: &BestEffort, partitions: i32) {
+async fn create_topic_with(destination: &Destination, publisher: &BestEffort, partitions: i32) {
     let admin: AdminClient<_> = client().create().unwrap();
     let topic = NewTopic::new(&destination.topic, partitions, TopicReplication::Fixed(1));
     let created = admin.create_topics([&topic], &AdminOptions::new()).await;
     created.unwrap().remove(0).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut again = tokio::time::interval(Duration::from_millis(100));
     while let Err(failure) = publisher.check().await {
         assert!(Instant::now() < deadline, "{failure}");
@@ -92,10 +93,10 @@ fn records(topic: &str) -> impl Iterator<Item = OwnedMessage> {
         .add_partition_offset(topic, 0, Offset::Beginning)
         .unwrap();
     consumer.assign(&partitions).unwrap();
-    std::iter::repeat_with(move || consumer.poll(PATIENCE).unwrap().unwrap().detach())
+    std::iter::repeat_with(move || consumer.poll(TIMEOUT).unwrap().unwrap().detach())
 }
 
-fn count(publisher: &BestEffort, outcome: &str) -> u64 {
+fn outcome_count(publisher: &BestEffort, outcome: &str) -> u64 {
     let series = format!(
         r#"countersign_best_effort_publishes_total{{destination="site-events",outcome="{outcome}"}} "#
     );
@@ -115,7 +116,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let early = publisher.publish("v-1", &viewed("/early")).await.unwrap();
     assert!(matches!(early, Outcome::Rejected(_)), "{early:?}");
 
-    create(&destination, &publisher).await;
+    create_topic(&destination, &publisher).await;
     let huge = viewed(&"/".repeat(2 << 20));
     let huge = publisher.publish("v-1", &huge).await.unwrap();
     assert_eq!(
@@ -154,8 +155,9 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
         ("payload-version", b"1"),
     ];
     assert_eq!(headers.collect::<Vec<_>>(), expected);
+    // One acknowledged and two rejected.
     assert_eq!(
-        Outcome::NAMES.map(|name| count(&publisher, name)),
+        Outcome::NAMES.map(|name| outcome_count(&publisher, name)),
         [1, 0, 2, 0]
     );
 }
@@ -165,7 +167,7 @@ async fn the_destination_sets_the_format_and_an_abandoned_call_is_indeterminate(
     let mut destination = destination();
     (destination.format, destination.key) = (Format::Payload, KeySource::AggregateId);
     let publisher = start(&destination).await;
-    create(&destination, &publisher).await;
+    create_topic(&destination, &publisher).await;
     // Polled once, which hands the record to the client, and then dropped.
     let event = viewed("/a");
     let outcome = tokio::select! {
@@ -173,7 +175,7 @@ async fn the_destination_sets_the_format_and_an_abandoned_call_is_indeterminate(
         outcome = publisher.publish("v-1", &event) => outcome.unwrap().name(),
         () = std::future::ready(()) => "INDETERMINATE",
     };
-    assert_eq!(count(&publisher, outcome), 1);
+    assert_eq!(outcome_count(&publisher, outcome), 1);
     let record = first_record(&destination.topic);
     assert_eq!(record.key(), Some(&b"v-1"[..]));
     assert_eq!(record.payload(), Some(&br#"{"path":"/a"}"#[..]));
@@ -222,7 +224,10 @@ async fn misuse_is_an_error_and_sends_nothing() {
         );
         assert!(!message.contains("secret"), "{message}");
     }
-    assert_eq!(Outcome::NAMES.map(|name| count(&publisher, name)), [0; 4]);
+    assert_eq!(
+        Outcome::NAMES.map(|name| outcome_count(&publisher, name)),
+        [0; 4]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,7 +235,7 @@ async fn normalizes_request_ids_as_an_append_does() {
     let mut destination = destination();
     destination.normalize_request_ids = true;
     let publisher = start(&destination).await;
-    create(&destination, &publisher).await;
+    create_topic(&destination, &publisher).await;
     let mut records = records(&destination.topic);
     let cases = include_str!("../../../../golden/request-ids.json");
     for case in serde_json::from_str::<Vec<serde_json::Value>>(cases).unwrap() {
@@ -259,7 +264,7 @@ async fn follows_the_partitioner() {
     destination.key = KeySource::AggregateId;
     destination.partitioner = countersign_best_effort::Partitioner::Crc32;
     let publisher = start(&destination).await;
-    create_with(&destination, &publisher, 7).await;
+    create_topic_with(&destination, &publisher, 7).await;
     let mut first_partition = records(&destination.topic);
     // Each key's CRC-32 is a multiple of 7.
     for key in ["v-0", "v-15", "v-17", "v-27"] {

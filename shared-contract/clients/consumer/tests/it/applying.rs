@@ -1,4 +1,5 @@
-//! Effects, duplicates and offsets.
+//! The consumer applies each event once and in its key's order, and commits an offset only afterwards. An effect is the
+//! row that the test's handler inserts for an event.
 
 use crate::fixture::{ConsumerFixture, document, eventually, record_effect};
 use sqlx::Executor as _;
@@ -29,8 +30,8 @@ async fn applies_once_in_order_before_committing_offsets() {
     assert_eq!(transactions, before, "one transaction for each record");
 
     let second = fixture.consume(fixture.configuration());
-    fixture.applied(500).await;
-    fixture.caught_up().await;
+    fixture.await_applied(500).await;
+    fixture.await_caught_up().await;
     let progress = second.status.progress();
     assert_eq!(
         (
@@ -53,8 +54,8 @@ async fn duplicates_have_no_effect() {
     }
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
-    fixture.applied(3).await;
-    fixture.caught_up().await;
+    fixture.await_applied(3).await;
+    fixture.await_caught_up().await;
     first.stop().await;
     // A renamed group starts from the beginning, but the inbox is keyed by the consumer's name.
     let mut renamed = fixture.configuration();
@@ -91,7 +92,7 @@ async fn waits_for_an_unavailable_database() {
     let fixture = ConsumerFixture::new().await;
     let consumer = fixture.consume(fixture.configuration());
     fixture.order("a", 1);
-    fixture.applied(1).await;
+    fixture.await_applied(1).await;
     let name = &fixture.topic;
     let outside = ConsumerFixture::new().await;
     let refuse = |allow| format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {allow}");
@@ -106,15 +107,15 @@ async fn waits_for_an_unavailable_database() {
     }
     fixture.order("a", 2);
     fixture.flush();
-    consumer.reports("stands still").await;
-    let offsets = fixture.lag().await;
+    consumer.await_problem("stands still").await;
+    let offsets = fixture.committed_and_end_offsets().await;
     assert!(
         offsets.values().any(|(committed, end)| committed < end),
         "the offset passed an unprocessed record: {offsets:?}"
     );
     let allow = sqlx::AssertSqlSafe(refuse(true));
     outside.pool.execute(allow).await.unwrap();
-    fixture.applied(2).await;
+    fixture.await_applied(2).await;
     assert!(fixture.holds().await.is_empty());
     eventually("the consumer is healthy", async || {
         consumer.status.reasons().is_empty().then_some(())
@@ -153,7 +154,7 @@ async fn slow_handler_does_not_block_other_partitions() {
     assert!(!fixture.effects().await.contains(&"slow-1".to_owned()));
     stuck.store(false, Ordering::Relaxed);
     let again = fixture.consume(fixture.configuration());
-    fixture.applied(41).await;
+    fixture.await_applied(41).await;
     again.stop().await;
 }
 
@@ -166,8 +167,8 @@ async fn skips_unsubscribed_contracts() {
     fixture.order("a", 1);
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     consumer.stop().await;
     assert!(fixture.holds().await.is_empty());
 }
@@ -197,8 +198,8 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     };
     let first = member();
     fixture.order("a", 1);
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     let unsubscribed = document("a", 0, 2, "{}").replace("shop.order.placed", "shop.order.paid");
     for sequence in 2..=EVENTS {
         fixture.order("a", sequence);
@@ -211,14 +212,19 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
     .await;
 
     let second = member();
-    second.owns(2).await;
-    first.owns(2).await;
-    let committed: i64 = fixture.lag().await.values().map(|(next, _)| next).sum();
+    second.await_partitions(2).await;
+    first.await_partitions(2).await;
+    let committed: i64 = fixture
+        .committed_and_end_offsets()
+        .await
+        .values()
+        .map(|(next, _)| next)
+        .sum();
     assert_eq!((committed, fixture.count().await), (1, 1));
 
     release.send(true).unwrap();
-    fixture.applied(EVENTS.into()).await;
-    fixture.caught_up().await;
+    fixture.await_applied(EVENTS.into()).await;
+    fixture.await_caught_up().await;
     fixture.assert_order().await;
     assert!(fixture.holds().await.is_empty());
     first.stop().await;

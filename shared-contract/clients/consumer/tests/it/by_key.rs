@@ -1,4 +1,5 @@
-//! Handlers that opt in to delivery by key.
+//! With `Consumer::by_key`, a failing event is stored and retried with the later events of its key, while other keys
+//! and the offset advance.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::{Consumer, Later, Policy};
@@ -24,11 +25,12 @@ async fn a_key_in_backoff_delays_neither_other_keys_nor_the_offset() {
         .subscribe(fixture.configuration())
         .unwrap();
     let checks = async {
-        fixture.applied(96).await;
-        fixture.caught_up().await;
+        // All 100 events except `a0-2` and the three behind it.
+        fixture.await_applied(96).await;
+        fixture.await_caught_up().await;
         assert!(fixture.holds().await.is_empty());
         fixture.clear_bad().await;
-        fixture.applied(100).await;
+        fixture.await_applied(100).await;
     };
     consumer.run(checks).await.unwrap();
     fixture.assert_order().await;

@@ -1,4 +1,5 @@
-//! The headers of a dead letter, and a dead-letter topic that rejects it.
+//! An envelope's dead letter keeps its trace context, but no unknown header. If the dead-letter topic rejects a record,
+//! the record is held.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use rdkafka::admin::{AdminOptions, NewTopic, TopicReplication};
@@ -76,9 +77,9 @@ async fn holds_a_record_that_the_dead_letter_topic_rejects() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(dead_letters);
     let consumer = fixture.consume(configuration);
-    consumer.reports("Message size too large").await;
-    fixture.held(1).await;
-    fixture.caught_up().await;
+    consumer.await_problem("Message size too large").await;
+    fixture.await_holds(1).await;
+    fixture.await_caught_up().await;
     assert_eq!(consumer.status.progress().dead_letters, 0);
     consumer.stop().await;
 }

@@ -1,4 +1,5 @@
-//! The cause that an operator sees for each kind of handler error.
+//! A held record's reason names the handler's actual error, also through `anyhow`, and contains no data values. A
+//! `Later` error is retried instead.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced};
 use anyhow::Context as _;
@@ -69,7 +70,7 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
             .subscribe(fixture.configuration())
             .unwrap();
         let finished = async {
-            fixture.held(causes.len()).await;
+            fixture.await_holds(causes.len()).await;
             let count = "SELECT count(*) FROM countersign.inbox_consumption";
             crate::fixture::eventually("every event is applied or held", async || {
                 let applied: i64 = sqlx::query_scalar(count)

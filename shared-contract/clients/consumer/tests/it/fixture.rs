@@ -143,7 +143,7 @@ impl ConsumerFixture {
     }
 
     /// Sends a malformed record with a header.
-    pub(crate) fn foreign(&self, key: &[u8], header: &str, value: &[u8]) {
+    pub(crate) fn send_malformed(&self, key: &[u8], header: &str, value: &[u8]) {
         let value = Some(value);
         let headers = OwnedHeaders::new().insert(Header { key: header, value });
         let record = BaseRecord::to(&self.topic).key(key).payload(b"torn");
@@ -218,7 +218,7 @@ impl ConsumerFixture {
         count.fetch_one(&self.pool).await.unwrap()
     }
 
-    pub(crate) async fn applied(&self, events: i64) {
+    pub(crate) async fn await_applied(&self, events: i64) {
         eventually(&format!("{events} effects"), async || {
             (self.count().await >= events).then_some(())
         })
@@ -250,7 +250,7 @@ impl ConsumerFixture {
         self.store.holds(None, 100).await.unwrap()
     }
 
-    pub(crate) async fn held(&self, records: usize) -> Vec<Hold> {
+    pub(crate) async fn await_holds(&self, records: usize) -> Vec<Hold> {
         eventually(&format!("{records} holds"), async || {
             let holds = self.holds().await;
             (holds.len() >= records).then_some(holds)
@@ -291,7 +291,7 @@ impl ConsumerFixture {
     }
 
     /// Each partition's committed offset and end offset.
-    pub(crate) async fn lag(&self) -> BTreeMap<i32, (i64, i64)> {
+    pub(crate) async fn committed_and_end_offsets(&self) -> BTreeMap<i32, (i64, i64)> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
         let partitions = self.partitions;
         let fetch_offsets = move || {
@@ -318,9 +318,9 @@ impl ConsumerFixture {
         tokio::task::spawn_blocking(fetch_offsets).await.unwrap()
     }
 
-    pub(crate) async fn caught_up(&self) {
+    pub(crate) async fn await_caught_up(&self) {
         eventually("no lag", async || {
-            let lag = self.lag().await;
+            let lag = self.committed_and_end_offsets().await;
             lag.values().all(|(next, end)| next == end).then_some(())
         })
         .await;
@@ -367,24 +367,24 @@ impl RunningConsumer {
     }
 
     /// Waits until the consumer fails.
-    pub(crate) async fn ended(self) -> ConsumerError {
+    pub(crate) async fn await_failure(self) -> ConsumerError {
         self.running.await.unwrap().unwrap_err()
     }
 
     /// Waits until the consumer owns this many partitions.
-    pub(crate) async fn owns(&self, partitions: usize) {
+    pub(crate) async fn await_partitions(&self, partitions: usize) {
         let owned = async || (self.status.partitions().len() == partitions).then_some(());
         eventually(&format!("{partitions} partitions"), owned).await;
     }
 
     /// Waits until the consumer reports no problem.
-    pub(crate) async fn becomes_healthy(&self) {
+    pub(crate) async fn await_healthy(&self) {
         let well = async || self.status.reasons().is_empty().then_some(());
         eventually("the consumer is healthy", well).await;
     }
 
     /// Waits until the consumer reports a problem that contains `words`, and returns it.
-    pub(crate) async fn reports(&self, words: &str) -> String {
+    pub(crate) async fn await_problem(&self, words: &str) -> String {
         let reported = async || {
             let reasons = self.status.reasons();
             reasons.into_iter().find(|reason| reason.contains(words))

@@ -1,4 +1,5 @@
-//! Group membership, rebalances and shutdown.
+//! Rebalances lose and reorder no event, and a stopping member leaves its group promptly. A consumer that cannot write
+//! its inbox stops without committing an offset.
 
 use crate::fixture::{ConsumerFixture, LIMIT, RunningConsumer, eventually};
 use crate::log;
@@ -35,8 +36,8 @@ async fn members_come_and_go(eager: bool) {
     }
     let written = write(1);
     fixture.flush();
-    fixture.applied(written).await;
-    fixture.caught_up().await;
+    fixture.await_applied(written).await;
+    fixture.await_caught_up().await;
     for member in members {
         member.stop().await;
     }
@@ -59,16 +60,16 @@ async fn an_eager_rebalance_loses_and_reorders_nothing() {
 async fn stopped_member_releases_its_partitions() {
     let fixture = ConsumerFixture::new().await;
     let first = fixture.consume(fixture.configuration());
-    first.owns(4).await;
+    first.await_partitions(4).await;
     let second = fixture.consume(fixture.configuration());
-    second.owns(2).await;
-    first.owns(2).await;
+    second.await_partitions(2).await;
+    first.await_partitions(2).await;
     first.stop().await;
     let admin = fixture.admin();
     let groups = admin.inner().fetch_group_list(Some(&fixture.topic), LIMIT);
     let members = groups.unwrap().groups()[0].members().len();
     assert_eq!(members, 1, "the stopped member has left the group");
-    second.owns(4).await;
+    second.await_partitions(4).await;
     second.stop().await;
 }
 
@@ -82,9 +83,18 @@ async fn stops_when_the_schema_needs_repair() {
         .execute(&fixture.pool)
         .await
         .unwrap();
-    let error = fixture.consume(fixture.configuration()).ended().await;
+    let error = fixture
+        .consume(fixture.configuration())
+        .await_failure()
+        .await;
     assert!(error.to_string().contains("repaired"), "{error:?}");
-    assert!(fixture.lag().await.values().all(|(next, _)| *next == 0));
+    assert!(
+        fixture
+            .committed_and_end_offsets()
+            .await
+            .values()
+            .all(|(next, _)| *next == 0)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -97,10 +107,19 @@ async fn stops_without_committing_when_a_hold_cannot_be_stored() {
         .execute(&fixture.pool)
         .await
         .unwrap();
-    let ended = tokio::time::timeout(LIMIT, fixture.consume(fixture.configuration()).ended());
+    let ended = tokio::time::timeout(
+        LIMIT,
+        fixture.consume(fixture.configuration()).await_failure(),
+    );
     let error = ended.await.expect("the consumer stops");
     assert!(format!("{error:?}").contains("unwritable"), "{error:?}");
-    assert!(fixture.lag().await.values().all(|(next, _)| *next == 0));
+    assert!(
+        fixture
+            .committed_and_end_offsets()
+            .await
+            .values()
+            .all(|(next, _)| *next == 0)
+    );
 }
 
 /// Leaving a group is slow, so it must not block one of the runtime's threads.
@@ -113,7 +132,7 @@ async fn the_client_is_closed_by_its_own_thread() {
     configuration.topic = format!("{}.seven", fixture.topic);
     fixture.create_topic(&configuration.topic, 7).await;
     let consumer = fixture.consume(configuration);
-    consumer.owns(7).await;
+    consumer.await_partitions(7).await;
     consumer.stop().await;
     let logged = log::captured();
     let mut revoked = logged.lines().filter(|line| {
@@ -143,7 +162,7 @@ async fn inbox_purge_does_not_delay_shutdown() {
     })
     .await;
     // Wait for the group join, so that it does not count towards the stop.
-    consumer.owns(4).await;
+    consumer.await_partitions(4).await;
     // The blocked statement would take nine seconds to time out.
     let stopped = tokio::time::timeout(Duration::from_secs(7), consumer.stop());
     stopped.await.expect("it stops at once");

@@ -1,4 +1,6 @@
-//! Every misbehaviour in every kind of handler. The oracle is the effects table against the committed offsets.
+//! A handler may misuse its transaction, for example by committing it, ignoring a failed statement, panicking or
+//! hanging. Each event must still be applied once, or be held with its cause. The test runs every `Misbehaviour` with
+//! owned and borrowed transactions, in batches and by key.
 
 use crate::fixture::{ConsumerFixture, document, environment, eventually};
 use crate::log;
@@ -22,13 +24,14 @@ struct HandlerMode {
 async fn every_event_is_applied_once_or_held_with_its_cause() {
     log::capture();
     let modes = [(false, false), (false, true), (true, false), (true, true)];
-    let [a, b, c, d] = modes.map(|(borrows, by_key)| check(HandlerMode { borrows, by_key }));
+    let [a, b, c, d] =
+        modes.map(|(borrows, by_key)| find_violations(HandlerMode { borrows, by_key }));
     let wrong = <[_; 4]>::from(tokio::join!(a, b, c, d)).concat();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert!(log::count("a handler commits its own transaction") > 0);
 }
 
-async fn check(mode: HandlerMode) -> Vec<String> {
+async fn find_violations(mode: HandlerMode) -> Vec<String> {
     let brokers = environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP");
     let fixture =
         ConsumerFixture::with_partitions(brokers, Misbehaviour::ALL.len().try_into().unwrap())
@@ -66,7 +69,7 @@ async fn check(mode: HandlerMode) -> Vec<String> {
         .handler_timeout(Duration::from_secs(3));
     let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     let settled = async {
-        fixture.caught_up().await;
+        fixture.await_caught_up().await;
         let retrying = "SELECT FROM countersign.inbox_hold WHERE trouble IS NULL";
         eventually("no retry is pending", async || {
             let retrying = fixture.pool.fetch_optional(retrying).await.unwrap();

@@ -1,4 +1,5 @@
-//! A consumer whose events move to another topic.
+//! A consumer with `moved_from` finishes the previous topic before the new one and keeps its held records, so each key
+//! stays in order.
 
 use crate::fixture::{ConsumerFixture, record_effect};
 use countersign_consumer::Consumer;
@@ -14,8 +15,8 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     fixture.mark_bad("a0-1").await;
     send(&fixture, 1);
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(7).await;
-    fixture.held(1).await;
+    fixture.await_applied(7).await;
+    fixture.await_holds(1).await;
     consumer.stop().await;
     send(&fixture, 2);
 
@@ -32,12 +33,13 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
             .moved_from(&old)
     });
     let checks = async {
-        fixture.applied(21).await;
-        let holds = fixture.held(1).await;
+        // Three events for each of the seven keys that are not held.
+        fixture.await_applied(21).await;
+        let holds = fixture.await_holds(1).await;
         assert_eq!(holds[0].record.topic, fixture.topic);
         fixture.clear_bad().await;
         fixture.resume(&holds[0], Resume::Retry).await;
-        fixture.applied(24).await;
+        fixture.await_applied(24).await;
     };
     tokio::select! {
         ended = first.run(checks) => ended.unwrap(),

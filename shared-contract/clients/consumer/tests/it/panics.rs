@@ -1,4 +1,4 @@
-//! A panic outside the handler.
+//! A panic outside the handler, here in an observer, ends `run` with an error.
 
 use crate::fixture::{ConsumerFixture, LIMIT, record_effect};
 use application_core::inbox::consume::{Observation, Observer};

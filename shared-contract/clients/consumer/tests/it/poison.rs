@@ -1,4 +1,4 @@
-//! Records that cannot be applied.
+//! A record that cannot be applied is held or dead-lettered, and never lost. A held record blocks only its own key.
 
 use crate::fixture::{ConsumerFixture, LIMIT, document, eventually};
 use application_core::operator::ports::{Hold, OperatorAction, Refusal, ResumeRequest};
@@ -22,21 +22,21 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     }
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
-    fixture.applied(9).await;
-    fixture.caught_up().await;
+    fixture.await_applied(9).await;
+    fixture.await_caught_up().await;
     first.stop().await;
     // The hold survives a restart, and new records are stored behind it.
     let restarted = fixture.consume(fixture.configuration());
-    restarted.owns(4).await;
+    restarted.await_partitions(4).await;
     // Two rebalances move every partition to another member.
     let second = fixture.consume(fixture.configuration());
-    second.owns(2).await;
+    second.await_partitions(2).await;
     restarted.stop().await;
     fixture.order("a", 5);
     fixture.order("b", 5);
     fixture.flush();
-    fixture.applied(10).await;
-    fixture.caught_up().await;
+    fixture.await_applied(10).await;
+    fixture.await_caught_up().await;
     let holds = fixture.holds().await;
     assert_eq!(holds.len(), 1);
     assert_eq!(
@@ -59,7 +59,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     assert_eq!(skipped, Err(Refusal::HeldAnew(again.row_version)));
     fixture.clear_bad().await;
     fixture.resume(&again, Resume::Retry).await;
-    fixture.applied(14).await;
+    fixture.await_applied(14).await;
     fixture.assert_order().await;
     second.stop().await;
 }
@@ -72,7 +72,7 @@ async fn classifies_each_kind_of_poison_record() {
     fixture.order("known", 1);
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(1).await;
+    fixture.await_applied(1).await;
     let poison = [
         ("torn", b"\xff{".to_vec(), TroubleClass::Unreadable),
         (
@@ -96,8 +96,8 @@ async fn classifies_each_kind_of_poison_record() {
         fixture.order(key, 2);
     }
     fixture.flush();
-    fixture.held(poison.len()).await;
-    fixture.caught_up().await;
+    fixture.await_holds(poison.len()).await;
+    fixture.await_caught_up().await;
     let found: BTreeSet<_> = fixture
         .holds()
         .await
@@ -108,7 +108,7 @@ async fn classifies_each_kind_of_poison_record() {
     for hold in fixture.holds().await {
         fixture.resume(&hold, Resume::Skip).await;
     }
-    fixture.applied(5).await;
+    fixture.await_applied(5).await;
     consumer.stop().await;
     assert!(fixture.holds().await.is_empty());
 }
@@ -120,14 +120,14 @@ async fn holds_records_with_binary_headers_or_huge_keys() {
     let key: Vec<u8> = (0_u32..2_000)
         .flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes())
         .collect();
-    fixture.foreign(&key, "id", b"a\0b");
-    fixture.foreign(&key, "traceparent", b"\0");
-    fixture.foreign(b"k", "id", &key);
+    fixture.send_malformed(&key, "id", b"a\0b");
+    fixture.send_malformed(&key, "traceparent", b"\0");
+    fixture.send_malformed(b"k", "id", &key);
     fixture.order("a", 1);
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     assert_eq!(fixture.holds().await.len(), 3);
     // Skipping a record also skips its duplicates.
     while let Some(hold) = fixture.holds().await.first() {
@@ -149,8 +149,8 @@ async fn dead_letter_id_is_stable() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(letters.clone());
     let first = fixture.consume(configuration.clone());
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     first.stop().await;
     // Simulates a crash between the acknowledgement and the offset commit.
     configuration.group = Some(format!("{}-again", fixture.topic));
@@ -177,8 +177,8 @@ async fn holds_a_record_if_the_dead_letter_topic_is_missing() {
     configuration.dead_letter_topic = Some(format!("{}.missing", fixture.topic));
     configuration.connection.timeout = std::time::Duration::from_secs(1);
     let consumer = fixture.consume(configuration);
-    consumer.reports("dead-letter topic").await;
-    fixture.held(1).await;
+    consumer.await_problem("dead-letter topic").await;
+    fixture.await_holds(1).await;
     consumer.stop().await;
 }
 
@@ -189,18 +189,18 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
     fixture.order("a", 1);
     fixture.flush();
     let first = fixture.consume(fixture.configuration());
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     first.stop().await;
     for sequence in 2..=9 {
         fixture.order("a", sequence);
     }
     fixture.flush();
-    let lag = fixture.lag().await;
+    let lag = fixture.committed_and_end_offsets().await;
     let (partition, (_, end)) = lag.into_iter().find(|(_, (next, end))| next < end).unwrap();
     fixture.kafka().delete_before(partition, end - 2).await;
     let second = fixture.consume(fixture.configuration());
-    second.reports("stands still").await;
+    second.await_problem("stands still").await;
     let reason = second.status.stall_reasons().remove(0);
     assert!(reason.starts_with("consumption is stalled"), "{reason}");
     let incidents = second.status.topic_incidents();

@@ -1,4 +1,5 @@
-//! Handlers that rely on how the application's pool sets up its sessions.
+//! With `Consumer::with_pool`, handlers get the role, search path and isolation level of the application's pool.
+//! `Consumer::new` opens separate connections, and warns about each setting that differs.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, eventually, record_effect};
 use crate::log;
@@ -51,7 +52,7 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
     let apply = async |sequence| {
         fixture.order("a", sequence);
         fixture.flush();
-        fixture.caught_up().await;
+        fixture.await_caught_up().await;
     };
     let rotate = async {
         apply(1).await;
@@ -69,7 +70,7 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
         // Only the consumer's own connections hold a record.
         fixture.send("b", b"not an event");
         fixture.flush();
-        fixture.held(1).await;
+        fixture.await_holds(1).await;
     };
     consumer.run(rotate).await.unwrap();
 
@@ -88,7 +89,7 @@ async fn separate_connections_warn_about_each_setting_that_differs() {
     fixture.order("a", 1);
     fixture.flush();
     let warned = async {
-        fixture.applied(1).await;
+        fixture.await_applied(1).await;
         for setting in ["role", "search path", "isolation level"] {
             let warning = format!("setting=\"{setting}\"");
             eventually(&warning, async || (log::count(&warning) == 1).then_some(())).await;

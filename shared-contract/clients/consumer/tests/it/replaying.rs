@@ -1,4 +1,5 @@
-//! Replays of a topic or of part of it.
+//! A replay is first counted and then started by an operator. It applies only the events that the inbox lacks, unless
+//! it reprocesses them under a new effect generation, which the last argument of `TestReplay::new` selects.
 
 use crate::fixture::{ConsumerFixture, eventually};
 use application_core::inbox::ports::{OffsetRange, ReplayRequest, ReplayScope, ReplayStatus};
@@ -52,7 +53,7 @@ impl<'s> TestReplay<'s> {
         found.unwrap().remove(0)
     }
 
-    async fn counted(&self) -> (u64, String) {
+    async fn await_count(&self) -> (u64, String) {
         eventually("it is counted", async || {
             let (matched, sha256) = self.status().await.counted?;
             Some((matched, sha256.to_hex()))
@@ -89,12 +90,12 @@ async fn replay_applies_only_missing_events() {
     }
     fixture.flush();
     let [first, second] = [(); 2].map(|()| fixture.consume(fixture.configuration()));
-    let holds = fixture.held(1).await;
+    let holds = fixture.await_holds(1).await;
     fixture.resume(&holds[0], Resume::Skip).await;
-    fixture.applied(29).await;
-    fixture.caught_up().await;
+    fixture.await_applied(29).await;
+    fixture.await_caught_up().await;
     fixture.clear_bad().await;
-    let lag = fixture.lag().await;
+    let lag = fixture.committed_and_end_offsets().await;
 
     let all = TestReplay::new(
         &fixture,
@@ -104,7 +105,7 @@ async fn replay_applies_only_missing_events() {
         false,
     )
     .await;
-    let counted = all.counted().await;
+    let counted = all.await_count().await;
     assert_eq!(counted.0, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
     let same = TestReplay::new(
@@ -115,20 +116,20 @@ async fn replay_applies_only_missing_events() {
         false,
     )
     .await;
-    assert_eq!(same.counted().await, counted);
+    assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
     let one = ReplayScope {
         events: vec![EventId::parse("a-2").unwrap()],
         ..ReplayScope::default()
     };
     let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, false).await;
-    assert_eq!(one.counted().await.0, 1);
+    assert_eq!(one.await_count().await.0, 1);
 
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     let done = all.wait_for_state(BulkState::Done).await;
     assert_eq!((done.left, done.trouble), (Some(0), None));
     assert_eq!(fixture.count().await, 30);
-    assert_eq!(fixture.lag().await, lag);
+    assert_eq!(fixture.committed_and_end_offsets().await, lag);
     first.stop().await;
     second.stop().await;
 }
@@ -142,7 +143,7 @@ async fn reprocessing_needs_a_second_approver() {
     }
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(20).await;
+    fixture.await_applied(20).await;
     sqlx::query("TRUNCATE effect")
         .execute(&fixture.pool)
         .await
@@ -155,7 +156,7 @@ async fn reprocessing_needs_a_second_approver() {
         true,
     )
     .await;
-    assert_eq!(again.counted().await.0, 20);
+    assert_eq!(again.await_count().await.0, 20);
     for (operator, step, answer) in [
         ("ada", BulkStep::Apply, Err(Refusal::NoApproval)),
         ("ada", BulkStep::Approve, Err(Refusal::NoApproval)),
@@ -166,7 +167,7 @@ async fn reprocessing_needs_a_second_approver() {
         assert_eq!(again.step(operator, step).await, answer);
     }
     again.wait_for_state(BulkState::Done).await;
-    fixture.applied(20).await;
+    fixture.await_applied(20).await;
     fixture.assert_order().await;
     consumer.stop().await;
 }
@@ -177,7 +178,7 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     (1..=10).for_each(|sequence| fixture.order("a", sequence));
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(10).await;
+    fixture.await_applied(10).await;
     let replay = TestReplay::new(
         &fixture,
         "r-1",
@@ -186,7 +187,7 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
         false,
     )
     .await;
-    replay.counted().await;
+    replay.await_count().await;
     consumer.stop().await;
     let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
     forget.execute(&fixture.pool).await.unwrap();
@@ -219,11 +220,11 @@ async fn replays_dead_letters() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(letters.clone());
     let consumer = fixture.consume(configuration);
-    fixture.applied(1).await;
-    fixture.caught_up().await;
+    fixture.await_applied(1).await;
+    fixture.await_caught_up().await;
     fixture.clear_bad().await;
     let replay = TestReplay::new(&fixture, "r-1", &letters, ReplayScope::default(), false).await;
-    assert_eq!(replay.counted().await.0, 1);
+    assert_eq!(replay.await_count().await.0, 1);
     assert_eq!(replay.step("ada", BulkStep::Apply).await, Ok(()));
     replay.wait_for_state(BulkState::Done).await;
     assert_eq!(fixture.effects().await, ["a-2", "a-1"]);
@@ -318,7 +319,7 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
     let mut configuration = fixture.configuration();
     configuration.dead_letter_topic = Some(missing.clone());
     let consumer = fixture.consume(configuration);
-    fixture.applied(1).await;
+    fixture.await_applied(1).await;
     let reason = eventually("it fails", async || impossible.status().await.trouble).await;
     assert!(reason.contains("could not be counted"), "{reason}");
     let ever = ReplayScope {
@@ -326,12 +327,12 @@ async fn failed_count_blocks_neither_replays_nor_consumption() {
         ..ReplayScope::default()
     };
     let ever = TestReplay::new(&fixture, "r-2", &fixture.topic, ever, false).await;
-    assert_eq!(ever.counted().await.0, 1);
+    assert_eq!(ever.await_count().await.0, 1);
     assert_eq!(ever.step("ada", BulkStep::Apply).await, Ok(()));
     ever.wait_for_state(BulkState::Done).await;
     fixture.order("a", 2);
     fixture.flush();
-    fixture.applied(2).await;
+    fixture.await_applied(2).await;
     consumer.stop().await;
 }
 
@@ -344,8 +345,8 @@ async fn held_record_does_not_block_other_replays() {
     fixture.order("b", 1);
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.held(1).await;
-    fixture.applied(1).await;
+    fixture.await_holds(1).await;
+    fixture.await_applied(1).await;
     let all = TestReplay::new(
         &fixture,
         "r-1",
@@ -354,7 +355,7 @@ async fn held_record_does_not_block_other_replays() {
         false,
     )
     .await;
-    assert_eq!(all.counted().await.0, 2);
+    assert_eq!(all.await_count().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
     eventually("everything was read", async || {
         (all.status().await.left == Some(0)).then_some(())
@@ -366,7 +367,7 @@ async fn held_record_does_not_block_other_replays() {
         ..ReplayScope::default()
     };
     let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, false).await;
-    assert_eq!(other.counted().await.0, 1);
+    assert_eq!(other.await_count().await.0, 1);
     assert_eq!(other.step("ada", BulkStep::Apply).await, Ok(()));
     other.wait_for_state(BulkState::Done).await;
 
@@ -390,7 +391,7 @@ async fn cancelling_a_replay_discards_its_holds() {
     fixture.order("a", 2);
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(2).await;
+    fixture.await_applied(2).await;
     fixture.mark_bad("a-1").await;
     let again = TestReplay::new(
         &fixture,
@@ -400,10 +401,10 @@ async fn cancelling_a_replay_discards_its_holds() {
         true,
     )
     .await;
-    again.counted().await;
+    again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
-    let hold = fixture.held(1).await.remove(0);
+    let hold = fixture.await_holds(1).await.remove(0);
     assert_eq!(hold.record.consumer.effect_generation, 1);
     assert_eq!(again.step("ada", BulkStep::Cancel).await, Ok(()));
     eventually("nothing is held", async || {
@@ -429,9 +430,9 @@ async fn deleted_offsets_cancel_a_replay() {
     }
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(5).await;
+    fixture.await_applied(5).await;
     let (partition, (_, end)) = fixture
-        .lag()
+        .committed_and_end_offsets()
         .await
         .into_iter()
         .find(|(_, (_, end))| *end > 0)
@@ -444,7 +445,7 @@ async fn deleted_offsets_cancel_a_replay() {
         false,
     )
     .await;
-    assert_eq!(counted.counted().await.0, 5);
+    assert_eq!(counted.await_count().await.0, 5);
     fixture.kafka().delete_before(partition, end - 2).await;
     let part = OffsetRange {
         partition,
@@ -467,7 +468,7 @@ async fn deleted_offsets_cancel_a_replay() {
         ..ReplayScope::default()
     };
     let since = TestReplay::new(&fixture, "r-2", &fixture.topic, since, false).await;
-    assert_eq!(since.counted().await.0, 2);
+    assert_eq!(since.await_count().await.0, 2);
     let reason = since.status().await.trouble.unwrap();
     assert!(reason.contains("has lost the first records"), "{reason}");
     consumer.stop().await;

@@ -1,4 +1,6 @@
-//! Kafka's committed offsets against the database's checkpoints: restores, failovers, upgrades and Kafka's tools.
+//! The consumer saves a checkpoint in the database before it commits an offset, and stamps the commit's metadata. If a
+//! restore leaves the checkpoint behind its own commit, it rewinds. It honours a commit from Kafka's tools or an
+//! earlier release.
 
 use crate::fixture::{
     ConsumerFixture, OrderPlaced, PARTITIONS, RunningConsumer, eventually, record_effect,
@@ -25,14 +27,14 @@ fn send(fixture: &ConsumerFixture, sequences: RangeInclusive<u32>) {
 /// Starts a consumer and waits until it has applied and committed `events` events in all.
 async fn consume(fixture: &ConsumerFixture, events: i64) -> RunningConsumer {
     let consumer = fixture.consume(fixture.configuration());
-    fixture.applied(events).await;
-    fixture.caught_up().await;
+    fixture.await_applied(events).await;
+    fixture.await_caught_up().await;
     consumer
 }
 
 /// The partition of the aggregate `a`.
 async fn partition(fixture: &ConsumerFixture) -> i32 {
-    let lag = fixture.lag().await;
+    let lag = fixture.committed_and_end_offsets().await;
     *lag.iter().find(|(_, (_, end))| *end > 0).unwrap().0
 }
 
@@ -65,7 +67,7 @@ async fn texts(fixture: &ConsumerFixture, query: &str) -> Vec<String> {
 }
 
 /// The checkpoint and the committed offset of each audit row of an action.
-async fn audited(fixture: &ConsumerFixture, action: &str) -> Value {
+async fn audited_offsets(fixture: &ConsumerFixture, action: &str) -> Value {
     let query = format!(
         "SELECT details FROM countersign.outbox_audit WHERE act = '{action}' ORDER BY number"
     );
@@ -97,9 +99,13 @@ async fn rewinds_to_the_checkpoint_after_a_restore() {
     restore_with_unread_events(&fixture).await;
     consume(&fixture, 29).await.stop().await;
     fixture.assert_order().await;
-    assert_eq!(audited(&fixture, "offset_rewound").await, json!([[9, 29]]));
+    assert_eq!(
+        audited_offsets(&fixture, "offset_rewound").await,
+        json!([[9, 29]])
+    );
 }
 
+/// The control for the previous test: without the rewind, events 10 to 29 are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loses_the_events_when_the_rule_is_disabled_in_sql() {
     let fixture = ConsumerFixture::new().await;
@@ -120,7 +126,7 @@ async fn stops_when_retention_has_passed_the_restored_checkpoint() {
     fixture.kafka().delete_records(&gone).await;
     let consumer = fixture.consume(fixture.configuration());
     consumer
-        .reports("the log no longer contains the next offset")
+        .await_problem("the log no longer contains the next offset")
         .await;
     assert_eq!(fixture.count().await, 9);
     consumer.stop().await;
@@ -135,7 +141,7 @@ async fn reads_from_the_start_when_the_backup_predates_the_subscription() {
     backup.restore().await;
     consume(&fixture, 5).await.stop().await;
     assert_eq!(
-        audited(&fixture, "offset_rewound").await,
+        audited_offsets(&fixture, "offset_rewound").await,
         json!([[null, 5]])
     );
 }
@@ -149,21 +155,21 @@ async fn keeps_order_and_holds_through_a_failover_under_a_running_consumer() {
     let standby = Snapshot::take(&fixture.topic).await;
     fixture.order("b", 1);
     send(&fixture, 4..=6);
-    fixture.held(1).await;
-    fixture.applied(6).await;
-    fixture.caught_up().await;
+    fixture.await_holds(1).await;
+    fixture.await_applied(6).await;
+    fixture.await_caught_up().await;
 
     standby.restore().await;
     // These are fetched before the consumer has noticed, and must not overtake the lost ones.
     fixture.order("b", 2);
     send(&fixture, 7..=9);
-    fixture.applied(9).await;
-    let holds = fixture.held(1).await;
+    fixture.await_applied(9).await;
+    let holds = fixture.await_holds(1).await;
     fixture.clear_bad().await;
     fixture.resume(&holds[0], Resume::Retry).await;
-    fixture.applied(11).await;
+    fixture.await_applied(11).await;
     fixture.assert_order().await;
-    let rewound = audited(&fixture, "offset_rewound").await;
+    let rewound = audited_offsets(&fixture, "offset_rewound").await;
     assert!(!rewound.as_array().unwrap().is_empty());
     consumer.stop().await;
 }
@@ -196,10 +202,10 @@ async fn notices_a_failover_that_loses_only_work_beyond_the_checkpoint() {
         let standby = Snapshot::take(&database).await;
         fixture.order("slow", 1);
         send(&fixture, 1..=5);
-        fixture.applied(5).await;
+        fixture.await_applied(5).await;
         standby.restore().await;
         open.send_replace(true);
-        fixture.applied(6).await;
+        fixture.await_applied(6).await;
     };
     consumer.run(checks).await.unwrap();
     fixture.assert_order().await;
@@ -212,8 +218,8 @@ async fn honours_an_earlier_releases_commit_and_writes_stamps_that_it_can_parse(
     commit(&fixture, 3, "countersign:0::").await;
     consume(&fixture, 2).await.stop().await;
     assert_eq!(fixture.effects().await, ["a-4", "a-5"]);
-    assert_eq!(audited(&fixture, "offset_rewound").await, json!([]));
-    assert_eq!(audited(&fixture, "offset_skipped").await, json!([]));
+    assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));
+    assert_eq!(audited_offsets(&fixture, "offset_skipped").await, json!([]));
 
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&fixture.topic, 0, PARTITIONS - 1);
@@ -236,11 +242,14 @@ async fn honours_an_unstamped_commit_and_lists_the_range_that_it_skips() {
     send(&fixture, 3..=10);
     commit(&fixture, 8, "").await;
     consume(&fixture, 4).await.stop().await;
-    assert_eq!(audited(&fixture, "offset_skipped").await, json!([[2, 8]]));
+    assert_eq!(
+        audited_offsets(&fixture, "offset_skipped").await,
+        json!([[2, 8]])
+    );
     assert_eq!(texts(&fixture, ranges).await, ["2..8"]);
 
     commit(&fixture, 5, "").await;
     consume(&fixture, 7).await.stop().await;
     assert_eq!(texts(&fixture, ranges).await, ["2..5"]);
-    assert_eq!(audited(&fixture, "offset_rewound").await, json!([]));
+    assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([]));
 }

@@ -1,4 +1,4 @@
-//! Authentication and ACLs.
+//! A consumer reports a wrong password or a missing ACL, and needs no restart once the ACL is granted.
 
 use crate::brokers::{Brokers, Listener, USERS};
 use crate::fixture::{ConsumerFixture, PARTITIONS};
@@ -38,11 +38,11 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     fixture.flush();
     let [(user, password), stranger] = USERS;
     let guessed = fixture.consume(secure(&fixture, brokers, user, "guessed"));
-    guessed.reports("uthentication").await;
+    guessed.await_problem("uthentication").await;
     guessed.stop().await;
 
     let consumer = fixture.consume(secure(&fixture, brokers, user, password));
-    consumer.reports("uthoriz").await;
+    consumer.await_problem("uthoriz").await;
     assert_eq!(fixture.count().await, 0);
     let (server, topic) = (brokers.controller().to_string(), fixture.topic.clone());
     let principal = format!("User:{user}");
@@ -61,8 +61,10 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
         tokio::task::spawn_blocking(change).await.unwrap();
     };
     change(&["--add", "--consumer", "--group", &topic]).await;
-    fixture.applied(1).await;
-    consumer.owns(usize::try_from(PARTITIONS).unwrap()).await;
+    fixture.await_applied(1).await;
+    consumer
+        .await_partitions(usize::try_from(PARTITIONS).unwrap())
+        .await;
     // Another database sees this member with the group's ACLs alone. Without them, it does not take the group for empty.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];
@@ -74,10 +76,10 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
         assert_eq!(copy.store.unchecked_groups(&group).await.unwrap(), group);
     }
     // It reports both the loss of read access and its return, even on an idle topic.
-    consumer.becomes_healthy().await;
+    consumer.await_healthy().await;
     change(&["--remove", "--force", "--operation", "Read"]).await;
-    consumer.reports("uthoriz").await;
+    consumer.await_problem("uthoriz").await;
     change(&["--add", "--operation", "Read"]).await;
-    consumer.becomes_healthy().await;
+    consumer.await_healthy().await;
     consumer.stop().await;
 }

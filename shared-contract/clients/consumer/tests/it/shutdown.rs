@@ -1,4 +1,5 @@
-//! A consumer that stops with a backlog.
+//! A stopping consumer commits each finished handler call with its offset, and leaves the rest of its backlog. It waits
+//! up to `drain_timeout` for a running call.
 
 use crate::fixture::{ConsumerFixture, OrderPlaced, record_effect};
 use countersign_consumer::{Consumer, Received};
@@ -25,7 +26,12 @@ async fn every_finished_call_commits_with_its_offset() {
     consumer.run(third_call).await.unwrap();
 
     let calls = *finished.borrow();
-    let offsets: i64 = fixture.lag().await.values().map(|(next, _)| next).sum();
+    let offsets: i64 = fixture
+        .committed_and_end_offsets()
+        .await
+        .values()
+        .map(|(next, _)| next)
+        .sum();
     assert_eq!((fixture.count().await, offsets), (calls, calls));
     assert!(calls < 400);
 }

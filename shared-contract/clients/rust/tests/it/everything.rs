@@ -1,4 +1,5 @@
-//! One type with everything that `countersign contracts add` understands.
+//! A fixture for `written.rs`: one event type with every field type and serde attribute from which `countersign
+//! contracts add` can generate a schema.
 
 use countersign::Event;
 use rust_decimal::Decimal;

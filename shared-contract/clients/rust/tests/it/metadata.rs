@@ -1,4 +1,5 @@
-//! Metadata that comes from the request.
+//! An append takes its trace context from the active span unless it is given one. Correlation and causation ids are
+//! normalized if the destination asks for that.
 
 use crate::database::{golden, with_outbox};
 use countersign::{Event, Outbox};

@@ -1,4 +1,5 @@
-//! Schedule keys, on PostgreSQL and with a test double.
+//! Scheduling under a key replaces the tenant's pending event with that key, and cancelling removes it. The same calls
+//! work on PostgreSQL and on a user's own `ScheduleWriter`.
 
 use crate::database::with_outbox;
 use countersign::{Append, Error, Event, Outbox, ScheduleWriter, Writer};

@@ -1,4 +1,5 @@
-//! Appends for other drivers. `examples/orders/standalone` runs them with tokio-postgres.
+//! `Outbox::statement` returns SQL that any driver can run. It stores the same event as `append`, and aborts the
+//! transaction for an invalid payload. `examples/orders/standalone` runs it with tokio-postgres.
 
 use crate::database::with_outbox;
 use countersign::{Event, Outbox};

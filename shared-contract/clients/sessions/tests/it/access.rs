@@ -1,6 +1,7 @@
-//! Who may use a session, and what the service's database user may do.
+//! A session is an ordered history of idempotent commands. Only its creator may use it, unless the service has an
+//! authorizer; others get `not_found`. The service's database role has no operator privileges.
 
-use crate::client::{Client, order, tuple};
+use crate::client::{Client, open_request, order};
 use crate::database::{SessionDatabase, service_pool};
 use crate::shop::{Shop, listen};
 use countersign_sessions::Actor;
@@ -14,11 +15,11 @@ async fn only_the_creator_has_access_by_default() {
     let mut ada = Client::connect(shop.server.address()).await;
     ada.start("c1", "place", "").await;
     for (opening, code) in [
-        (tuple("c1", "orders", "2"), "conflict"),
-        (tuple("c1", "carts", "1"), "conflict"),
-        (tuple("new", "orders", "2"), "unsupported_profile"),
-        (tuple("new", "carts", "1"), "not_found"),
-        (tuple("operators", "orders", "1"), "not_found"),
+        (open_request("c1", "orders", "2"), "conflict"),
+        (open_request("c1", "carts", "1"), "conflict"),
+        (open_request("new", "orders", "2"), "unsupported_profile"),
+        (open_request("new", "carts", "1"), "not_found"),
+        (open_request("operators", "orders", "1"), "not_found"),
     ] {
         assert_eq!(
             ada.ask("session.open", opening).await["error"]["code"],
@@ -35,8 +36,8 @@ async fn only_the_creator_has_access_by_default() {
     let server = listen(&shop.service, "grace").await;
     let mut grace = Client::connect(server.address()).await;
     for (kind, data) in [
-        ("session.open", tuple("c1", "orders", "1")),
-        ("session.open", tuple("c1", "orders", "2")),
+        ("session.open", open_request("c1", "orders", "1")),
+        ("session.open", open_request("c1", "orders", "2")),
         (
             "command",
             json!({ "session_id": "c1", "command_id": "c1", "name": "place", "input": order(100, "") }),
@@ -71,7 +72,7 @@ async fn an_authorizer_shares_and_protects_sessions() {
             }
         })
     };
-    let shop = Shop::idle(&database.name, shared).await.working();
+    let shop = Shop::idle(&database.name, shared).await.with_worker();
     let mut ada = Client::connect(shop.server.address()).await;
     assert_eq!(ada.open("other").await["error"]["code"], "not_found");
     assert_eq!(ada.open("broken").await["error"]["retryable"], true);
@@ -139,7 +140,7 @@ async fn migrate_restores_the_privileges_of_the_role() {
     let error = shop.service.source().await.unwrap_err().to_string();
     assert!(error.contains("countersign_session"), "{error}");
     database.migrate().await;
-    let shop = shop.working();
+    let shop = shop.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");

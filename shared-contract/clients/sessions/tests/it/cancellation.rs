@@ -1,4 +1,6 @@
-//! The built-in `cancel` command.
+//! A session runs its commands in order. The built-in `cancel` command ends a queued or transactional command (`place`)
+//! without effect, while a handler with external effects (`charge`) decides for itself. Inputs such as `hang` select a
+//! fault in `shop.rs`.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;
@@ -40,7 +42,7 @@ async fn cancels_queued_and_running_commands_without_effect() {
         cancel(&mut client, "s", "x3", "last").await,
         "already_settled"
     );
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 0);
     database.remove().await;
 }
@@ -55,7 +57,7 @@ async fn only_the_first_command_is_due_and_cancelling_it_starts_the_next() {
     let due = "countersign.command_pending WHERE isfinite(due_at)";
     assert_eq!(database.count(due).await, 1);
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "cancelled");
-    let _shop = shop.working();
+    let _shop = shop.with_worker();
     assert_eq!(client.outcome("next").await["output"]["total"], 7);
     database.remove().await;
 }
@@ -66,6 +68,7 @@ async fn a_transactional_command_never_commits_after_a_request() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
+    // The `wait` fault blocks the handler on this lock.
     let mut lock = database.owner.begin().await.unwrap();
     sqlx::query("SELECT pg_advisory_xact_lock(1)")
         .execute(&mut *lock)
@@ -76,7 +79,7 @@ async fn a_transactional_command_never_commits_after_a_request() {
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "requested");
     lock.commit().await.unwrap();
     assert_eq!(client.outcome("s").await["status"], "cancelled");
-    assert_eq!(database.effects().await, (0, 0));
+    assert_eq!(database.orders_and_events().await, (0, 0));
     database.remove().await;
 }
 
@@ -97,6 +100,6 @@ async fn an_external_handler_decides_whether_it_can_stop() {
         assert_eq!(client.outcome(fault).await["status"], status);
     }
     assert_eq!(database.count("external WHERE kind = 'refunded'").await, 1);
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }

@@ -65,7 +65,7 @@ impl Client {
     }
 
     pub(crate) async fn open(&mut self, session: &str) -> Value {
-        self.ask("session.open", tuple(session, "orders", "1"))
+        self.ask("session.open", open_request(session, "orders", "1"))
             .await
     }
 
@@ -148,7 +148,7 @@ impl Client {
     }
 }
 
-pub(crate) fn tuple(session: &str, actor: &str, version: &str) -> Value {
+pub(crate) fn open_request(session: &str, actor: &str, version: &str) -> Value {
     json!({ "session_id": session, "actor_id": actor, "profile": { "id": PROFILE, "version": version } })
 }
 

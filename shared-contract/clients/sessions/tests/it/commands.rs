@@ -1,4 +1,6 @@
-//! Transactional commands.
+//! A session runs its commands in order, once for each command id. A transactional command's writes, events and outcome
+//! commit together, and a failed one leaves only its outcome. A cursor counts the session's updates: each admission,
+//! application update and outcome.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -45,10 +47,11 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
         client.source,
         Some(json!(shop.service.source().await.unwrap()))
     );
+    // Rows with the same `xmin` were written by one transaction.
     let one_transaction = "orders o, countersign.outbox_event e, countersign.command_update u \
         WHERE o.customer = 'ada' AND u.kind = 'COMPLETED' AND o.xmin = e.xmin AND o.xmin = u.xmin";
     assert_eq!(database.count(one_transaction).await, 1);
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 
@@ -80,7 +83,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
             "{fault}"
         );
     }
-    assert_eq!(database.effects().await, (0, 0));
+    assert_eq!(database.orders_and_events().await, (0, 0));
     database.remove().await;
 }
 
@@ -100,7 +103,7 @@ async fn waits_out_unavailable_dependencies_and_frozen_appends() {
         .execute("UPDATE countersign.outbox_gate SET admission = DEFAULT")
         .await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 
@@ -111,11 +114,11 @@ async fn retries_a_handler_that_timed_out() {
     let builder = Service::builder(&pool).timeout(Duration::from_secs(3));
     let shop = Shop::of(builder.actor(orders(&pool)).build().unwrap())
         .await
-        .working();
+        .with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "hang").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 
@@ -157,7 +160,7 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
         }
     };
     futures_util::future::join_all((0..4).map(customer)).await;
-    assert_eq!(database.effects().await, (40, 40));
+    assert_eq!(database.orders_and_events().await, (40, 40));
     database.remove().await;
 }
 
@@ -172,7 +175,7 @@ async fn rejected_commands_keep_their_id_free() {
                 _ => Ok(()),
             })
     };
-    let shop = Shop::idle(&database.name, limited).await.working();
+    let shop = Shop::idle(&database.name, limited).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(
         client.submit("s", "c1", "place", order(1, "")).await,
@@ -203,7 +206,7 @@ async fn rejected_commands_keep_their_id_free() {
         client.submit("s", "c1", "place", order(1, "")).await,
         "duplicate"
     );
-    assert_eq!(database.effects().await, (0, 0));
+    assert_eq!(database.orders_and_events().await, (0, 0));
     database.remove().await;
 }
 

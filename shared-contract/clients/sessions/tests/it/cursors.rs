@@ -1,4 +1,5 @@
-//! The client's rules, on a real host's updates that a seeded channel loses, repeats, reorders and changes.
+//! A client's cursor applies each update of a session once and in order, and stops at a damaged one. A seeded channel
+//! loses, repeats, reorders and changes the updates of a real service.
 
 use crate::client::{Client, order};
 use crate::database::SessionDatabase;
@@ -109,5 +110,6 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
         }
         assert_eq!(applied, commands, "seed {seed}");
     }
+    // The eight kinds of damage, and the four other situations.
     assert_eq!(met.len(), 12, "{met:?}");
 }

@@ -61,7 +61,7 @@ impl SessionDatabase {
     }
 
     /// The committed orders and outbox events.
-    pub(crate) async fn effects(&self) -> (i64, i64) {
+    pub(crate) async fn orders_and_events(&self) -> (i64, i64) {
         (
             self.count("orders").await,
             self.count("countersign.outbox_event").await,

@@ -1,4 +1,6 @@
-//! An external effect is never repeated or denied because a hook was asked too early, or because its lookup failed.
+//! An external effect is never repeated or denied because a hook was asked too early, or because its lookup failed. The
+//! `check_effect` hook tells the service whether an interrupted command's payment happened. If that cannot be known,
+//! the outcome is `uncertain`.
 
 use crate::client::Client;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -33,7 +35,7 @@ impl Provider {
         self.is_released.1.notify_all();
     }
 
-    async fn is_called(&self) {
+    async fn await_call(&self) {
         eventually("the handler runs", async || {
             (self.calls.load(SeqCst) > 0).then_some(())
         })
@@ -77,8 +79,8 @@ fn short_timeout(service: Builder) -> Builder {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_lands_after_its_timeout_is_not_reported_as_cancelled() {
     let (database, provider, shop, mut client) = admit(short_timeout).await;
-    let _shop = shop.working();
-    provider.is_called().await;
+    let _shop = shop.with_worker();
+    provider.await_call().await;
     client
         .submit("c1", "stop", "cancel", json!({ "command_id": "c1" }))
         .await;
@@ -92,7 +94,7 @@ async fn a_payment_that_lands_after_its_timeout_is_not_reported_as_cancelled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_does_not_return_is_uncertain() {
     let (database, provider, shop, mut client) = admit(short_timeout).await;
-    let _shop = shop.working();
+    let _shop = shop.with_worker();
     assert_eq!(client.outcome("c1").await["status"], "uncertain");
     provider.release();
     assert_eq!(provider.calls_and_lookups(), [1, 0]);
@@ -102,8 +104,8 @@ async fn a_call_that_does_not_return_is_uncertain() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() {
     let (database, provider, shop, mut client) = admit(|service| service).await;
-    let _shop = shop.working();
-    provider.is_called().await;
+    let _shop = shop.with_worker();
+    provider.await_call().await;
     database
         .execute("UPDATE countersign.command_pending SET owner = 'lost', owned_until = now()")
         .await;
@@ -121,7 +123,7 @@ async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() 
 async fn a_call_that_outlasts_a_shutdown_is_not_left_to_another_process() {
     let (database, provider, shop, _) =
         admit(|service| service.drain_timeout(Duration::ZERO)).await;
-    shop.service.run(provider.is_called()).await;
+    shop.service.run(provider.await_call()).await;
     provider.release();
     assert_eq!(
         database
@@ -152,7 +154,7 @@ async fn no_effect_counts_only_if_the_hooks_transaction_is_intact() {
         .handle_external("charge", pay)
         .check_effect("charge", check);
     let service = Service::with_pool(&service_pool(&database.name)).actor(actor);
-    let shop = Shop::of(service.build().unwrap()).await.working();
+    let shop = Shop::of(service.build().unwrap()).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     for (id, statement, status) in [
         ("aborted", "SELECT 1 / 0", "completed"),

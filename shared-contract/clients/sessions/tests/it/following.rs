@@ -1,4 +1,6 @@
-//! The shipped client against a real host.
+//! The session client applies each update once despite kills, lost responses and gaps, and stops if the history has
+//! changed. The host is the service that runs the commands, and its `source` is its identity. Each command here yields
+//! three updates: its admission, an application update and its outcome.
 
 use crate::client::order;
 use crate::database::{DEADLINE, SessionDatabase, service_pool};
@@ -88,7 +90,7 @@ async fn survives_kills_of_both_sides() {
                 .await
                 .unwrap();
         }
-        let shop = Shop::idle(database, |actor| actor).await.working();
+        let shop = Shop::idle(database, |actor| actor).await.with_worker();
         let _server = shop
             .service
             .listen(address, authenticator("ada"))
@@ -133,7 +135,7 @@ async fn survives_kills_of_both_sides() {
         database.count("applied JOIN orders USING (cents)").await,
         COMMANDS
     );
-    assert_eq!(database.effects().await, (COMMANDS, COMMANDS));
+    assert_eq!(database.orders_and_events().await, (COMMANDS, COMMANDS));
     drop((host, follower));
     database.remove().await;
 }
@@ -177,7 +179,7 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
         read_to(&mut session, 1).await,
         read_to(&mut session, 1).await
     );
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 

@@ -1,4 +1,5 @@
-//! Handlers that use `anyhow`, rely on their pool's sessions or block their thread, and faulty admission hooks.
+//! A session command's handler may return errors through `anyhow`, rely on its pool's settings or block its thread, and
+//! still gets the right outcome. An authorizer or validator that panics or hangs fails only its own request.
 
 use crate::client::{Client, order};
 use crate::database::{SessionDatabase, service_pool};
@@ -18,7 +19,7 @@ fn actor() -> Actor {
 async fn start(builder: Builder, actor: Actor) -> (Shop, Client) {
     let shop = Shop::of(builder.actor(actor).build().unwrap())
         .await
-        .working();
+        .with_worker();
     let client = Client::connect(shop.server.address()).await;
     (shop, client)
 }

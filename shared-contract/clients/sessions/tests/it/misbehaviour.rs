@@ -1,4 +1,5 @@
-//! Every misbehaviour in every kind of handler and hook. The oracle is the effects table against the outcome.
+//! A session command's handler or recovery hook may misuse its transaction, for example by committing it, panicking or
+//! hanging. The outcome must still be true: `completed` means one effect, `failed` none, and `uncertain` at most one.
 
 use crate::client::Client;
 use crate::database::{SessionDatabase, service_pool};
@@ -89,7 +90,7 @@ async fn every_outcome_is_true() {
     let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));
     let shop = Shop::of(service.actor(actor(pool())).build().unwrap())
         .await
-        .working();
+        .with_worker();
     let mut wrong = Vec::new();
     let mut clients = Vec::new();
     for place in PLACES {

@@ -1,4 +1,6 @@
-//! Crashes, lost leases, reconciliation and the host's identity.
+//! A session command takes effect at most once despite crashes and lost leases. A transactional command (`place`) runs
+//! again; an external one (`charge`, `ship`) is `uncertain` unless a hook finds out whether its effect happened. The
+//! host is the service in `shop.rs`, and its `source` identifies its database.
 
 use crate::client::{Client, order};
 use crate::database::{DEADLINE, SessionDatabase};
@@ -40,10 +42,11 @@ fn start_host(database: &SessionDatabase) -> (Process, SocketAddr) {
     (host, address.unwrap())
 }
 
+/// After SIGKILL, another process continues the same history and settles each interrupted command.
 #[tokio::test]
 async fn run_restart() {
     if let Ok(database) = std::env::var(HOST) {
-        let shop = Shop::idle(&database, |actor| actor).await.working();
+        let shop = Shop::idle(&database, |actor| actor).await.with_worker();
         println!("listening on {}", shop.server.address());
         return drop(tokio::time::timeout(DEADLINE * 3, std::future::pending::<()>()).await);
     }
@@ -52,6 +55,7 @@ async fn run_restart() {
     let mut before = Client::connect(address).await;
     before.start("done", "place", "").await;
     before.outcome("done").await;
+    // The command's id, name and fault, and then its expected status and number of charges.
     let cases = [
         ("rolled-back", "place", "hang", "completed", 0),
         ("effect-found", "charge", "hang", "completed", 1),
@@ -84,7 +88,7 @@ async fn run_restart() {
         .await;
     let saved = before.updates("done", 0).await;
     drop(host);
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
 
     let (host, address) = start_host(&database);
     let mut after = Client::connect(address).await;
@@ -108,11 +112,12 @@ async fn run_restart() {
     assert_eq!(after.outcome("queued").await["output"]["total"], 105);
     // Its charge went through, so it must not be reported as cancelled.
     assert_eq!(after.outcome("cancelled-late").await["status"], "completed");
-    assert_eq!(database.effects().await, (6, 6));
+    assert_eq!(database.orders_and_events().await, (6, 6));
     drop(host);
     database.remove().await;
 }
 
+/// After an external handler's error, only `charge` has a hook that can find its effect.
 #[tokio::test]
 async fn run_uncertain() {
     let database = SessionDatabase::create().await;
@@ -127,7 +132,7 @@ async fn run_uncertain() {
         assert_eq!(client.outcome(id).await["status"], status, "{id}");
     }
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 3);
-    assert_eq!(database.effects().await, (2, 2));
+    assert_eq!(database.orders_and_events().await, (2, 2));
     database.remove().await;
 }
 
@@ -158,7 +163,7 @@ async fn run_outcome() {
     database.expire_leases().await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
     assert_eq!(client.updates("c1", 0).await.len(), 3);
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 
@@ -209,7 +214,7 @@ async fn resumes_after_losing_its_connections() {
     database
         .wait_for("countersign.command_update WHERE kind = 'COMPLETED'")
         .await;
-    assert_eq!(database.effects().await, (1, 1));
+    assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
 

@@ -168,7 +168,9 @@ pub(crate) struct Shop {
 
 impl Shop {
     pub(crate) async fn start(database: &SessionDatabase) -> Self {
-        Self::idle(&database.name, |actor| actor).await.working()
+        Self::idle(&database.name, |actor| actor)
+            .await
+            .with_worker()
     }
 
     /// Admits commands without running them.
@@ -186,7 +188,7 @@ impl Shop {
         }
     }
 
-    pub(crate) fn working(mut self) -> Self {
+    pub(crate) fn with_worker(mut self) -> Self {
         let service = self.service.clone();
         self.workers
             .push(tokio::spawn(async move { service.run(pending()).await }));

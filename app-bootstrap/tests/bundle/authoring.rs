@@ -1,4 +1,9 @@
-//! `bundle init` and `bundle lock --update-imports`.
+//! A bundle is a folder of AsyncAPI contracts for NATS, with a lock file of their hashes. `bundle init` creates one, or
+//! extends an existing document without losing its content. `bundle lock --update-imports` updates the versions and hashes
+//! with which contracts pin each other.
+//!
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
+//! their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::{CommandOutput, bundle};

@@ -1,4 +1,9 @@
-//! The offline `bundle` commands on the plant example.
+//! The offline `bundle` commands must print their documented findings and exit codes: 1 for findings, and 2 for an unusable
+//! path. A bundle is a folder of AsyncAPI contracts for NATS, and a link pairs one contract's sender with another's
+//! receiver.
+//!
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
+//! their shared schemas and `S` its stream configuration.
 
 use crate::bundle;
 use crate::plant::Plant;
@@ -78,6 +83,7 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     let rules = sarif["runs"][0]["tool"]["driver"]["rules"]
         .as_array()
         .unwrap();
+    // SARIF lists every finding code as a rule.
     assert_eq!(rules.len(), 57);
 }
 

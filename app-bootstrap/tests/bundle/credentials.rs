@@ -1,4 +1,5 @@
-//! Every kind of NATS credentials, and TLS, through `bundle provision`.
+//! `bundle provision` must connect to NATS with every kind of credentials and with TLS, and explain a failure without
+//! printing a secret. It exits with 9 if it cannot connect, and with 2 for invalid settings.
 
 use crate::plant::Plant;
 use crate::server::{Nats, VERSIONS, versions};
@@ -18,6 +19,7 @@ fn file(plant: &Plant, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
+/// Runs `bundle provision --plan`, and asserts that its errors contain no password or NKey seed (`SUA…`).
 fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
     let command = [
         "provision",
@@ -36,6 +38,7 @@ fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
     output
 }
 
+/// Only a command that has logged in can see that the stream is missing.
 #[track_caller]
 fn assert_accepted(output: &CommandOutput) {
     assert!(

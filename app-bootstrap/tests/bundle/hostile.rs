@@ -1,6 +1,10 @@
-//! Malicious bundles: path traversal and resource exhaustion.
+//! `bundle check` reads a folder of AsyncAPI contracts that may be malicious. It must not follow paths out of the folder,
+//! or exhaust memory or CPU on huge, deep or self-referring documents.
 //!
 //! Invariant: each check ends with its expected result, within memory and CPU limits that the kernel enforces.
+//!
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
+//! their shared schemas and `S` its stream configuration.
 
 use crate::plant::Plant;
 use crate::{CommandOutput, capture};

@@ -1,4 +1,5 @@
-//! `countersign bundle`, as its user runs it, on files and on real NATS servers.
+//! Tests `countersign bundle` and `countersign operation` on files and on real NATS servers. A bundle is a folder of
+//! AsyncAPI contracts, and an operation sends the requests that they declare and collects the results.
 //!
 //! Invariant: servers are fetched once, by pinned hash, and started by the tests; without them the
 //! tests fail.
@@ -17,6 +18,11 @@ mod starter;
 use plant::Plant;
 use std::process::Command;
 use testkit::{nats as server, plant};
+
+// See `docs/reference/exit-codes.md`.
+const EXIT_PROBLEM_FOUND: i32 = 7;
+const EXIT_REJECTED: i32 = 10;
+const EXIT_INDETERMINATE: i32 = 11;
 
 /// A command's exit code and output.
 struct CommandOutput {

@@ -1,4 +1,5 @@
-//! Every NATS server version accepts, unchanged, each stream and consumer configuration that the checker accepts.
+//! Every NATS server version must accept, unchanged, each stream and consumer configuration that the offline `bundle check`
+//! accepts. Each case changes a valid configuration, and says whether the checker should accept it.
 
 use crate::plant::Plant;
 use crate::server::{Nats, versions};

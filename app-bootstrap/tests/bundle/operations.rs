@@ -1,4 +1,9 @@
-//! `countersign operation` and `serve` with a profile that has only NATS.
+//! `countersign operation` and `serve` run NATS operations without Kafka or PostgreSQL, once per idempotency key. The
+//! interaction `inspect` asks three peers (one branch each) and needs two approvals. The pipeline `approveSite` runs it and
+//! then publishes a notice, and `getPlan` is a single request.
+//!
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
+//! their shared schemas and `S` its stream configuration.
 
 mod admission;
 mod connections;
@@ -7,7 +12,7 @@ mod server;
 
 use crate::plant::Plant;
 use crate::server::{Message, Nats, VERSIONS, until};
-use crate::{CommandOutput, bundle, capture};
+use crate::{CommandOutput, EXIT_INDETERMINATE, EXIT_REJECTED, bundle, capture};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -21,6 +26,7 @@ const ONE_REPLICA: [[&str; 3]; 2] = [
     ["S", "\"num_replicas\": 3", "\"num_replicas\": 1"],
 ];
 
+/// Makes `inspect` use Core NATS and keep its state in memory, so that no other process knows of it.
 const IN_MEMORY: [[&str; 3]; 6] = [
     [
         "P",
@@ -38,6 +44,7 @@ const IN_MEMORY: [[&str; 3]; 6] = [
     ["W", "  consumers:\n    asks:", "  # asks:"],
 ];
 
+/// Adds the request `getPlan`.
 const REQUEST: [[&str; 3]; 3] = [
     [
         "P",
@@ -59,6 +66,7 @@ const REQUEST: [[&str; 3]; 3] = [
     ],
 ];
 
+/// A copy of the plant example with its profile and NATS server.
 struct Site {
     nats: Nats,
     plant: Plant,
@@ -130,7 +138,7 @@ impl Site {
         started["id"].as_str().unwrap().to_owned()
     }
 
-    fn decided(&self, id: &str) -> Value {
+    fn wait_for_decision(&self, id: &str) -> Value {
         until("the operation is decided", || {
             Some(self.json(0, &["show", id])).filter(|it| it["state"] != "RUNNING")
         })
@@ -147,7 +155,7 @@ impl Site {
         self.nats.answer("STREAM.INFO.CREW", &json!({}))["state"].clone()
     }
 
-    /// Starts a command whose standard error goes to [`Self::log`].
+    /// Starts a command whose standard error goes to [`Self::wait_for_log`].
     fn spawn(&self, arguments: &[&str]) -> Serve {
         let log = std::fs::File::create(self.plant.folder().with_file_name("log")).unwrap();
         let mut command = self.command(arguments);
@@ -159,7 +167,7 @@ impl Site {
     }
 
     /// Waits until the last spawned command has logged the text, and returns its log.
-    fn log(&self, text: &str) -> String {
+    fn wait_for_log(&self, text: &str) -> String {
         until(&format!("the log contains `{text}`"), || {
             let log = std::fs::read_to_string(self.plant.folder().with_file_name("log"));
             log.ok()
@@ -244,7 +252,7 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
         (&json!({"approvals": 2}), &json!(false))
     );
     assert_eq!(
-        site.json(11, &["show", done["id"].as_str().unwrap()])["state"],
+        site.json(EXIT_INDETERMINATE, &["show", done["id"].as_str().unwrap()])["state"],
         "INDETERMINATE"
     );
     let refused = site.operation(
@@ -276,7 +284,7 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
         "{pipeline}"
     );
     let detached = site.operation(
-        10,
+        EXIT_REJECTED,
         &[
             "start",
             "approveSite",
@@ -336,7 +344,7 @@ fn a_request_prints_its_reply_and_is_sent_once_per_key() {
         (start("new", "{"), "RUN_INPUT"),
     ] {
         assert!(
-            site.operation(10, &arguments).err.contains(code),
+            site.operation(EXIT_REJECTED, &arguments).err.contains(code),
             "{arguments:?}"
         );
     }
@@ -395,7 +403,10 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
         [0, 1, 2].map(|index| &failed["branches"][index]["state"]),
         ["REVOKED", "REVOKED", "DISPATCHED"]
     );
-    assert_eq!(site.json(10, &["cancel", &first])["state"], "FAILED");
+    assert_eq!(
+        site.json(EXIT_REJECTED, &["cancel", &first])["state"],
+        "FAILED"
+    );
     assert_eq!(
         site.json(0, &["list", "--state", "cancelled"])["id"],
         second
@@ -441,7 +452,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     answer("ada", json!(true));
     answer("cyd", json!(true));
 
-    let log = site.log("operation decided");
+    let log = site.wait_for_log("operation decided");
     let shown = site.operation(0, &["show", id]).out;
     assert!(
         shown.contains(
@@ -476,7 +487,7 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     }
 
     for command in ["show", "cancel"] {
-        let prefix = site.operation(10, &[command, &id[..10]]);
+        let prefix = site.operation(EXIT_REJECTED, &[command, &id[..10]]);
         assert!(
             prefix.out.is_empty() && prefix.err.contains("not found"),
             "{}",
@@ -500,7 +511,8 @@ fn start_prints_the_id_while_it_waits() {
         ],
     ] {
         let _waiting = site.spawn(&[&["operation", "start"], arguments].concat());
-        let log = site.log("waiting for ");
+        let log = site.wait_for_log("waiting for ");
+        // The length of an operation's id.
         let id = log
             .split_whitespace()
             .find(|word| word.len() == 66)
@@ -532,6 +544,8 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     }
 }
 
+/// Even if the whole payload comes from the caller's input, the executor sets the fields that match a result to its
+/// request.
 #[test]
 fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
     let separately = "{/op: {input: operationId}, /branch: {branch: id}, /attempt: {branch: attempt}, \

@@ -1,4 +1,5 @@
-//! The starter bundle, with the commands and the Python worker that the guides print.
+//! The NATS guides must work as printed. These tests run their code blocks: the sample contracts of `bundle init`, a credit
+//! check for order 7, and the Python worker that answers it.
 
 use crate::authoring::succeeded;
 use crate::operations::Serve;
@@ -34,17 +35,17 @@ impl Starter {
             folder: tempfile::tempdir().unwrap(),
             nats: Nats::start(VERSIONS[1], 1),
         };
-        succeeded(this.shell(&this.block("nats-operations.md", 0)));
+        succeeded(this.shell(&this.guide_block("nats-operations.md", 0)));
         for (file, page, index) in [
             ("countersign.toml", "nats-operations.md", 1),
             ("worker.py", "nats-workers.md", 0),
         ] {
-            write(this.folder.path().join(file), this.block(page, index)).unwrap();
+            write(this.folder.path().join(file), this.guide_block(page, index)).unwrap();
         }
         this
     }
 
-    fn block(&self, page: &str, index: usize) -> String {
+    fn guide_block(&self, page: &str, index: usize) -> String {
         let guide = read_to_string(format!("../docs/guides/{page}")).unwrap();
         let (_, block) = guide
             .split("```")
@@ -84,7 +85,7 @@ impl Starter {
 
     /// Runs the guide's `operation start`, which must succeed.
     fn check_credit(&self) {
-        let out = succeeded(self.shell(&self.block("nats-operations.md", 2)));
+        let out = succeeded(self.shell(&self.guide_block("nats-operations.md", 2)));
         assert!(out.contains(": SUCCEEDED, 1 of 1 succeeded"), "{out}");
     }
 
@@ -150,6 +151,7 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     until("the requests are delivered", || {
         (starter.deliveries().as_u64() >= Some(4)).then_some(())
     });
+    // The job ran once. The original, the repeat and the retry were answered, and the expired request was not.
     assert_eq!(
         read_to_string(starter.folder.path().join("jobs")).unwrap(),
         "7"

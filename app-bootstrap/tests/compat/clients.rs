@@ -1,4 +1,5 @@
-//! The released Python, TypeScript, Java and Go test programs on the current database schema.
+//! A release's Python, TypeScript, Java and Go client tests must pass on the current database schema, both with the
+//! released library and with the current one. `release_tier.rs` calls these functions.
 
 use crate::release::{checkout, copy_directory, current_files, root, run};
 use std::fs;

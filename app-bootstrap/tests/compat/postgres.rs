@@ -1,8 +1,11 @@
 //! A released PostgreSQL database migrates with every row, and the released profile resumes its work.
+//!
+//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the release left it in, and a
+//! sequence number: `failed-2` is parked behind `failed-1`.
 
 use crate::app::{LIMIT, TestApp, eventually};
 use crate::release::{Release, copy_directory, oldest_and_newest, read, releases};
-use crate::service::{Receiver, WEBHOOK_URL, act, parse, query};
+use crate::service::{Receiver, WEBHOOK_URL, parse, query, run_action};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use outbound_persistence_postgres::PostgresStore;
 use rdkafka::message::{Header, OwnedHeaders};
@@ -78,23 +81,23 @@ async fn resume(app: &TestApp) {
     assert_eq!(field(app, "events show cdc-1", "eventId"), "cdc-1");
 
     // The release selected `failed-1` for a bulk requeue.
-    act(
+    run_action(
         app,
         &format!("bulk apply {}", field(app, "bulk list", "bulkId")),
     );
-    act(app, "events requeue held-1");
-    act(
+    run_action(app, "events requeue held-1");
+    run_action(
         app,
         &format!(
             "scopes release {}",
             field(app, "events show paused-1", "recordKey")
         ),
     );
-    act(
+    run_action(
         app,
         &format!("inbox retry {}", field(app, "inbox list", "record")),
     );
-    act(
+    run_action(
         app,
         &format!("replay cancel {}", field(app, "replay list", "id")),
     );
@@ -218,7 +221,7 @@ pub(crate) async fn column(app: &TestApp, sql: &str) -> Vec<String> {
 }
 
 /// Waits until a query returns this one text.
-pub(crate) async fn until(app: &TestApp, sql: &str, expected: &str) {
+pub(crate) async fn wait_for_sql_value(app: &TestApp, sql: &str, expected: &str) {
     let mut database = app.connect().await;
     let mut last = None;
     eventually(&format!("{sql} returns {expected}"), async || {

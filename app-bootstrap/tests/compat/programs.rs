@@ -1,4 +1,5 @@
-//! The newest release's Rust programs. Those of older releases, and the client suites, are in `release_tier`.
+//! The newest release's Rust examples and client tests must compile unchanged against the current crates, and pass.
+//! `release_tier.rs` applies the same macro to older releases.
 
 pub(crate) const NEWEST: &str = "95f545d4";
 

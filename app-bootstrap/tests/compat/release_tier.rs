@@ -1,8 +1,10 @@
-//! The expensive checks: the released client suites, the programs of older releases, and the newest release's binary beside the current one.
+//! Released binaries and clients must keep working on the current schema, as in a rolling upgrade. These tests are slow,
+//! because they build old commits: each release's client suites and Rust programs, and released relays that run beside the
+//! current one.
 
 use crate::app::{TestApp, eventually};
 use crate::libraries::{Libraries, Package};
-use crate::postgres::{column, execute, until};
+use crate::postgres::{column, execute, wait_for_sql_value};
 use crate::programs::NEWEST;
 use crate::release::{checkout, releases, run};
 use std::collections::BTreeMap;
@@ -90,7 +92,7 @@ async fn released_binary_relays_beside_the_current_one() {
         execute(&app, &append).await;
     };
     let drained = async || {
-        until(
+        wait_for_sql_value(
             &app,
             "SELECT count(*)::text FROM countersign.outbox_waiting",
             "0",
@@ -145,6 +147,7 @@ async fn released_binary_relays_beside_the_current_one() {
     }
 }
 
+/// That release cannot send declared headers, so the event must stay pending, and be reported, until a current relay runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     let (binary, app) = (
@@ -165,7 +168,7 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     app.edit(headers, "");
     let _old = ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
     let undelivered = "SELECT concat(string_agg(contract_id || ' ' || state, ', ')) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
-    until(&app, undelivered, "shop.typed READY").await;
+    wait_for_sql_value(&app, undelivered, "shop.typed READY").await;
     assert_eq!(
         column(
             &app,
@@ -176,7 +179,7 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     );
     assert_eq!(app.output(&["status"]).status.code(), Some(7));
     let _current = app.serve();
-    until(&app, undelivered, "").await;
+    wait_for_sql_value(&app, undelivered, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +205,7 @@ async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
     schedule("later", "1 day", 4).await;
 
     let _old = ReleasedRelay(released(&binary, &app).arg("serve").spawn().unwrap());
-    until(&app, scheduled, "later").await;
+    wait_for_sql_value(&app, scheduled, "later").await;
     schedule("replaced", "0", 5).await;
     let records = app.records(2).await;
     let totals = Vec::from_iter(records.iter().map(|event| &event["payload"]["total"]));

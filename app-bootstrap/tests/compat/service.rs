@@ -150,13 +150,13 @@ pub(crate) fn parse(output: &str) -> Vec<Value> {
 }
 
 /// Runs a command with space-separated arguments on the app's database.
-pub(crate) fn words(app: &TestApp, arguments: &str) -> String {
+pub(crate) fn run_command(app: &TestApp, arguments: &str) -> String {
     run(&mut app.command(&Vec::from_iter(arguments.split(' '))))
 }
 
-/// Like [`words`], with `--json`; returns the documents it prints.
+/// Like [`run_command`], with `--json`; returns the documents it prints.
 pub(crate) fn query(app: &TestApp, arguments: &str) -> Vec<Value> {
-    parse(&words(app, &format!("{arguments} --json")))
+    parse(&run_command(app, &format!("{arguments} --json")))
 }
 
 /// The address and token of a development relay's operator API.
@@ -174,7 +174,7 @@ pub(crate) async fn operator_api(relay: &Serving) -> (String, String) {
 }
 
 /// Runs an operator action on the app's database.
-pub(crate) fn act(app: &TestApp, arguments: &str) -> Vec<Value> {
+pub(crate) fn run_action(app: &TestApp, arguments: &str) -> Vec<Value> {
     query(
         app,
         &format!("{arguments} --reference INC-1 --reason compatibility"),

@@ -1,4 +1,7 @@
 //! A released SQLite database and its journal open with every row, and their pending work completes.
+//!
+//! `record/` wrote the fixtures. An event's id is its aggregate, named after the state that the release left it in, and a
+//! sequence number: `failed-2` is parked behind `failed-1`.
 
 use crate::release::{copy_directory, oldest_and_newest, releases, run};
 use crate::service::{countersign, dispose, documents, embedded_api, export_audit};
@@ -64,6 +67,7 @@ async fn released_database_migrates_whole_and_resumes() {
         append(&file, &["pending-3"]).await;
         // The demo reads the whole journal again, so an inbox that forgot an event would apply it twice.
         let account = &documents(directory, "demo --data-dir .")[0];
+        // The demo's 12 events, the six that the recorder added, and `pending-3`.
         assert_eq!(
             ["committed", "recorded", "applied"].map(|count| &account[count]),
             [19; 3]

@@ -1,9 +1,13 @@
-//! DDL on an adopted table is survived, or reported with a repair that works.
+//! An adopted table is an application's own outbox table, whose inserts a trigger queues for the relay. After DDL on it,
+//! either its rows are still published, or the status reports a problem whose documented repair works. A row that cannot
+//! become an event is quarantined, and blocks the later rows of its key.
 
 use crate::adopt_fixture::{
-    Adopted, OUTBOX, audited, count, create_user, execute, exits, status_with,
+    Adopted, OUTBOX, adopt_command, count, create_user, execute, run_expecting_exit,
+    wait_for_queue, waiting,
 };
 use crate::app::eventually;
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use outbound_persistence_postgres::PostgresStore;
 use testkit::service::billing::texts;
 
@@ -15,12 +19,12 @@ impl Adopted {
     }
 
     /// Runs a command as an operator who owns the table, and checks that it wrote one audit row with this detail.
-    async fn repair(&self, arguments: &[&str], detail: &str) {
+    async fn run_audited_repair(&self, arguments: &[&str], detail: &str) {
         let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
         let operator = create_user(&self.app, "operator", grants).await;
-        exits(
+        run_expecting_exit(
             0,
-            audited(&self.app, arguments).env("DATABASE_URL", operator),
+            adopt_command(&self.app, arguments).env("DATABASE_URL", operator),
         );
         let audit = format!(
             "countersign.outbox_audit WHERE reference = 'CHG-1' AND details::jsonb ? '{detail}'"
@@ -37,15 +41,15 @@ impl Adopted {
                 .map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")),
         );
         let owner = create_user(&self.app, "owner", &grants.join(";")).await;
-        exits(
+        run_expecting_exit(
             0,
-            audited(&self.app, &["apply", "public.outbox"]).env("DATABASE_URL", owner),
+            adopt_command(&self.app, &["apply", "public.outbox"]).env("DATABASE_URL", owner),
         )
     }
 }
 
 /// The runbook's SQL block that contains this text.
-fn repair(text: &str) -> &'static str {
+fn runbook_sql(text: &str) -> &'static str {
     let mut blocks = RUNBOOK
         .split("```")
         .filter_map(|block| block.strip_prefix("sql\n"));
@@ -58,14 +62,18 @@ async fn reports_and_repairs_a_replaced_table() {
         "{OUTBOX}; ALTER TABLE outbox ADD created_at timestamptz DEFAULT clock_timestamp()"
     ))
     .await;
-    table.run("ROW(k, 1)").await;
+    table.execute_as_app("ROW(k, 1)").await;
+    // The trigger stays on the old table, so the next two rows are missed.
     table.alter("ALTER TABLE outbox RENAME TO retired; CREATE TABLE outbox (LIKE retired INCLUDING ALL); \
          INSERT INTO outbox TABLE retired; GRANT ALL ON outbox TO PUBLIC").await;
-    table.run("ROW(k, 2); ROW(k, 3)").await;
+    table.execute_as_app("ROW(k, 2); ROW(k, 3)").await;
     let relay = "GRANT countersign_relay TO {user}; REVOKE ALL ON SCHEMA public FROM PUBLIC";
     let relay = create_user(&table.app, "relay", relay).await;
     for command in [&["adopt", "status"][..], &["preflight"], &["status"]] {
-        let printed = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
+        let printed = run_expecting_exit(
+            EXIT_PROBLEM_FOUND,
+            table.app.command(command).env("DATABASE_URL", &relay),
+        );
         assert!(printed.contains("the trigger is missing"), "{printed}");
     }
     table.alter("GRANT USAGE ON SCHEMA public TO PUBLIC").await;
@@ -73,20 +81,24 @@ async fn reports_and_repairs_a_replaced_table() {
     let printed = table.apply_as_owner(&["outbox", "retired"]).await;
     assert!(printed.contains("Up to 2 rows"), "{printed}");
     for command in [&["adopt", "status"][..], &["status"]] {
-        let printed = exits(7, table.app.command(command).env("DATABASE_URL", &relay));
+        let printed = run_expecting_exit(
+            EXIT_PROBLEM_FOUND,
+            table.app.command(command).env("DATABASE_URL", &relay),
+        );
         assert!(printed.contains("adopt acknowledge"), "{printed}");
     }
-    let reinsert = repair("WITH missed").replace(":'since'", "'-infinity'");
+    let reinsert = runbook_sql("WITH missed").replace(":'since'", "'-infinity'");
     table.alter(&reinsert).await;
     // Repeating it publishes nothing.
     table.alter(&reinsert).await;
+    // The old table no longer publishes its inserts.
     table
         .alter("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'")
         .await;
-    table.run("ROW(k, 4)").await;
-    assert_eq!(table.values("k", 4).await, ["1", "2", "3", "4"]);
+    table.execute_as_app("ROW(k, 4)").await;
+    assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3", "4"]);
     table
-        .repair(&["acknowledge", "outbox"], "missedRowsAcknowledged")
+        .run_audited_repair(&["acknowledge", "outbox"], "missedRowsAcknowledged")
         .await;
     table.app.run(&["adopt", "status"]);
 }
@@ -111,7 +123,7 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     table
         .alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt")
         .await;
-    let printed = exits(7, &mut table.app.command(&["status"]));
+    let printed = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["status"]));
     assert!(printed.contains("may have unpublished rows"), "{printed}");
     execute(&mut owner, acknowledge).await;
     table.app.run(&["adopt", "status"]);
@@ -125,7 +137,7 @@ async fn counts_missed_rows_whose_ids_were_used_before() {
     let table = Adopted::new(create).await;
     let insert = "INSERT INTO outbox (payload) VALUES ('a'), ('b')";
     table.alter(insert).await;
-    table.values("k", 2).await;
+    table.wait_for_values("k", 2).await;
     table
         .alter(&format!("DROP TABLE outbox; {create}; {insert}"))
         .await;
@@ -143,10 +155,13 @@ async fn follows_a_table_that_becomes_a_partition() {
     table.alter("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
          ALTER TABLE outbox ATTACH PARTITION first FOR VALUES IN ('k'); CREATE TABLE rest PARTITION OF outbox DEFAULT; \
          GRANT ALL ON outbox TO PUBLIC").await;
-    exits(7, &mut table.app.command(&["adopt", "status"]));
+    run_expecting_exit(
+        EXIT_PROBLEM_FOUND,
+        &mut table.app.command(&["adopt", "status"]),
+    );
     table.apply_as_owner(&["outbox", "first", "rest"]).await;
-    table.run("ROW(k, 1); ROW(other, 2)").await;
-    assert_eq!(table.values("other", 2).await, ["2"]);
+    table.execute_as_app("ROW(k, 1); ROW(other, 2)").await;
+    assert_eq!(table.wait_for_values("other", 2).await, ["2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,8 +181,8 @@ async fn a_renamed_table_keeps_its_adoption() {
         .alter("CREATE VIEW outbox AS TABLE events; GRANT ALL ON outbox TO PUBLIC")
         .await;
     table.apply_as_owner(&["events"]).await;
-    table.run("ROW(k, 1)").await;
-    assert_eq!(table.values("k", 1).await, ["1"]);
+    table.execute_as_app("ROW(k, 1)").await;
+    assert_eq!(table.wait_for_values("k", 1).await, ["1"]);
     table.app.run(&["adopt", "status"]);
 }
 
@@ -175,8 +190,9 @@ async fn a_renamed_table_keeps_its_adoption() {
 async fn keeps_the_order_across_a_renamed_key_column() {
     let mut table = Adopted::new(OUTBOX).await;
     let large = "00000000-0000-0000-0000-000000000001";
-    table.run(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
-    status_with(&table.app, [0, 1, 1]).await;
+    // The first row exceeds the record size limit, and blocks key `k` until it is discarded.
+    table.execute_as_app(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
+    wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(1)).await;
     let rename = |table: &Adopted, change| {
         table
             .app
@@ -184,26 +200,29 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     };
     rename(&table, "aggregateid=type");
     assert!(
-        exits(1, &mut audited(&table.app, &["apply", "outbox"]))
+        run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("the record key cannot change")
     );
     table
         .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
         .await;
-    table.run("ROW(k, 2); ROW(other, 1)").await;
-    status_with(&table.app, [0, 3, 1]).await;
+    table.execute_as_app("ROW(k, 2); ROW(other, 1)").await;
+    wait_for_queue(&table.app, waiting(0).quarantined(3).blocked(1)).await;
     rename(&table, "type=typo");
     assert!(
-        exits(1, &mut audited(&table.app, &["apply", "outbox"]))
+        run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("typo, which does not exist")
     );
     rename(&table, "typo=aggregate_id");
     table.apply_as_owner(&["outbox"]).await;
-    table.run("ROW(k, 3)").await;
-    status_with(&table.app, [0, 1, 3]).await;
-    exits(0, &mut audited(&table.app, &["discard", "outbox", large]));
-    assert_eq!(table.values("k", 4).await, ["1", "2", "3"]);
-    exits(0, &mut audited(&table.app, &["revert", "outbox"]));
+    table.execute_as_app("ROW(k, 3)").await;
+    wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(3)).await;
+    run_expecting_exit(
+        0,
+        &mut adopt_command(&table.app, &["discard", "outbox", large]),
+    );
+    assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3"]);
+    run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,8 +231,8 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     table
         .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
         .await;
-    table.run("ROW(k, 1); ROW(k, 2)").await;
-    status_with(&table.app, [0, 2, 0]).await;
+    table.execute_as_app("ROW(k, 1); ROW(k, 2)").await;
+    wait_for_queue(&table.app, waiting(0).quarantined(2)).await;
     table
         .alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid")
         .await;
@@ -227,23 +246,27 @@ async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
             "aggregateid",
         ]
     };
-    exits(10, &mut audited(&table.app, &undo("typo")));
-    table.repair(&undo("aggregate_id"), "renamedColumn").await;
-    table.run("ROW(k, 3)").await;
-    assert_eq!(table.values("k", 3).await, ["1", "2", "3"]);
+    run_expecting_exit(EXIT_REJECTED, &mut adopt_command(&table.app, &undo("typo")));
+    table
+        .run_audited_repair(&undo("aggregate_id"), "renamedColumn")
+        .await;
+    table.execute_as_app("ROW(k, 3)").await;
+    assert_eq!(table.wait_for_values("k", 3).await, ["1", "2", "3"]);
 }
 
+/// Drift is a difference between the database's catalog and the schema that `migrate` installed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let table = Adopted::new(OUTBOX).await;
     let store = PostgresStore::at(&table.app.url, false, 1).unwrap();
     assert!(!store.has_drifted().await.unwrap());
+    // An unchanged `xmin` shows that `migrate` did not reinstall anything.
     let installed = "SELECT xmin::text FROM countersign.installation";
     let before = texts(&table.app, installed).await;
     table.app.run(&["migrate"]);
     assert_eq!(texts(&table.app, installed).await, before);
     table
-        .repair(&["capture-mode", "outbox", "inline"], "captureMode")
+        .run_audited_repair(&["capture-mode", "outbox", "inline"], "captureMode")
         .await;
     let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
     assert_eq!(count(&mut table.app.connect().await, inline).await, 1);
@@ -269,7 +292,7 @@ async fn a_renamed_table_gets_a_topic_under_either_name() {
         let topic = format!("{}.{name}", app.topic);
         app.create_topic(&topic, 1).await;
         app.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());
-        exits(0, &mut audited(app, &["apply", name]));
+        run_expecting_exit(0, &mut adopt_command(app, &["apply", name]));
         let routed = format!(
             "countersign.outbox_adoption WHERE name = 'public.outbox' AND mapping -> 'topics' ? '{topic}'"
         );

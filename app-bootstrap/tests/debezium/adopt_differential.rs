@@ -1,9 +1,11 @@
-//! The same inserts through real Debezium and through the adopted table give the same records.
+//! When the relay takes over (adopts) an outbox table from Debezium, the same inserts must give the same Kafka records.
 //!
 //! Each table gets its rows three times: while the connector runs, while nothing publishes, so that the handover reads
 //! them from the slot, and through the trigger.
 
-use crate::adopt_fixture::{JSON, address, audited, empty_app, execute, exits, router_config};
+use crate::adopt_fixture::{
+    JSON, adopt_command, connector_url, empty_app, execute, router_config, run_expecting_exit,
+};
 use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, read};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
@@ -46,6 +48,7 @@ const KEYS: [Option<&str>; 7] = [
 const COLUMNS: &str = "type text NOT NULL DEFAULT 'Other', created timestamp, created3 timestamp(3) DEFAULT now(), \
     zoned timestamptz DEFAULT now(), zoned3 timestamptz(3), zoned0 timestamptz(0), day date DEFAULT current_date, small smallint DEFAULT 3, \
     number integer, big bigint, flag boolean, code char(4), mood mood, extra json";
+/// A value for [`PLACEMENT`], in which `P` stands for `header` or `envelope`.
 const EVERY_COLUMN: &str = "type:P:eventType,created:P,created3:P,zoned:P,zoned3:P,zoned0:P,day:P,small:P,number:P,\
     big:P,flag:P,code:P,mood:P,extra:P,id:P:eventId";
 const NO_SCHEMAS: (&str, &str) = ("value.converter.schemas.enable", "false");
@@ -53,6 +56,7 @@ const EXPAND: (&str, &str) = (".table.expand.json.payload", "true");
 const TOMBSTONES: (&str, &str) = (".route.tombstone.on.empty.payload", "true");
 const PLACEMENT: &str = ".table.fields.additional.placement";
 
+/// A table and its connector's settings. A property that starts with `.` is the event router's.
 struct Case {
     name: &'static str,
     payload_type: &'static str,
@@ -340,7 +344,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
     for case in &cases {
         let mut offsets = Vec::new();
         expected.push((case.records(&app, &mut offsets).await, offsets));
-        let address = address(&connect, &connector(case));
+        let address = connector_url(&connect, &connector(case));
         app.run(&[
             "adopt",
             "plan",
@@ -379,7 +383,7 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
         })
         .await;
         case.insert(&app).await;
-        exits(0, &mut audited(&app, &["apply", case.name]));
+        run_expecting_exit(0, &mut adopt_command(&app, &["apply", case.name]));
         assert_same(&case.records(&app, offsets).await, debezium, case.name);
         case.insert(&app).await;
         assert_same(&case.records(&app, offsets).await, debezium, case.name);

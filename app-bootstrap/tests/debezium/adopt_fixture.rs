@@ -1,4 +1,6 @@
-//! A team that has an outbox table and no Countersign files yet.
+//! Fixtures for the tests of `countersign adopt`, which replaces a Debezium connector: a trigger on the application's own
+//! outbox table queues each inserted row, and the relay publishes it. [`empty_app`] is the state before an adoption, and
+//! [`Adopted`] the state after it.
 
 use crate::app::{Serving, TestApp, eventually};
 use crate::connect::{Connect, records, source_config};
@@ -13,7 +15,7 @@ pub(crate) const BINARY: &str = "io.debezium.converters.BinaryDataConverter";
 /// The table of Debezium's documentation.
 pub(crate) const OUTBOX: &str = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, \
                                  aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload jsonb)";
-const AUDIT: [&str; 6] = [
+const AUDIT_FLAGS: [&str; 6] = [
     "--reference",
     "CHG-1",
     "--reason",
@@ -52,7 +54,7 @@ pub(crate) async fn create_user(app: &TestApp, suffix: &str, grants: &str) -> St
 }
 
 /// A connection of an application that has privileges on its own tables only.
-pub(crate) async fn application(app: &TestApp) -> PgConnection {
+pub(crate) async fn connect_as_application(app: &TestApp) -> PgConnection {
     PgConnection::connect(&application_url(app).await)
         .await
         .unwrap()
@@ -92,13 +94,13 @@ pub(crate) fn router_config(
     config
 }
 
-pub(crate) fn address(connect: &Connect, name: &str) -> String {
+pub(crate) fn connector_url(connect: &Connect, name: &str) -> String {
     format!("{}/connectors/{name}", connect.url)
 }
 
 /// `countersign adopt` with these arguments and the audit flags.
-pub(crate) fn audited(app: &TestApp, arguments: &[&str]) -> Command {
-    app.command(&[&["adopt"], arguments, &AUDIT].concat())
+pub(crate) fn adopt_command(app: &TestApp, arguments: &[&str]) -> Command {
+    app.command(&[&["adopt"], arguments, &AUDIT_FLAGS].concat())
 }
 
 /// Runs a command without blocking the test's other tasks.
@@ -106,17 +108,37 @@ pub(crate) fn output(command: &mut Command) -> Output {
     tokio::task::block_in_place(|| command.output().unwrap())
 }
 
-/// Everything that a command printed, after checking its exit code.
+/// Runs a command, asserts its exit code, and returns its standard output and error.
 #[track_caller]
-pub(crate) fn exits(code: i32, command: &mut Command) -> String {
+pub(crate) fn run_expecting_exit(code: i32, command: &mut Command) -> String {
     let output = output(command);
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{command:?}\n{text}");
     text
 }
 
-/// The output of `adopt status`, once the first table has these numbers of waiting, quarantined and blocked rows.
-pub(crate) async fn status_with(app: &TestApp, rows: [u64; 3]) -> Value {
+/// The expected numbers of waiting, quarantined and blocked rows. Those that are not named are 0.
+pub(crate) struct QueueCounts([u64; 3]);
+
+pub(crate) fn waiting(rows: u64) -> QueueCounts {
+    QueueCounts([rows, 0, 0])
+}
+
+impl QueueCounts {
+    pub(crate) fn quarantined(mut self, rows: u64) -> Self {
+        self.0[1] = rows;
+        self
+    }
+
+    pub(crate) fn blocked(mut self, rows: u64) -> Self {
+        self.0[2] = rows;
+        self
+    }
+}
+
+/// Polls `adopt status` until the first table's queue has these rows, and returns the status. A quarantined row could not
+/// become an event, and a blocked row is behind one with the same topic and key.
+pub(crate) async fn wait_for_queue(app: &TestApp, QueueCounts(rows): QueueCounts) -> Value {
     eventually(&format!("the queue has {rows:?} rows"), async || {
         let status = app.output(&["adopt", "status", "--json"]);
         let status: Value = serde_json::from_slice(&status.stdout).unwrap();
@@ -140,6 +162,7 @@ impl Adopted {
         Self::with(table, STRING).await
     }
 
+    /// Runs the DDL in `table`, which must create `outbox`, starts a relay and adopts the table.
     pub(crate) async fn with(table: &str, value_converter: &str) -> Self {
         let app = empty_app().await;
         execute(&mut app.connect().await, table).await;
@@ -159,8 +182,8 @@ impl Adopted {
         ]);
         app.run(&["migrate"]);
         let relay = app.serve_fast();
-        exits(0, &mut audited(&app, &["apply", "outbox"]));
-        let app_connection = application(&app).await;
+        run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
+        let app_connection = connect_as_application(&app).await;
         Self {
             relay,
             app_connection,
@@ -169,7 +192,7 @@ impl Adopted {
     }
 
     /// Runs statements as the application. `ROW(key, number)` inserts a row for the app's topic.
-    pub(crate) async fn run(&mut self, sql: &str) {
+    pub(crate) async fn execute_as_app(&mut self, sql: &str) {
         let mut expanded = String::new();
         let mut rest = sql;
         while let Some((before, row)) = rest.split_once("ROW(") {
@@ -185,7 +208,7 @@ impl Adopted {
     }
 
     /// The values with this key, once the topic has `total` records.
-    pub(crate) async fn values(&self, key: &str, total: usize) -> Vec<String> {
+    pub(crate) async fn wait_for_values(&self, key: &str, total: usize) -> Vec<String> {
         let mut records = records(&self.app, &self.app.topic, total).await;
         assert_eq!(records.len(), total);
         records.retain(|record| record.key.as_deref() == Some(key.as_bytes()));

@@ -1,8 +1,10 @@
-//! A service and a consumer that were written for Debezium run through an adoption, and back.
+//! `adopt apply` hands an outbox table over from a Debezium connector to the relay, and `adopt revert` hands it back.
+//! Neither may lose a row or reorder a key, even if the command is killed, times out or finds the connector failed.
 
+use crate::EXIT_REJECTED;
 use crate::adopt_fixture::{
-    OUTBOX, address, application_url, audited, count, create_user, empty_app, execute, exits,
-    output, router_config,
+    OUTBOX, adopt_command, application_url, connector_url, count, create_user, empty_app, execute,
+    output, router_config, run_expecting_exit,
 };
 use crate::app::{PARTITIONS, TestApp, consumer, eventually, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records};
@@ -26,7 +28,7 @@ const WRITERS: usize = 4;
 const ACCOUNTS: u128 = 5;
 
 /// A connector on the usual table, and the topic that it writes to.
-struct Team {
+struct DebeziumDeployment {
     connect: Connect,
     app: TestApp,
     topic: String,
@@ -43,7 +45,7 @@ struct Load {
 /// A process that ends with the test.
 struct Background(Child);
 
-impl Team {
+impl DebeziumDeployment {
     async fn new() -> Self {
         Self::with(&[]).await
     }
@@ -95,7 +97,7 @@ impl Team {
     }
 
     /// The topic's values, once it has this many.
-    async fn values(&self, count: usize) -> Vec<String> {
+    async fn wait_for_values(&self, count: usize) -> Vec<String> {
         let records = records(&self.app, &self.topic, count).await;
         records
             .iter()
@@ -118,29 +120,29 @@ impl Team {
             )
             .env("DATABASE_URL", &self.app.url)
             .env("KAFKA", &self.app.brokers)
-            .env("CONNECTOR", address(&self.connect, &self.app.topic));
+            .env("CONNECTOR", connector_url(&self.connect, &self.app.topic));
         shell
     }
 }
 
 impl Load {
-    async fn start(team: &Team) -> Self {
+    async fn start(deployment: &DebeziumDeployment) -> Self {
         let (url, stop_writing) = (
-            application_url(&team.app).await,
+            application_url(&deployment.app).await,
             Arc::new(AtomicBool::new(false)),
         );
         let mut writers = JoinSet::new();
         for number in 0..WRITERS {
             writers.spawn(write(
                 url.clone(),
-                team.app.topic.clone(),
+                deployment.app.topic.clone(),
                 number,
                 stop_writing.clone(),
             ));
         }
         let consumed = Arc::new(Mutex::new(Vec::new()));
         let (consumer, log) = (
-            consumer(&team.app.brokers, &team.topic, PARTITIONS),
+            consumer(&deployment.app.brokers, &deployment.topic, PARTITIONS),
             Arc::downgrade(&consumed),
         );
         std::thread::spawn(move || {
@@ -174,7 +176,7 @@ impl Load {
     }
 
     /// Waits until the consumer has got 200 more records from this publisher.
-    async fn flows(&self, from_debezium: bool) {
+    async fn wait_for_records(&self, from_debezium: bool) {
         let count = || {
             self.consumed
                 .lock()
@@ -257,7 +259,7 @@ impl Drop for Background {
 }
 
 /// The commands of the first `sh` block under a heading of the guide.
-fn commands(heading: &str) -> Vec<&'static str> {
+fn guide_commands(heading: &str) -> Vec<&'static str> {
     let (_, section) = GUIDE.split_once(&format!("\n## {heading}\n")).unwrap();
     let (_, block) = section.split_once("```sh\n").unwrap();
     block.lines().take_while(|line| *line != "```").collect()
@@ -265,40 +267,51 @@ fn commands(heading: &str) -> Vec<&'static str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guide_migrates_a_running_service_and_back() {
-    let team = Team::new().await;
-    let load = Load::start(&team).await;
-    load.flows(true).await;
+    let deployment = DebeziumDeployment::new().await;
+    let load = Load::start(&deployment).await;
+    load.wait_for_records(true).await;
 
-    let migration = commands("Migrate");
+    let migration = guide_commands("Migrate");
     assert!(migration.len() <= 5, "{migration:?}");
     let mut background = Vec::new();
     for line in migration {
         match line.strip_suffix(" &") {
             Some(line) => background.push(Background(
-                team.shell(line).stderr(Stdio::null()).spawn().unwrap(),
+                deployment
+                    .shell(line)
+                    .stderr(Stdio::null())
+                    .spawn()
+                    .unwrap(),
             )),
-            None => println!("$ {line}\n{}", exits(0, &mut team.shell(line))),
+            None => println!(
+                "$ {line}\n{}",
+                run_expecting_exit(0, &mut deployment.shell(line))
+            ),
         }
     }
-    load.flows(false).await;
-    let status = team
+    load.wait_for_records(false).await;
+    let status = deployment
         .connect
         .client
-        .status(&team.app.topic)
+        .status(&deployment.app.topic)
         .await
         .unwrap()
         .unwrap();
     assert!(status.is_stopped());
     let slots = "pg_replication_slots WHERE database = current_database()";
-    assert_eq!(count(&mut team.app.connect().await, slots).await, 0);
+    assert_eq!(count(&mut deployment.app.connect().await, slots).await, 0);
 
-    for line in commands("Go back to Debezium") {
-        println!("$ {line}\n{}", exits(0, &mut team.shell(line)));
+    for line in guide_commands("Go back to Debezium") {
+        println!(
+            "$ {line}\n{}",
+            run_expecting_exit(0, &mut deployment.shell(line))
+        );
     }
-    load.flows(true).await;
+    load.wait_for_records(true).await;
     load.verify().await;
     assert!(
-        team.app
+        deployment
+            .app
             .run(&["adopt", "status"])
             .contains("no table is adopted")
     );
@@ -306,20 +319,23 @@ async fn the_guide_migrates_a_running_service_and_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
-    let team = Team::new().await;
-    let (app, load) = (&team.app, Load::start(&team).await);
-    load.flows(true).await;
-    team.plan(&address(&team.connect, &app.topic));
+    let deployment = DebeziumDeployment::new().await;
+    let (app, load) = (&deployment.app, Load::start(&deployment).await);
+    load.wait_for_records(true).await;
+    deployment.plan(&connector_url(&deployment.connect, &app.topic));
     let relay = create_user(app, "relay", "GRANT countersign_relay TO {user}").await;
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER TABLE outbox OWNER TO {user}";
     let owner = create_user(app, "owner", owner).await;
     let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &relay)]);
     let adopt = |action: &str| {
-        let mut command = audited(app, &[action, "outbox"]);
+        let mut command = adopt_command(app, &[action, "outbox"]);
         command.env("DATABASE_URL", &owner);
         command
     };
-    assert!(exits(10, &mut adopt("apply")).contains("needs the REPLICATION attribute"));
+    assert!(
+        run_expecting_exit(EXIT_REJECTED, &mut adopt("apply"))
+            .contains("needs the REPLICATION attribute")
+    );
     execute(
         &mut app.connect().await,
         &format!("ALTER ROLE {}_owner REPLICATION", app.topic),
@@ -340,8 +356,8 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         "--reason",
         "test",
     ];
-    exits(0, app.command(&abort).env("DATABASE_URL", &owner));
-    load.flows(true).await;
+    run_expecting_exit(0, app.command(&abort).env("DATABASE_URL", &owner));
+    load.wait_for_records(true).await;
 
     for step in [
         "await-relay",
@@ -353,13 +369,13 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     ] {
         crash("apply", step);
     }
-    exits(0, &mut adopt("apply"));
-    load.flows(false).await;
+    run_expecting_exit(0, &mut adopt("apply"));
+    load.wait_for_records(false).await;
     // A failed event would keep the connector from starting after the point of no return.
     let failed = "INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
                   SELECT -1, 'HOLD', contract_id, destination, 'system', 'a' FROM countersign.outbox_contract LIMIT 1";
     execute(&mut app.connect().await, failed).await;
-    assert!(exits(10, &mut adopt("revert")).contains("have failed events"));
+    assert!(run_expecting_exit(EXIT_REJECTED, &mut adopt("revert")).contains("have failed events"));
     execute(
         &mut app.connect().await,
         "DELETE FROM countersign.outbox_delivery WHERE position = -1",
@@ -375,18 +391,18 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     ] {
         crash("revert", step);
     }
-    exits(0, &mut adopt("revert"));
-    load.flows(true).await;
+    run_expecting_exit(0, &mut adopt("revert"));
+    load.wait_for_records(true).await;
     load.verify().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_the_connector_when_the_lock_deadline_passes() {
-    let team = Team::new().await;
-    let app = &team.app;
-    team.insert("before").await;
-    team.values(1).await;
-    team.plan(&address(&team.connect, &app.topic));
+    let deployment = DebeziumDeployment::new().await;
+    let app = &deployment.app;
+    deployment.insert("before").await;
+    deployment.wait_for_values(1).await;
+    deployment.plan(&connector_url(&deployment.connect, &app.topic));
     let _relay = app.serve();
     let mut open = app.connect().await;
     let insert = format!(
@@ -397,23 +413,23 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 
     // On a busy machine the deadline can pass while the connector stops, before the lock is tried.
     eventually("the handover gives up on the lock", async || {
-        let printed = exits(
+        let printed = run_expecting_exit(
             1,
-            &mut audited(app, &["apply", "outbox", "--deadline", "8"]),
+            &mut adopt_command(app, &["apply", "outbox", "--deadline", "8"]),
         );
         printed
             .contains("an open transaction holds a lock on public.outbox")
             .then_some(())
     })
     .await;
-    team.insert("meanwhile").await;
-    assert_eq!(team.values(2).await, ["before", "meanwhile"]);
+    deployment.insert("meanwhile").await;
+    assert_eq!(deployment.wait_for_values(2).await, ["before", "meanwhile"]);
 
     execute(&mut open, "COMMIT").await;
-    exits(0, &mut audited(app, &["apply", "outbox"]));
-    team.insert("after").await;
+    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
+    deployment.insert("after").await;
     assert_eq!(
-        team.values(4).await,
+        deployment.wait_for_values(4).await,
         ["before", "meanwhile", "slow", "after"]
     );
 }
@@ -421,10 +437,11 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_the_rows_that_a_failed_connector_left() {
     // The large row exceeds the connector's limit, which is lower than the topic's.
-    let team = Team::with(&[("producer.override.max.request.size", "20000")]).await;
-    let (app, client) = (&team.app, &team.connect.client);
-    team.insert("before").await;
-    team.values(1).await;
+    let deployment =
+        DebeziumDeployment::with(&[("producer.override.max.request.size", "20000")]).await;
+    let (app, client) = (&deployment.app, &deployment.connect.client);
+    deployment.insert("before").await;
+    deployment.wait_for_values(1).await;
     let large = "x".repeat(30_000);
     let row = |text: &str| {
         format!(
@@ -442,14 +459,14 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
         client.status(&app.topic).await.ok()??.failure().map(drop)
     })
     .await;
-    team.insert("while failed").await;
+    deployment.insert("while failed").await;
 
-    team.plan(&address(&team.connect, &app.topic));
+    deployment.plan(&connector_url(&deployment.connect, &app.topic));
     let _relay = app.serve();
-    exits(0, &mut audited(app, &["apply", "outbox"]));
-    team.insert("after").await;
+    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
+    deployment.insert("after").await;
     let values = eventually("the last row arrives", async || {
-        Some(team.values(5).await).filter(|values| values.last().unwrap() == "after")
+        Some(deployment.wait_for_values(5).await).filter(|values| values.last().unwrap() == "after")
     })
     .await;
     // A failed task need not have committed its last offset, so its own records may be repeated.
@@ -461,14 +478,14 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_connector_that_the_operator_stops() {
-    let team = Team::new().await;
-    let (app, client) = (&team.app, &team.connect.client);
-    team.insert("published").await;
-    team.values(1).await;
+    let deployment = DebeziumDeployment::new().await;
+    let (app, client) = (&deployment.app, &deployment.connect.client);
+    deployment.insert("published").await;
+    deployment.wait_for_values(1).await;
     let config = router_config(app, &app.topic, "outbox", &[]);
     let file = json!({ "name": app.topic, "config": config.0 });
     std::fs::write(app.path().join("connector.json"), file.to_string()).unwrap();
-    team.plan("connector.json");
+    deployment.plan("connector.json");
     let plan = std::fs::read_to_string(app.path().join("adoptions/public.outbox.json")).unwrap();
     assert!(!plan.contains(config.get("database.password").unwrap()));
     let _relay = app.serve();
@@ -487,21 +504,24 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
     })
     .await;
     let offset = json!(offsets[0].offset).to_string();
-    team.insert("unpublished").await;
-    let printed = exits(
+    deployment.insert("unpublished").await;
+    let printed = run_expecting_exit(
         0,
-        &mut audited(app, &["apply", "outbox", "--offset", &offset]),
+        &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]),
     );
     assert!(printed.contains("queued 1 rows"), "{printed}");
-    team.insert("after").await;
-    assert_eq!(team.values(3).await, ["published", "unpublished", "after"]);
+    deployment.insert("after").await;
+    assert_eq!(
+        deployment.wait_for_values(3).await,
+        ["published", "unpublished", "after"]
+    );
 
     let replan = ["adopt", "plan", "outbox", "--set", "route.by.field=type"];
-    assert!(exits(1, &mut app.command(&replan)).contains("pass --connector again"));
+    assert!(run_expecting_exit(1, &mut app.command(&replan)).contains("pass --connector again"));
     execute(&mut app.connect().await, "DROP TABLE outbox").await;
-    exits(
+    run_expecting_exit(
         0,
-        &mut audited(app, &["revert", "public.outbox", "--without-connector"]),
+        &mut adopt_command(app, &["revert", "public.outbox", "--without-connector"]),
     );
     assert!(
         app.run(&["adopt", "status"])

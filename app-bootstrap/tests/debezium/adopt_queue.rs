@@ -1,6 +1,10 @@
-//! How the rows of an adopted table are queued, and admitted from the queue.
+//! A trigger copies each row of an adopted table (an application's own outbox table) to the queue `outbox_adopted_row`. The
+//! relay admits the rows, which turns them into events, in commit order and in bounded batches. A row that cannot be
+//! published is quarantined instead.
 
-use crate::adopt_fixture::{Adopted, BINARY, JSON, OUTBOX, count, execute, status_with};
+use crate::adopt_fixture::{
+    Adopted, BINARY, JSON, OUTBOX, count, execute, wait_for_queue, waiting,
+};
 use crate::connect::records;
 use sqlx::PgConnection;
 use testkit::postgres::buffers;
@@ -22,13 +26,15 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
                'k', 'T', jsonb_build_array(n, repeat('x', (n > 620)::integer * 100000)) FROM generate_series(1, 690) n; COMMIT";
     execute(&mut app_connection, rows).await;
     let mut database = app.connect().await;
+    // A call takes a whole batch of ordinary rows. Around the bad and large ones it admits rows singly, up to 60 a call.
     for expected in [500, 60, 60, 60, 10, 0] {
         let release = sqlx::query_scalar::<_, i32>("SELECT countersign.release_adopted_rows(500)");
         assert_eq!(release.fetch_one(&mut database).await.unwrap(), expected);
     }
+    // One `xmin` shows that the first batch needed no subtransaction per row.
     let transactions = "(SELECT DISTINCT xmin::text FROM (SELECT xmin FROM countersign.outbox_event ORDER BY position LIMIT 500) e) t";
     assert_eq!(count(&mut database, transactions).await, 1);
-    status_with(&app, [0, 1, 0]).await;
+    wait_for_queue(&app, waiting(0).quarantined(1)).await;
 
     let _relay = app.serve_fast();
     let records = records(&app, &app.topic, 689).await.into_iter();
@@ -46,22 +52,24 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_json_payload_as_it_is_sent() {
     let mut table = Adopted::new(OUTBOX).await;
-    table.run(DOCUMENT).await;
-    status_with(&table.app, [0, 0, 0]).await;
-    assert_eq!(table.values("k", 1).await[0].len(), 880_000);
+    table.execute_as_app(DOCUMENT).await;
+    wait_for_queue(&table.app, waiting(0)).await;
+    assert_eq!(table.wait_for_values("k", 1).await[0].len(), 880_000);
 
     let mut escaped = Adopted::with(OUTBOX, JSON).await;
-    escaped.run(DOCUMENT).await;
-    status_with(&escaped.app, [0, 1, 0]).await;
+    escaped.execute_as_app(DOCUMENT).await;
+    wait_for_queue(&escaped.app, waiting(0).quarantined(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_binary_payload_as_it_is_sent() {
     let mut table = Adopted::with(&OUTBOX.replace("jsonb", "bytea"), BINARY).await;
-    table.run("INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', repeat('x', n)::bytea \
+    table.execute_as_app("INSERT INTO outbox SELECT gen_random_uuid(), current_database(), 'k', 'T', repeat('x', n)::bytea \
                FROM unnest(ARRAY[600000, 1040000, 1050000]) n").await;
-    status_with(&table.app, [0, 1, 0]).await;
-    assert!(table.values("k", 2).await == [600_000, 1_040_000].map(|bytes| "x".repeat(bytes)));
+    wait_for_queue(&table.app, waiting(0).quarantined(1)).await;
+    assert!(
+        table.wait_for_values("k", 2).await == [600_000, 1_040_000].map(|bytes| "x".repeat(bytes))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,15 +90,15 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
             "ALTER TABLE outbox DROP spare",
         ] {
             table
-                .run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+                .execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
                 .await;
             execute(&mut owner, change).await;
             table
-                .run(&format!("ROW({mode}, 1); ROW(k, 1); COMMIT"))
+                .execute_as_app(&format!("ROW({mode}, 1); ROW(k, 1); COMMIT"))
                 .await;
             total += 2;
         }
-        assert_eq!(table.values(mode, total).await, ["1"; 4]);
+        assert_eq!(table.wait_for_values(mode, total).await, ["1"; 4]);
     }
 }
 
@@ -142,6 +150,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     assert!(places.is_sorted(), "{places:?}");
 
     relay.stop().await;
+    // In `inline` mode the trigger appends the event itself, so the 41st needs no relay.
     let inline = "ALTER TABLE outbox OWNER TO countersign_operator; SET ROLE countersign_operator; \
                   SELECT countersign.set_capture_mode('public.outbox', 'inline'); RESET ROLE";
     execute(&mut owner, inline).await;
@@ -203,11 +212,13 @@ async fn admit(database: &mut PgConnection, key: &str, rows: u32) -> i64 {
     count(database, "countersign.outbox_event").await
 }
 
+/// The buffers that a poll of the empty queue reads must not grow with the rows that were admitted before.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let (dump, database) = (&mut app.connect().await, &mut app.connect().await);
+    // Like `pg_dump`, this transaction keeps the queue's deleted rows on disk.
     let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
                 SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
     execute(dump, hold).await;
@@ -239,6 +250,7 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
     } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let database = &mut app.connect().await;
+    // `IMMEDIATE` fires the trigger now, so this row gets the lowest queue number but commits after 600 others.
     let late = format!(
         "BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}",
         insert_rows("late", 1)

@@ -1,7 +1,9 @@
-//! The recipe for Avro and Protobuf, with Confluent's serializers and a real schema registry.
+//! An application may serialize Avro or Protobuf itself, into its own outbox table that the relay publishes (an adopted
+//! table). The bytes must reach Kafka unchanged. This runs the guide's recipe with Confluent's serializers and a real
+//! schema registry.
 
 mod release_tier {
-    use crate::adopt_fixture::{audited, empty_app, execute, exits};
+    use crate::adopt_fixture::{adopt_command, empty_app, execute, run_expecting_exit};
     use crate::connect::records;
     use crate::server::Server;
     use serde_json::json;
@@ -9,7 +11,7 @@ mod release_tier {
 
     const GUIDE: &str = include_str!("../../../docs/guides/schema-registry.md");
 
-    fn block(language: &str) -> &'static str {
+    fn guide_block(language: &str) -> &'static str {
         GUIDE
             .split_once("## Serialize in the application")
             .unwrap()
@@ -24,12 +26,12 @@ mod release_tier {
         let mut registry = Server::start("registry", &[]);
         let (url, app) = (registry.url().await, empty_app().await);
         let mut database = app.connect().await;
-        execute(&mut database, block("sql\n")).await;
+        execute(&mut database, guide_block("sql\n")).await;
         let formats =
             ["avro", "protobuf"].map(|format| (format, format!("{}.{format}", app.topic)));
         for (_, topic) in &formats {
             app.create_topic(topic, 1).await;
-            let plan = block("sh\n")
+            let plan = guide_block("sh\n")
                 .replace("\\\n", "")
                 .replace(['\'', '"'], "")
                 .replace("$KAFKA", &app.brokers)
@@ -46,7 +48,7 @@ mod release_tier {
         }
         app.run(&["migrate"]);
         let _relay = app.serve();
-        exits(0, &mut audited(&app, &["apply", "outbox"]));
+        run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
 
         for (format, topic) in &formats {
             let (schema, payload) = (write_schema(&app, format, 1), json!({"item": "café"}));

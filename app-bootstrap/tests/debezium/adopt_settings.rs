@@ -1,6 +1,8 @@
-//! The files and settings that `adopt plan` accepts.
+//! `adopt plan` reads a Debezium connector's configuration, and plans how the relay will produce the same records. It must
+//! read each file format and setting as Debezium does, and never print a secret. In its output, `!` marks a setting that
+//! blocks the plan, and `?` a warning.
 
-use crate::adopt_fixture::{OUTBOX, empty_app, execute, exits};
+use crate::adopt_fixture::{OUTBOX, empty_app, execute, run_expecting_exit};
 use crate::app::TestApp;
 use serde_json::{Value, json};
 
@@ -8,7 +10,7 @@ const CONNECT: &str = include_str!("connectors/connect.properties");
 const SERVER: &str = include_str!("connectors/application.properties");
 const STRIMZI: &str = include_str!("connectors/strimzi.yaml");
 
-async fn shop() -> TestApp {
+async fn app_with_outbox_table() -> TestApp {
     let app = empty_app().await;
     let setup = format!(
         "{OUTBOX}; INSERT INTO outbox VALUES (gen_random_uuid(), 'Order', 'k', 'T', '1'); ALTER TABLE outbox ADD at timestamp; \
@@ -18,6 +20,7 @@ async fn shop() -> TestApp {
     app
 }
 
+/// Writes `text` to the file `name`, runs `adopt plan` on it, asserts the exit code and returns the output.
 #[track_caller]
 fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
     std::fs::write(app.path().join(name), text).unwrap();
@@ -30,14 +33,14 @@ fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
         "--brokers",
         &app.brokers,
     ]);
-    let printed = exits(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
+    let printed = run_expecting_exit(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
     assert!(!printed.contains("hunter2"), "{printed}");
     printed
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_file_format_gives_the_same_plan() {
-    let app = shop().await;
+    let app = app_with_outbox_table().await;
     let planned = |name: &str, text: &str| {
         plan(&app, 0, name, text);
         let file = app.path().join("adoptions/public.outbox.json");
@@ -69,7 +72,7 @@ async fn every_file_format_gives_the_same_plan() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resolves_debezium_servers_expressions_from_its_own_file() {
-    let app = shop().await;
+    let app = app_with_outbox_table().await;
     for (expression, lines, topic) in [
         ("${shop.stage:sandbox}", "shop.stage=eu", "eu"),
         ("${shop.stage:sandbox}", "shop.stage=", "sandbox"),
@@ -99,7 +102,7 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explains_unusable_files_without_quoting_them() {
-    let app = shop().await;
+    let app = app_with_outbox_table().await;
     for (name, text, cause) in [
         (
             "c.yaml",
@@ -132,8 +135,9 @@ async fn explains_unusable_files_without_quoting_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn judges_each_setting_as_debezium_does() {
-    let app = shop().await;
+    let app = app_with_outbox_table().await;
     std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
+    // The exit code, the added settings and a part of the output. `@` stands for the router's prefix.
     for (code, settings, verdict) in [
         (
             0,

@@ -1,7 +1,11 @@
-//! A handover in either direction publishes every row or refuses, whatever happened to the slot and the publication.
+//! `adopt apply` hands an outbox table over from Debezium to the relay, and reads the unsent rows from the connector's
+//! replication slot; `adopt revert` hands it back. Each publishes every row or refuses, whatever happened to the slot and
+//! the publication.
 
+use crate::EXIT_REJECTED;
 use crate::adopt_fixture::{
-    address, audited, count, create_user, empty_app, execute, exits, output, router_config,
+    adopt_command, connector_url, count, create_user, empty_app, execute, output, router_config,
+    run_expecting_exit,
 };
 use crate::app::{Serving, TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, records};
@@ -55,11 +59,11 @@ impl Source {
         self.connect
             .start(&self.app.topic, &self.config(properties))
             .await;
-        address(&self.connect, &self.app.topic)
+        connector_url(&self.connect, &self.app.topic)
     }
 
     /// Leaves the slot of a connector that is down, and returns its file.
-    async fn stopped(&self) -> &'static str {
+    async fn stopped_connector_file(&self) -> &'static str {
         self.sql("SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')")
             .await;
         self.file(&[])
@@ -74,12 +78,13 @@ impl Source {
         "c.json"
     }
 
+    /// Runs `adopt plan`, asserts its exit code and returns its output.
     #[track_caller]
     fn plan(&self, code: i32, connector: &str) -> String {
         let mut plan = self
             .app
             .command(&["adopt", "plan", "outbox", "--connector", connector]);
-        exits(
+        run_expecting_exit(
             code,
             plan.args(["--topic", &self.app.topic, "--brokers", &self.app.brokers]),
         )
@@ -91,16 +96,16 @@ impl Source {
     }
 
     fn adopt(&self, action: &str) -> Command {
-        audited(&self.app, &[action, "outbox"])
+        adopt_command(&self.app, &[action, "outbox"])
     }
 
     #[track_caller]
-    fn refuses(&self, action: &str, code: i32, reason: &str) {
-        let printed = exits(code, &mut self.adopt(action));
+    fn assert_refused(&self, action: &str, code: i32, reason: &str) {
+        let printed = run_expecting_exit(code, &mut self.adopt(action));
         assert!(printed.contains(reason), "{printed}");
     }
 
-    fn crash(&self, action: &str, step: &str) {
+    fn kill_after_step(&self, action: &str, step: &str) {
         let killed = output(self.adopt(action).env("COUNTERSIGN_TEST_KILL_AFTER", step));
         assert_eq!(killed.status.signal(), Some(9), "{killed:?}");
     }
@@ -149,10 +154,10 @@ async fn takes_over_from_a_connector_that_drops_its_slot() {
     source.assert_published_through(1).await;
     assert!(source.plan(0, &connector).contains("? slot.drop.on.stop"));
     let _relay = source.serve();
-    source.crash("apply", "stop-connector");
+    source.kill_after_step("apply", "stop-connector");
     source.await_dropped_slot().await;
     source.insert(2, 20).await;
-    exits(0, &mut source.adopt("apply"));
+    run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(21).await;
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
@@ -164,10 +169,10 @@ async fn an_abort_restores_a_dropped_slot() {
     source.assert_published_through(1).await;
     source.plan(0, &connector);
     let _relay = source.serve();
-    source.crash("apply", "stop-connector");
+    source.kill_after_step("apply", "stop-connector");
     source.await_dropped_slot().await;
     source.insert(2, 5).await;
-    source.crash("apply", "install-trigger");
+    source.kill_after_step("apply", "install-trigger");
     source.insert(6, 9).await;
     source.app.run(&[
         "cutover",
@@ -196,9 +201,9 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
     );
     source.plan(0, &connector);
     let _relay = source.serve();
-    source.crash("apply", "stop-connector");
+    source.kill_after_step("apply", "stop-connector");
     source.insert(2, 19).await;
-    exits(0, &mut source.adopt("apply"));
+    run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(20).await;
 
     let config = source.config(&[root[0], (".table.field.event.key", "renamed")]);
@@ -211,8 +216,8 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
             .ok()
     })
     .await;
-    source.refuses("revert", 10, "skip the rows of public.outbox_1");
-    source.refuses("revert", 10, "reads column renamed");
+    source.assert_refused("revert", EXIT_REJECTED, "skip the rows of public.outbox_1");
+    source.assert_refused("revert", EXIT_REJECTED, "reads column renamed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -221,13 +226,13 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
         "ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE PUBLICATION :name FOR TABLE outbox",
     )
     .await;
-    source.plan(0, source.stopped().await);
+    source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
     source
         .sql("DROP TABLE outbox_1; ALTER TABLE outbox DETACH PARTITION outbox_old")
         .await;
-    exits(0, &mut source.adopt("apply"));
+    run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
 
@@ -235,7 +240,7 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
 async fn asks_about_relations_that_may_have_been_partitions() {
     let source = Source::new("ALTER TABLE outbox_2 RENAME TO outbox_old; CREATE TABLE scratch (LIKE outbox INCLUDING ALL); \
          CREATE TABLE orders (id integer); CREATE PUBLICATION :name FOR ALL TABLES").await;
-    source.plan(0, source.stopped().await);
+    source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     let owner = "GRANT countersign_operator, countersign_relay TO {user}; ALTER ROLE {user} REPLICATION; \
                  ALTER TABLE outbox OWNER TO {user}; ALTER TABLE outbox_3 OWNER TO {user}";
@@ -243,7 +248,7 @@ async fn asks_about_relations_that_may_have_been_partitions() {
     source.insert(1, 3).await;
     source.sql("INSERT INTO scratch (payload) VALUES (0); INSERT INTO orders VALUES (0); DROP TABLE outbox_1, outbox_old, scratch, orders").await;
     for (relation, publish) in [("public.outbox_old", "true"), ("public.scratch", "false")] {
-        let printed = exits(1, source.adopt("apply").env("DATABASE_URL", &owner));
+        let printed = run_expecting_exit(1, source.adopt("apply").env("DATABASE_URL", &owner));
         let decision = printed
             .split('`')
             .find(|part| part.starts_with("INSERT") && part.contains(relation))
@@ -255,24 +260,27 @@ async fn asks_about_relations_that_may_have_been_partitions() {
             ))
             .await;
     }
-    exits(0, source.adopt("apply").env("DATABASE_URL", &owner));
+    run_expecting_exit(0, source.adopt("apply").env("DATABASE_URL", &owner));
     source.assert_published_through(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_an_offset_beyond_the_wal() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    source.plan(0, source.stopped().await);
+    source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
     let offset = json!({ "lsn": 1_u64 << 60, "lsn_commit": 1_u64 << 60 }).to_string();
     assert!(
-        exits(10, source.adopt("apply").args(["--offset", &offset]))
-            .contains("beyond the end of the WAL")
+        run_expecting_exit(
+            EXIT_REJECTED,
+            source.adopt("apply").args(["--offset", &offset])
+        )
+        .contains("beyond the end of the WAL")
     );
 
     // An offset from Kafka Connect is checked when the slot is read.
-    source.crash("apply", "install-trigger");
+    source.kill_after_step("apply", "install-trigger");
     let read = sqlx::query(
         "SELECT countersign.queue_unpublished_rows('public.outbox', 'FFFF/0', NULL, NULL, 0)",
     );
@@ -284,31 +292,32 @@ async fn refuses_an_offset_beyond_the_wal() {
         error.to_string().contains("beyond the end of the WAL"),
         "{error}"
     );
-    exits(0, &mut source.adopt("apply"));
+    run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn irreversible_steps_check_the_next_publisher() {
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    source.plan(0, source.stopped().await);
+    source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
-    source.crash("apply", "install-trigger");
+    source.kill_after_step("apply", "install-trigger");
     source
         .sql("ALTER PUBLICATION :name SET TABLE outbox_1, outbox_2")
         .await;
-    source.refuses("apply", 1, "does not carry the inserts of public.outbox_3");
+    source.assert_refused("apply", 1, "does not carry the inserts of public.outbox_3");
     source.sql("ALTER PUBLICATION :name SET TABLE outbox").await;
 
-    source.crash("apply", "catch-up");
+    source.kill_after_step("apply", "catch-up");
     source.sql("DROP TRIGGER countersign_adopt ON outbox").await;
-    source.refuses("apply", 1, "has been restored");
+    source.assert_refused("apply", 1, "has been restored");
+    // The connector's slot and the handover's copy of it both remain.
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 2);
-    exits(0, &mut source.adopt("apply"));
+    run_expecting_exit(0, &mut source.adopt("apply"));
 
-    source.crash("revert", "create-slot");
+    source.kill_after_step("revert", "create-slot");
     source.sql("DROP PUBLICATION :name CASCADE").await;
-    source.refuses("revert", 1, "does not carry the inserts");
+    source.assert_refused("revert", 1, "does not carry the inserts");
     source.assert_published_through(1).await;
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 0);
 }
@@ -318,7 +327,7 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     const REMARK: &str =
         "! message.prefix.include.list: the connector also forwards pg_logical_emit_message";
     let source = Source::new("CREATE PUBLICATION :name FOR TABLE outbox").await;
-    let (app, file) = (&source.app, source.stopped().await);
+    let (app, file) = (&source.app, source.stopped_connector_file().await);
     let topic = format!("{}.message", app.topic);
     app.create_topic(&topic, 1).await;
     let emit = "SELECT pg_logical_emit_message(true, 'audit', 'event')";
@@ -348,5 +357,5 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     .await;
     let reader = create_user(app, "reader", "GRANT SELECT ON outbox TO {user}").await;
     let mut plan = app.command(&["adopt", "plan", "outbox", "--connector", &connector]);
-    assert!(exits(1, plan.env("DATABASE_URL", reader)).contains(REMARK));
+    assert!(run_expecting_exit(1, plan.env("DATABASE_URL", reader)).contains(REMARK));
 }

@@ -1,12 +1,14 @@
-//! The connector settings that an adoption keeps: its table list, and its slot's failover option.
+//! After the relay has taken over (adopted) an outbox table from Debezium, two of the connector's settings still apply. A
+//! new table that matches its table list is reported as unpublished, and `adopt revert` recreates a failover slot as one.
 
+use crate::EXIT_PROBLEM_FOUND;
 use crate::adopt_fixture::{
-    OUTBOX, audited, count, empty_app, execute, exits, output, router_config,
+    OUTBOX, adopt_command, count, empty_app, execute, output, router_config, run_expecting_exit,
 };
 use crate::app::{Serving, TestApp};
 use serde_json::json;
 
-fn tenant(schema: &str) -> String {
+fn create_tenant_sql(schema: &str) -> String {
     format!(
         "CREATE SCHEMA {schema}; {}",
         OUTBOX.replace("outbox", &format!("{schema}.outbox"))
@@ -23,7 +25,7 @@ fn plan(app: &TestApp, table: &str, options: &[&str]) -> String {
         "--brokers",
         &app.brokers,
     ];
-    exits(0, app.command(&plan).args(options))
+    run_expecting_exit(0, app.command(&plan).args(options))
 }
 
 /// Plans `shop_a.outbox` from the file of a stopped connector, and returns the plan's output.
@@ -33,7 +35,7 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
         database,
         &format!(
             "{}; CREATE PUBLICATION {name} FOR ALL TABLES",
-            tenant("shop_a")
+            create_tenant_sql("shop_a")
         ),
     )
     .await;
@@ -53,29 +55,32 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
 async fn reports_a_new_table_that_the_connector_would_have_read() {
     let app = &empty_app().await;
     let (_relay, warning) = planned(app, "").await;
-    let apply = |table| exits(0, &mut audited(app, &["apply", table]));
-    let status = |code| exits(code, &mut app.command(&["adopt", "status"]));
+    let apply = |table| run_expecting_exit(0, &mut adopt_command(app, &["apply", table]));
+    let status = |code| run_expecting_exit(code, &mut app.command(&["adopt", "status"]));
     let database = &mut app.connect().await;
     apply("shop_a.outbox");
-    execute(database, &tenant("billing")).await;
+    execute(database, &create_tenant_sql("billing")).await;
     status(0);
 
-    execute(database, &tenant("shop_b")).await;
+    execute(database, &create_tenant_sql("shop_b")).await;
     // An unrelated change of the plan does not accept the table.
     plan(app, "shop_a.outbox", &[]);
     apply("shop_a.outbox");
-    let printed = exits(7, &mut app.command(&["status"]));
+    let printed = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut app.command(&["status"]));
     assert!(printed.contains("shop_b.outbox"), "{printed}");
     assert!(warning.contains("? table.include.list"), "{warning}");
 
     plan(app, "shop_b.outbox", &[]);
     apply("shop_b.outbox");
-    assert!(status(7).contains("adopt acknowledge"));
-    exits(0, &mut audited(app, &["acknowledge", "shop_b.outbox"]));
+    assert!(status(EXIT_PROBLEM_FOUND).contains("adopt acknowledge"));
+    run_expecting_exit(
+        0,
+        &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]),
+    );
     status(0);
 
-    execute(database, &tenant("shop_archive")).await;
-    status(7);
+    execute(database, &create_tenant_sql("shop_archive")).await;
+    status(EXIT_PROBLEM_FOUND);
     plan(
         app,
         "shop_a.outbox",
@@ -106,13 +111,17 @@ async fn a_failover_slot_is_recreated_as_one() {
     )
     .await;
     let crash = |action, step| {
-        output(audited(app, &[action, "shop_a.outbox"]).env("COUNTERSIGN_TEST_KILL_AFTER", step))
+        output(
+            adopt_command(app, &[action, "shop_a.outbox"]).env("COUNTERSIGN_TEST_KILL_AFTER", step),
+        )
     };
     let drop_slot = "SELECT pg_drop_replication_slot(current_database())";
 
     crash("apply", "stop-connector");
     execute(database, drop_slot).await;
-    let abort = exits(
+    // The abort restores the slot from its copy. SQL cannot set the failover option there, so it prints the command that
+    // can.
+    let abort = run_expecting_exit(
         0,
         &mut app.command(&[
             "cutover",
@@ -124,7 +133,7 @@ async fn a_failover_slot_is_recreated_as_one() {
         ]),
     );
 
-    exits(0, &mut audited(app, &["apply", "shop_a.outbox"]));
+    run_expecting_exit(0, &mut adopt_command(app, &["apply", "shop_a.outbox"]));
     crash("revert", "create-slot");
     let failover = "pg_replication_slots s WHERE slot_name = current_database() AND to_jsonb(s) -> 'failover' = 'true'";
     let has_failover = count(database, failover).await == 1;

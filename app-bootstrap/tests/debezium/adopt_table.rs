@@ -1,11 +1,14 @@
-//! An adopted table in operation, and the report of `adopt plan`. These tests need no connector.
+//! The relay publishes the rows of an adopted table (an application's own outbox table) in commit order. A row that cannot
+//! become an event is quarantined, and blocks only its topic and key. `adopt plan` names every Debezium setting that the
+//! relay cannot reproduce.
 
 use crate::adopt_fixture::{
-    Adopted, OUTBOX, audited, count, create_user, empty_app, execute, exits, router_config,
-    status_with,
+    Adopted, OUTBOX, adopt_command, count, create_user, empty_app, execute, router_config,
+    run_expecting_exit, wait_for_queue, waiting,
 };
 use crate::app::TestApp;
 use crate::connect::records;
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,7 +19,7 @@ async fn publishes_inserted_rows_in_commit_order() {
     .await;
     // The first insert commits last, because its update waits for the other transaction's lock.
     let mut other = table.app.connect().await;
-    table.run("BEGIN; ROW(k, 2)").await;
+    table.execute_as_app("BEGIN; ROW(k, 2)").await;
     let first = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '1')",
         table.app.topic
@@ -26,20 +29,24 @@ async fn publishes_inserted_rows_in_commit_order() {
         &format!("BEGIN; {first}; UPDATE account SET version = 1; COMMIT"),
     )
     .await;
-    table.run("UPDATE account SET version = 2; COMMIT").await;
+    table
+        .execute_as_app("UPDATE account SET version = 2; COMMIT")
+        .await;
 
     table
-        .run("BEGIN; ROW(k, 3); UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT")
+        .execute_as_app(
+            "BEGIN; ROW(k, 3); UPDATE outbox SET payload = '0'; DELETE FROM outbox; COMMIT",
+        )
         .await;
-    table.run("BEGIN; ROW(k, 0); ROLLBACK").await;
+    table.execute_as_app("BEGIN; ROW(k, 0); ROLLBACK").await;
     table
-        .run("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT")
+        .execute_as_app("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT")
         .await;
     table
-        .run("BEGIN ISOLATION LEVEL REPEATABLE READ; ROW(k, 5); COMMIT; ROW(k, 6)")
+        .execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; ROW(k, 5); COMMIT; ROW(k, 6)")
         .await;
     table
-        .run("BEGIN ISOLATION LEVEL SERIALIZABLE; ROW(k, 7); COMMIT")
+        .execute_as_app("BEGIN ISOLATION LEVEL SERIALIZABLE; ROW(k, 7); COMMIT")
         .await;
     // The same id twice, each time deleted at once, with a payload that is stored out of line.
     let large = format!(
@@ -47,12 +54,13 @@ async fn publishes_inserted_rows_in_commit_order() {
          FROM generate_series(1, 3000) n; DELETE FROM outbox; COMMIT;",
         table.app.topic
     );
-    table.run(&large.repeat(2)).await;
+    table.execute_as_app(&large.repeat(2)).await;
     assert_eq!(
-        table.values("k", 9).await,
+        table.wait_for_values("k", 9).await,
         ["1", "2", "3", "4", "5", "6", "7"]
     );
-    let large = table.values("large", 9).await;
+    let large = table.wait_for_values("large", 9).await;
+    // 3,000 hashes of 32 characters, in quotes.
     assert_eq!(
         large.iter().map(String::len).collect::<Vec<_>>(),
         [96_002; 2]
@@ -64,14 +72,16 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let mut table = Adopted::new(OUTBOX).await;
     let (topic, new_topic) = (table.app.topic.clone(), format!("{}.new", table.app.topic));
     let too_large = "00000000-0000-0000-0000-000000000002";
+    // Two rows are quarantined: the first for the unplanned topic, which blocks two more, and the oversized one, which
+    // blocks one.
     let rows = format!(
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{new_topic}', 'a', 'T', '\"secret\"'); ROW(a, 1); \
          INSERT INTO outbox SELECT gen_random_uuid(), '{new_topic}', 'a', 'T', to_jsonb(n) FROM generate_series(1, 2) n; ROW(a, 2); \
          INSERT INTO outbox VALUES ('{too_large}', '{topic}', 'b', 'T', to_jsonb(repeat('x', 2000000))); ROW(b, 1); ROW(c, 1)"
     );
-    table.run(&rows).await;
-    let status = status_with(&table.app, [0, 2, 3]).await;
-    assert_eq!(table.values("a", 3).await, ["1", "2"]);
+    table.execute_as_app(&rows).await;
+    let status = wait_for_queue(&table.app, waiting(0).quarantined(2).blocked(3)).await;
+    assert_eq!(table.wait_for_values("a", 3).await, ["1", "2"]);
     let quarantine = &status["quarantine"];
     assert_eq!(
         quarantine[0]["reason"],
@@ -82,16 +92,25 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         (&json!(2), &json!(too_large))
     );
     let app = &table.app;
-    let shown = exits(7, &mut app.command(&["adopt", "status"]));
+    let shown = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut app.command(&["adopt", "status"]));
     assert!(
         shown.contains("payload: must be at most") && !shown.contains("secret"),
         "{shown}"
     );
     table.relay.logged("ADOPTION_QUARANTINE").await;
-    assert!(exits(10, &mut audited(app, &["revert", "outbox"])).contains("has quarantined rows"));
+    assert!(
+        run_expecting_exit(
+            EXIT_REJECTED,
+            &mut adopt_command(app, &["revert", "outbox"])
+        )
+        .contains("has quarantined rows")
+    );
 
-    assert!(exits(0, &mut audited(app, &["retry", "outbox"])).contains("queued 5 rows"));
-    status_with(app, [0, 2, 3]).await;
+    assert!(
+        run_expecting_exit(0, &mut adopt_command(app, &["retry", "outbox"]))
+            .contains("queued 5 rows")
+    );
+    wait_for_queue(app, waiting(0).quarantined(2).blocked(3)).await;
     let unapproved = [
         "adopt",
         "discard",
@@ -102,14 +121,22 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         "--reason",
         "test",
     ];
-    assert!(exits(10, &mut app.command(&unapproved)).contains("--approval"));
-    exits(10, &mut audited(app, &["discard", "outbox", "no-such-row"]));
-    exits(0, &mut audited(app, &["discard", "outbox", too_large]));
-    assert_eq!(table.values("b", 4).await, ["1"]);
+    assert!(
+        run_expecting_exit(EXIT_REJECTED, &mut app.command(&unapproved)).contains("--approval")
+    );
+    run_expecting_exit(
+        EXIT_REJECTED,
+        &mut adopt_command(app, &["discard", "outbox", "no-such-row"]),
+    );
+    run_expecting_exit(
+        0,
+        &mut adopt_command(app, &["discard", "outbox", too_large]),
+    );
+    assert_eq!(table.wait_for_values("b", 4).await, ["1"]);
 
     app.create_topic(&new_topic, 1).await;
     app.run(&["adopt", "plan", "outbox", "--topic", &new_topic]);
-    exits(0, &mut audited(app, &["apply", "outbox"]));
+    run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
     let released = records(app, &new_topic, 3).await.into_iter();
     let released: Vec<_> = released.map(|record| record.value.unwrap()).collect();
     assert_eq!(released, [&b"\"secret\""[..], b"1", b"2"]);
@@ -119,7 +146,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         !log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"),
         "{log}"
     );
-    exits(0, &mut app.command(&["adopt", "status"]));
+    run_expecting_exit(0, &mut app.command(&["adopt", "status"]));
     let audit = "countersign.outbox_audit WHERE act IN ('retry_quarantine', 'discard_quarantined_row', 'update_adoption')";
     assert_eq!(count(&mut app.connect().await, audit).await, 3);
 }
@@ -134,12 +161,12 @@ async fn rows_wait_during_a_freeze_and_resume_in_order() {
     let rows: Vec<_> = (1..=200)
         .map(|number| format!("ROW(k, {number})"))
         .collect();
-    table.run(&rows[..199].join("; ")).await;
-    status_with(&table.app, [199, 0, 0]).await;
+    table.execute_as_app(&rows[..199].join("; ")).await;
+    wait_for_queue(&table.app, waiting(199)).await;
     gate(&table.app, "unfreeze");
-    table.run(&rows[199]).await;
+    table.execute_as_app(&rows[199]).await;
     let expected: Vec<_> = (1..=200).map(|number| number.to_string()).collect();
-    assert_eq!(table.values("k", 200).await, expected);
+    assert_eq!(table.wait_for_values("k", 200).await, expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -155,19 +182,20 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
         "DROP TRIGGER countersign_adopt ON outbox",
     ] {
         execute(&mut owner, damage).await;
-        let printed = exits(7, &mut table.app.command(&["preflight"]));
+        let printed =
+            run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["preflight"]));
         assert!(
             printed.contains("! adopted tables: public.outbox: the trigger is missing or disabled"),
             "{printed}"
         );
         table.relay.logged("ADOPTION_TRIGGER").await;
         assert!(
-            exits(0, &mut audited(&table.app, &["apply", "outbox"]))
+            run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]))
                 .contains("restored its trigger")
         );
-        table.run("ROW(k, 1)").await;
+        table.execute_as_app("ROW(k, 1)").await;
     }
-    assert_eq!(table.values("k", 2).await, ["1", "1"]);
+    assert_eq!(table.wait_for_values("k", 2).await, ["1", "1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,10 +207,10 @@ async fn inserts_survive_a_change_of_the_table() {
         "ALTER TABLE outbox ADD \"odd \"\" column\" point DEFAULT '(1,2)'",
     )
     .await;
-    table.run("ROW(k, 1)").await;
+    table.execute_as_app("ROW(k, 1)").await;
     execute(&mut owner, "ALTER TABLE outbox RENAME payload TO body").await;
-    table.run("ROW(k, 2)").await;
-    let status = status_with(&table.app, [0, 1, 0]).await;
+    table.execute_as_app("ROW(k, 2)").await;
+    let status = wait_for_queue(&table.app, waiting(0).quarantined(1)).await;
     assert_eq!(
         status["quarantine"][0]["reason"],
         "the row has no column payload"
@@ -197,8 +225,8 @@ async fn inserts_survive_a_change_of_the_table() {
     table
         .app
         .run(&[&["adopt", "plan", "outbox"][..], &settings].concat());
-    exits(0, &mut audited(&table.app, &["apply", "outbox"]));
-    assert_eq!(table.values("k", 2).await, ["1", "2"]);
+    run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]));
+    assert_eq!(table.wait_for_values("k", 2).await, ["1", "2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,7 +274,7 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         "--topic",
         "t",
     ];
-    let printed = exits(1, app.command(&plan).arg("--json"));
+    let printed = run_expecting_exit(1, app.command(&plan).arg("--json"));
     assert!(!printed.contains("hunter2"), "{printed}");
     let report: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
     let settings = |blocking: bool| {
@@ -293,16 +321,19 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         json!(config.0).to_string(),
     )
     .unwrap();
-    assert!(exits(1, &mut app.command(&plan)).contains("! column.exclude.list"));
+    assert!(run_expecting_exit(1, &mut app.command(&plan)).contains("! column.exclude.list"));
     assert!(
-        exits(
+        run_expecting_exit(
             0,
             app.command(&plan).args(["--ignore", "column.exclude.list"])
         )
         .contains("? column.exclude.list")
     );
     app.run(&["config", "check"]);
-    assert!(exits(1, &mut app.command(&["adopt", "plan", "absent"])).contains("does not exist"));
+    assert!(
+        run_expecting_exit(1, &mut app.command(&["adopt", "plan", "absent"]))
+            .contains("does not exist")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -326,7 +357,7 @@ async fn each_command_names_its_missing_privilege() {
         ("cdc verify", operator),
     ] {
         let mut command = app.command(&command.split(' ').collect::<Vec<_>>());
-        let error = exits(1, command.env("DATABASE_URL", &user));
+        let error = run_expecting_exit(1, command.env("DATABASE_URL", &user));
         assert!(
             error.contains(advice) && !error.contains("countersign_relay"),
             "{error}"
@@ -344,7 +375,7 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
     let plan = |code, file: &[u8]| {
         std::fs::write(app.path().join("connector.json"), file).unwrap();
         let arguments = "adopt plan outbox --connector connector.json --topic t".split(' ');
-        exits(code, app.command(&[]).args(arguments))
+        run_expecting_exit(code, app.command(&[]).args(arguments))
     };
     let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
     plan(0, text.as_bytes());
@@ -373,6 +404,7 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
     }
 }
 
+/// An adopted table's events use a generated contract, which must stay open for appends.
 #[tokio::test(flavor = "multi_thread")]
 async fn its_contract_cannot_be_retired() {
     let table = Adopted::new(OUTBOX).await;

@@ -1,5 +1,8 @@
-//! A production connector as the publication authority.
+//! Under change data capture (CDC), a Debezium connector publishes the outbox instead of the relay. It must publish only
+//! the events that were appended under its authority, and stop rather than skip one. Retention deletes such an event only
+//! with a proof: its record was found in the topic (`confirm`), and the connector's offset and slot have passed it.
 
+use crate::EXIT_PROBLEM_FOUND;
 use crate::app::eventually;
 use crate::cdc_fixture::{ALLOW, CdcOutbox, PAYLOAD, refusal};
 use crate::connect::{read, records};
@@ -16,6 +19,7 @@ const REMOVE_OLD: &str = "SELECT countersign.remove_old('0 s', 100)";
 async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     let outbox = CdcOutbox::new(ALLOW).await;
     let (app, cdc) = (&outbox.app, &outbox.cdc);
+    // Three events are appended under other authorities, and two after the switch to CDC.
     outbox.append(&["history"]).await;
     cdc.prepare(Production).await.unwrap();
     outbox.stream().await;
@@ -136,7 +140,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         ))
         .await;
     app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
-    let report = outbox.expect(7, "cdc verify");
+    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
     for blocker in [
         "cdc.ordered-contracts",
         "cdc.unvalidated-payloads",
@@ -163,11 +167,11 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.sql(&bind("shop-events", name, "payload")).await;
     assert!(
         outbox
-            .expect(7, "cdc verify")
+            .expect(EXIT_PROBLEM_FOUND, "cdc verify")
             .contains("only the envelope format")
     );
     outbox.sql(&bind("shop-events", "absent", "envelope")).await;
-    let report = outbox.expect(7, "cdc verify");
+    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(report.contains("absent does not exist"), "{report}");
     outbox.sql(&bind("shop-events", name, "envelope")).await;
     outbox.expect(0, "cdc verify");
@@ -233,6 +237,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.expect(0, "contracts publish");
 }
 
+/// `outbox epoch` changes the authority without a cutover, so no event is assigned to the prepared connector.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manual_switch_to_cdc_stays_unmanaged() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -282,7 +287,7 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
         status.failure().unwrap().contains("DataException"),
         "{status:?}"
     );
-    let report = outbox.expect(7, "cdc verify");
+    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(
         report.contains("CDC_CONNECTOR_DOWN") && report.contains("Connect (key.converter)"),
         "{report}"

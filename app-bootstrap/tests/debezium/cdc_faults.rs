@@ -1,5 +1,7 @@
-//! The connector's own Kafka login, and the crash of its worker.
+//! While a Debezium connector publishes the outbox (CDC), no event is lost if the connector lacks the Write ACL, or if its
+//! worker crashes before it commits its offset. The crash only repeats a record.
 
+use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, within};
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::connect::{CONNECT_LIMIT, Connect, read, records, start_worker};
@@ -54,7 +56,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     app.create_topic("after-acls", 1).await;
     assert!(
         outbox
-            .expect(7, "preflight")
+            .expect(EXIT_PROBLEM_FOUND, "preflight")
             .contains("lacks the Write ACL")
     );
     outbox.activate().await;
@@ -103,6 +105,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         let settings = [("cleanup.policy", "compact"), ("max.message.bytes", bytes)];
         app.topic_named(&offsets).configure(&settings).await;
     };
+    // No offset record fits in 64 bytes, so the connector still publishes but cannot commit.
     limit_offset_size("64").await;
     within(CONNECT_LIMIT, "an offset commit fails", async || {
         let log = std::fs::read_to_string(worker.folder().join("log")).unwrap();
@@ -123,7 +126,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .covers(lsn)
     );
     worker.kill().await;
-    let report = outbox.expect(7, "cdc verify");
+    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
     limit_offset_size("1048588").await;
     worker.start_again().await;
     assert!(report.contains("Kafka Connect is unavailable"), "{report}");

@@ -1,5 +1,8 @@
-//! Lost slots, lost WAL and failovers, and the backfill that follows them.
+//! While a Debezium connector publishes the outbox (CDC), a lost slot, lost WAL, a failover or a skipped event must be
+//! reported as a gap: events may be missing from the topic. After a switch back to the relay (`POLLING_V2`), `cdc backfill`
+//! resends only the missing events.
 
+use crate::EXIT_PROBLEM_FOUND;
 use crate::app::{TestApp, environment, eventually, get, within};
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
 use crate::connect::{CONNECT_LIMIT, Connect};
@@ -24,7 +27,7 @@ fn monitored_metrics() -> BTreeSet<&'static str> {
         .collect()
 }
 
-async fn gap(outbox: &CdcOutbox) -> GapCause {
+async fn wait_for_gap(outbox: &CdcOutbox) -> GapCause {
     within(CONNECT_LIMIT, "a gap is suspected", async || {
         outbox.cdc.confirm(Production).await.unwrap();
         Some(outbox.cdc.status(Production).await.ok()??.gap()?.cause)
@@ -64,7 +67,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         .await
     };
 
-    // The relay alone completes the retention proof.
+    // `serve` alone finds the record and sees the connector pass it, which lets retention delete the event.
     outbox.append(&["proved"]).await;
     eventually("the proof is complete", async || {
         (outbox
@@ -106,7 +109,10 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
             "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
         ))
         .await;
-    assert_eq!(outbox.json(7, "cdc verify")["gap"], "SLOT_MISSING");
+    assert_eq!(
+        outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"],
+        "SLOT_MISSING"
+    );
     assert!(
         outbox
             .expect(1, "cdc update")
@@ -165,6 +171,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let name = outbox.activate().await;
     outbox.stream().await;
     outbox.stop().await;
+    // A backfill resends 500 events per batch.
     outbox.app.append(0..1_200).await;
     outbox
         .sql(&format!("SELECT pg_drop_replication_slot('{name}')"))
@@ -174,7 +181,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
             "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
         ))
         .await;
-    assert_eq!(gap(&outbox).await, GapCause::SlotAhead);
+    assert_eq!(wait_for_gap(&outbox).await, GapCause::SlotAhead);
 
     // Several batches, of events past their requeue horizon.
     outbox.switch("POLLING_V2", "").await.unwrap();
@@ -221,6 +228,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
     outbox.expect(0, "cdc verify");
 
+    // For one event, the publication's row filter matches nothing.
     let filter = |rows| {
         format!(
             "ALTER PUBLICATION {name} SET TABLE ONLY countersign.outbox_event WHERE (dispatch_authority = '{rows}')"
@@ -230,7 +238,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     outbox.append(&["skipped"]).await;
     outbox.sql(&filter("CDC")).await;
     outbox.append(&["after"]).await;
-    assert_eq!(gap(&outbox).await, GapCause::EventsMissing);
+    assert_eq!(wait_for_gap(&outbox).await, GapCause::EventsMissing);
     assert_eq!(outbox.published(2).await, ["after", "overlooked"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
@@ -256,18 +264,20 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
     outbox.sql(next_segment).await;
     outbox.sql(next_segment).await;
     let report = eventually("the lag passes its limit", async || {
-        Some(outbox.expect(7, "cdc verify")).filter(|report| report.contains("CDC_LAG"))
+        Some(outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify"))
+            .filter(|report| report.contains("CDC_LAG"))
     })
     .await;
     assert!(
         report.contains("CDC_WAL_RETAINED") && !report.contains("DATA_GAP"),
         "{report}"
     );
+    // More segments of 16 MB than `max_slot_wal_keep_size` allows, so the checkpoint invalidates the slot.
     for _ in 0..4 {
         outbox.sql(next_segment).await;
     }
     outbox.sql("CHECKPOINT").await;
-    assert_eq!(gap(&outbox).await, GapCause::WalLost);
+    assert_eq!(wait_for_gap(&outbox).await, GapCause::WalLost);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -279,7 +289,7 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     server.stop().await;
     server.start_again().await;
     assert!(
-        outbox.json(7, "cdc verify")["gap"].is_null(),
+        outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"].is_null(),
         "a restart is no failover"
     );
 
@@ -298,7 +308,10 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     );
     let _relay = outbox.serve();
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
-    assert_eq!(outbox.json(7, "cdc verify")["gap"], "FAILOVER");
+    assert_eq!(
+        outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"],
+        "FAILOVER"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

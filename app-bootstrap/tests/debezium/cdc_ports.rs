@@ -1,4 +1,5 @@
-//! The Kafka Connect client and the topic reader against the real services.
+//! The Kafka Connect client can validate, start and stop a real connector, and the topic reader finds its records by offset
+//! and by time. Against a stub server, the client must distinguish a rejected request from an outage.
 
 use crate::app::{TestApp, within};
 use crate::connect::{CONNECT_LIMIT, Connect, read, reader, records, source_config};

@@ -1,6 +1,9 @@
-//! Retired destinations under CDC.
+//! A Debezium connector that publishes the outbox (CDC) has fixed routes. A destination whose contracts were all retired
+//! (closed to appends) gets no route, so it does not block CDC and cannot be unretired under it. Deleting a retired topic
+//! must not keep other events from being confirmed, that is, found in their topics.
 
 use crate::cdc_fixture::{ALLOW, CdcOutbox};
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use application_core::debezium::cutover::publisher::SwitchStore as _;
 use domain_core::cdc::ConnectorRole::Production;
 use outbound_persistence_postgres::PostgresStore;
@@ -21,8 +24,9 @@ async fn publish_old(outbox: &CdcOutbox, format: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     let outbox = CdcOutbox::new(ALLOW).await;
+    // CDC supports only the `envelope` format, so this destination blocks it until it is retired.
     publish_old(&outbox, "payload").await;
-    outbox.expect(7, "cdc verify");
+    outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
     outbox.expect(0, RETIRE);
     outbox.expect(0, "cdc verify");
     let store = PostgresStore::at(&outbox.app.url, false, 1).unwrap();
@@ -33,7 +37,7 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
 
     outbox.activate().await;
     let unretire = "contracts unretire shop.old.v1 --reference CHG-2 --reason needed";
-    let output = outbox.expect(10, unretire);
+    let output = outbox.expect(EXIT_REJECTED, unretire);
     assert!(output.contains("no route to topic"), "{output}");
     assert!(format!("{:?}", outbox.try_sql(APPEND).await).contains("retired by an operator"));
 }

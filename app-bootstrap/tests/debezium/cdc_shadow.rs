@@ -1,5 +1,8 @@
-//! The shadow connector, and the parity of Debezium's records with the relay's.
+//! A shadow connector rehearses publishing with Debezium (CDC): it copies new events to a separate topic while the relay
+//! keeps publishing. Its records must equal the relay's, and `cdc shadow compare` must report each one that is missing or
+//! differs.
 
+use crate::EXIT_PROBLEM_FOUND;
 use crate::app::within;
 use crate::cdc_fixture::{CdcOutbox, PAYLOAD};
 use crate::connect::{CONNECT_LIMIT, read, records};
@@ -22,6 +25,7 @@ fn content(mut record: TopicRecord) -> impl PartialEq + std::fmt::Debug {
 async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     let outbox = CdcOutbox::new("").await;
     let (app, topic) = (&outbox.app, format!("{}.shadow", outbox.app.topic));
+    // Counts the events with CDC columns, which are filled only while a connector exists.
     let stamped = "SELECT count(*) FROM countersign.outbox_event \
                     WHERE num_nonnulls(dispatch_authority, publication_epoch, cdc_destination, cdc_timestamp) > 0";
     outbox.append(&["history"]).await;
@@ -120,7 +124,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
             .headers(headers);
         producer.send(record, CONNECT_LIMIT).await.unwrap();
     }
-    let report = outbox.json(7, "cdc shadow compare --wait 0");
+    let report = outbox.json(EXIT_PROBLEM_FOUND, "cdc shadow compare --wait 0");
     assert_eq!(
         report["events"],
         json!({"matched": 22, "mismatched": 2, "missing": 2})
@@ -128,6 +132,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     assert_eq!(report["appendedLater"], 0);
 
     assert!(outbox.expect(0, "cdc remove --shadow").contains(&name));
+    // Removal leaves no slot, publication, enabled trigger or unconfirmed event.
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}') + (SELECT count(*) FROM pg_publication) \
               + (SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'cdc%' AND tgenabled <> 'D') \
@@ -143,7 +148,7 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
     let outbox = CdcOutbox::new("").await;
     outbox.cdc.prepare(Shadow).await.unwrap();
     outbox.append(&["first"]).await;
-    let report = outbox.json(7, "cdc shadow compare --wait 0");
+    let report = outbox.json(EXIT_PROBLEM_FOUND, "cdc shadow compare --wait 0");
     assert_eq!(report["events"]["missing"], 1);
 
     // Each confirmation appends another event, so one is always in flight, as under load.

@@ -1,5 +1,8 @@
-//! Cutovers between the relay and Debezium under load: crashes, aborts, rollback and recovery.
+//! A cutover changes the outbox's publisher from the relay (`polling`) to Debezium (`cdc`), or back. Under load it must
+//! lose and reorder no event, even if it is killed or aborted at any step, or the connector is lost. `gate()` shows the
+//! publisher, the epoch and whether appends are open or frozen.
 
+use crate::EXIT_REJECTED;
 use crate::app::within;
 use crate::connect::{CONNECT_LIMIT, read};
 use crate::cutover_fixture::{Load, Outbox, id, is_from_connector, sentinel_topic};
@@ -8,7 +11,7 @@ use application_core::history::ports::topic_reader::ReadFrom;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-pub(crate) async fn load(outbox: &Outbox) -> Load {
+pub(crate) async fn start_writers(outbox: &Outbox) -> Load {
     Load::start(&outbox.app, 2, Duration::from_millis(40)).await
 }
 
@@ -34,7 +37,11 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
         outbox.kill_after(step, "cutover run");
         // An abort can crash too.
         outbox.kill_after(&format!("{step}:undone"), "cutover abort");
-        assert!(outbox.expect(10, "cutover run").contains("being aborted"));
+        assert!(
+            outbox
+                .expect(EXIT_REJECTED, "cutover run")
+                .contains("being aborted")
+        );
         outbox.expect(0, "cutover abort");
         assert_eq!(outbox.status()["state"], "ABORTED");
         let after = (outbox.gate().await, outbox.replication_objects().await);
@@ -66,7 +73,7 @@ async fn stop_connector(outbox: &Outbox) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     crash_after_every_step(&outbox, "--to cdc").await;
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
     load.advance().await;
@@ -74,7 +81,7 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
     let records = outbox.assert_delivered(&load.finish().await).await;
 
-    // The connector sent exactly the events of its epoch.
+    // The connector sent exactly the events of its epoch, which are those without a lane.
     let by_connector = records.iter().filter(|record| is_from_connector(record));
     let by_connector: BTreeSet<_> = by_connector.map(id).collect();
     let of_epoch = "SELECT string_agg(event_id, ' ') FROM countersign.outbox_event \
@@ -94,10 +101,11 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     outbox.app.run(&["audit", "verify", "audit", "audit"]);
 }
 
+/// A sentinel is an event that the cutover appends to test a publisher.
 #[tokio::test(flavor = "multi_thread")]
 async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     for flags in ["--to cdc", "--to polling", "--to cdc"] {
         let status = outbox.cut_over(flags);
         assert!(status["freezeMillis"].is_u64(), "{status}");
@@ -138,7 +146,7 @@ async fn sends_sentinels_to_their_own_topic_and_republishes_no_history() {
 #[tokio::test(flavor = "multi_thread")]
 async fn abort_after_every_step_to_cdc_leaves_the_relay_publishing() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     abort_after_every_step(&outbox, &load, "--to cdc").await;
     let records = outbox.assert_delivered(&load.finish().await).await;
     assert!(!records.iter().any(is_from_connector));
@@ -151,7 +159,7 @@ async fn abort_after_every_step_to_cdc_leaves_the_relay_publishing() {
 async fn abort_after_every_step_to_polling_leaves_the_connector_publishing() {
     let outbox = Outbox::new().await;
     outbox.cut_over("--to cdc");
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     abort_after_every_step(&outbox, &load, "--to polling").await;
     let records = outbox.assert_delivered(&load.finish().await).await;
     assert!(records.iter().all(is_from_connector));
@@ -160,19 +168,19 @@ async fn abort_after_every_step_to_polling_leaves_the_connector_publishing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     outbox.approved("--to cdc");
     outbox.kill_after("switch", "cutover run");
     stop_connector(&outbox).await;
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
     assert!(
         outbox
-            .expect(10, "cutover abort")
+            .expect(EXIT_REJECTED, "cutover abort")
             .contains("point of no return")
     );
     assert!(
         outbox
-            .expect(10, "cutover plan --to polling")
+            .expect(EXIT_REJECTED, "cutover plan --to polling")
             .contains("--recover")
     );
 
@@ -188,7 +196,7 @@ async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
 async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let outbox = Outbox::new().await;
     outbox.cut_over("--to cdc");
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     crate::connect::records(&outbox.app, &outbox.app.topic, 10).await;
     let slot = stop_connector(&outbox).await;
     outbox
@@ -197,7 +205,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     load.advance().await;
     assert!(
         outbox
-            .expect(10, "cutover plan --to polling")
+            .expect(EXIT_REJECTED, "cutover plan --to polling")
             .contains("--recover")
     );
     // Nothing fails over by itself.
@@ -208,6 +216,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let by_connector = records.iter().filter(|record| is_from_connector(record));
     let of_epoch = "SELECT count(*) FROM countersign.outbox_event WHERE lane IS NULL AND contract_id = 'shop.order.placed'";
     let of_epoch: usize = outbox.value(of_epoch).await.parse().unwrap();
+    // The connector sent at least ten events before it stopped, and missed at least ten.
     assert!((10..=of_epoch - 10).contains(&by_connector.count()));
     let audited = "EXISTS (SELECT FROM countersign.outbox_audit WHERE act LIKE '%backfill%' AND reference = 'CHG-1')";
     assert_eq!(outbox.value(audited).await, "true");
@@ -219,7 +228,7 @@ async fn recovers_while_kafka_connect_is_unreachable() {
     let outbox = Outbox::new().await;
     outbox.cut_over("--to cdc");
     let name = stop_connector(&outbox).await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     // A port of this test that answers every request by closing the connection.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unreachable = format!("http://{}", listener.local_addr().unwrap());

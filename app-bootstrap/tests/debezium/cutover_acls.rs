@@ -1,8 +1,10 @@
-//! Cutovers on a broker that enforces ACLs, where the relay and the connector are different principals.
+//! A cutover changes the outbox's publisher between the relay and Debezium. With `--connector-principal`, only one of them
+//! may have Kafka's Write ACL: the cutover waits for an operator to revoke it and then to grant it, while appends continue.
 
+use crate::EXIT_REJECTED;
 use crate::app::{TestApp, eventually, within};
 use crate::connect::{CONNECT_LIMIT, Connect, start_worker};
-use crate::cutover::load;
+use crate::cutover::start_writers;
 use crate::cutover_fixture::{Outbox, sentinel_topic};
 use acls::Operation::{Describe, DescribeConfigs, Read, Write};
 use std::fs;
@@ -94,9 +96,9 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
             .for_each(|topic| acls::revoke(address, user, topic, &[Write]))
     };
     let outbox = Outbox::start(app, connect).await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     let principal = format!("--connector-principal User:{CONNECTOR}");
-    let output = outbox.expect(10, &format!("cutover plan --to cdc {principal}"));
+    let output = outbox.expect(EXIT_REJECTED, &format!("cutover plan --to cdc {principal}"));
     assert!(output.contains("both publishers may write"), "{output}");
     revoke(CONNECTOR);
     // Metadata is applied in order, so the revocation is in force once this topic exists.
@@ -137,7 +139,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         })
         .await;
         if to == "cdc" {
-            let output = outbox.expect(10, "cutover plan --to polling");
+            let output = outbox.expect(EXIT_REJECTED, "cutover plan --to polling");
             assert!(output.contains("the relay may not write"), "{output}");
         }
     }

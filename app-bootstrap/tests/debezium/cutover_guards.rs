@@ -1,8 +1,11 @@
-//! Cutover safeguards: approval, a single runner, the freeze limit, the epoch fence and reporting a dead runner.
+//! A cutover changes the outbox's publisher between the relay and Debezium. It needs an approval, has one runner (a
+//! `cutover run` process) at a time, limits how long appends are frozen, and rejects writers and runners that are out of
+//! date. `gate()` shows the publisher, the epoch and whether appends are open or frozen.
 
 use crate::app::signal;
-use crate::cutover::load;
+use crate::cutover::start_writers;
 use crate::cutover_fixture::{Outbox, append, id, is_from_connector, sqlstate, text};
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use sqlx::Executor as _;
 use std::process::Stdio;
 use tokio::task::block_in_place;
@@ -27,7 +30,7 @@ async fn needs_an_approval_and_audits_every_transition() {
             "no authorizer",
         ),
     ] {
-        let output = outbox.expect(10, line);
+        let output = outbox.expect(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
     let plan = outbox.expect(0, "cutover plan --to cdc --freeze-limit 120");
@@ -39,7 +42,7 @@ async fn needs_an_approval_and_audits_every_transition() {
         ("cutover approve 1", "needs an approval"),
         ("cutover approve 2 --approval CAB-1", "does not exist"),
     ] {
-        let output = outbox.expect(10, line);
+        let output = outbox.expect(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
     outbox.expect(0, "cutover approve 1 --approval CAB-1");
@@ -92,7 +95,7 @@ async fn needs_an_approval_and_audits_every_transition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     // A pause that begins after the checks keeps the relay from draining.
     let stall = async |flags| {
         outbox.approved(flags);
@@ -122,7 +125,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
         ("cutover abort", "another process"),
         ("outbox unfreeze", "cutover 2 is running"),
     ] {
-        let output = outbox.expect(10, line);
+        let output = outbox.expect(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
     signal(runner.id(), "-INT");
@@ -139,7 +142,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     let outbox = Outbox::new().await;
-    let load = load(&outbox).await;
+    let load = start_writers(&outbox).await;
     outbox.approved("--to cdc");
     outbox.kill_after("drain:recorded", "cutover run");
     outbox.relay.logged("CUTOVER_STALLED").await;
@@ -153,9 +156,9 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     }
     assert_eq!(
         outbox.app.output(&["cutover", "status"]).status.code(),
-        Some(7)
+        Some(EXIT_PROBLEM_FOUND)
     );
-    let output = outbox.expect(10, "outbox epoch --expected 1 CDC");
+    let output = outbox.expect(EXIT_REJECTED, "outbox epoch --expected 1 CDC");
     assert!(output.contains("cutover 1 is in progress"), "{output}");
 
     // The resumed run must freeze and drain again.
@@ -170,7 +173,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     );
 
     outbox.expect(0, "outbox freeze");
-    let output = outbox.expect(10, "outbox epoch --expected 2 POLLING_V2");
+    let output = outbox.expect(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
     assert!(output.contains("managed CDC connector"), "{output}");
     outbox.expect(0, "outbox unfreeze");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
@@ -205,6 +208,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     outbox
         .until("SELECT progress LIKE '%still open%' FROM countersign.cutover")
         .await;
+    // The killed runner's ticket can no longer commit the cutover.
     let commit = format!("SELECT countersign.commit_cutover(1, {stale_ticket})");
     let mut other = outbox.app.connect().await;
     let error = other

@@ -30,3 +30,7 @@ use testkit::debezium::{cdc_fixture, connect, cutover_fixture};
 use testkit::server;
 use testkit::service::{app, second_operator};
 use testkit::wait::pass;
+
+// See `docs/reference/exit-codes.md`.
+const EXIT_PROBLEM_FOUND: i32 = 7;
+const EXIT_REJECTED: i32 = 10;

@@ -27,7 +27,7 @@ pub(crate) struct Record {
 }
 
 /// Returns every violation. Each partition's records must be in offset order.
-pub(crate) fn account(events: &[Event], records: &[Record]) -> Vec<String> {
+pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<String> {
     let known: HashMap<_, _> = events
         .iter()
         .map(|event| (event.id.as_str(), event))
@@ -107,7 +107,7 @@ fn correct_run() -> (Vec<Event>, Vec<Record>) {
 #[test]
 fn a_correct_run_has_no_violations() {
     let (events, records) = correct_run();
-    assert_eq!(account(&events, &records), [""; 0]);
+    assert_eq!(find_violations(&events, &records), [""; 0]);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn detects_each_kind_of_violation() {
     for (expected, corrupt) in corruptions {
         let (mut events, mut records) = correct_run();
         corrupt(&mut events, &mut records);
-        let violations = account(&events, &records);
+        let violations = find_violations(&events, &records);
         assert!(
             violations.iter().any(|found| found.starts_with(expected)),
             "{expected}: {violations:?}"

@@ -49,36 +49,42 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     );
     app.edit("[kafka]", &listen);
     let prometheus = Prometheus::start(&app, &relay_address, &prometheus_address);
-    prometheus.fires("CountersignDown", "DOWN").await;
+    prometheus.wait_for_alert("CountersignDown", "DOWN").await;
 
     let relay = app.serve_fast();
     app.append(0..10).await;
     app.records(10).await;
-    prometheus.is_silent().await;
+    prometheus.wait_for_no_alerts().await;
 
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
     sqlx::query(append)
         .execute(&mut app.connect().await)
         .await
         .unwrap();
-    prometheus.fires("CountersignTrouble", "TROUBLE").await;
-    operate(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
-    prometheus.is_silent().await;
+    prometheus
+        .wait_for_alert("CountersignTrouble", "TROUBLE")
+        .await;
+    run_operator_command(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
+    prometheus.wait_for_no_alerts().await;
 
-    operate(&app, &["outbox", "fence", "--everything"]);
-    prometheus.fires("CountersignHeldBack", "FENCED").await;
+    run_operator_command(&app, &["outbox", "fence", "--everything"]);
+    prometheus
+        .wait_for_alert("CountersignHeldBack", "FENCED")
+        .await;
     app.append(0..1).await;
-    prometheus.fires("CountersignBacklog", "BACKLOG_AGE").await;
-    operate(&app, &["outbox", "lift", "--everything"]);
-    prometheus.is_silent().await;
+    prometheus
+        .wait_for_alert("CountersignBacklog", "BACKLOG_AGE")
+        .await;
+    run_operator_command(&app, &["outbox", "lift", "--everything"]);
+    prometheus.wait_for_no_alerts().await;
 
     // A relay that was suspended for longer than its lease has its next write rejected.
     let other = suspend_past_the_lease(&app, &relay, &kafka).await;
     prometheus
-        .fires("CountersignLeaseLapsed", "LEASE_LAPSED")
+        .wait_for_alert("CountersignLeaseLapsed", "LEASE_LAPSED")
         .await;
     drop(other);
-    prometheus.is_silent().await;
+    prometheus.wait_for_no_alerts().await;
 
     // A broker that stops responding makes deliveries indeterminate. One occurrence does not fire the alert.
     for _ in 0..2 {
@@ -92,18 +98,18 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
         await_drained(&mut session).await;
     }
     prometheus
-        .fires("CountersignIndeterminate", "INDETERMINATE")
+        .wait_for_alert("CountersignIndeterminate", "INDETERMINATE")
         .await;
     kafka.kill().await;
     app.append(0..10).await;
     prometheus
-        .fires("CountersignStandsStill", "BROKER_UNAVAILABLE")
+        .wait_for_alert("CountersignStandsStill", "BROKER_UNAVAILABLE")
         .await;
     kafka.start_again().await;
-    prometheus.is_silent().await;
+    prometheus.wait_for_no_alerts().await;
 
     drop(relay);
-    prometheus.fires("CountersignDown", "DOWN").await;
+    prometheus.wait_for_alert("CountersignDown", "DOWN").await;
     prometheus.assert_dashboard_has_data();
 }
 
@@ -121,7 +127,7 @@ fn indeterminate_count(relay: &str) -> Option<u32> {
 }
 
 /// Runs an operator command with the audit flags.
-fn operate(app: &TestApp, arguments: &[&str]) {
+fn run_operator_command(app: &TestApp, arguments: &[&str]) {
     app.run(&[arguments, &["--reference", "INC-1", "--reason", "a test"]].concat());
 }
 
@@ -257,7 +263,7 @@ impl Prometheus {
             .is_empty()
     }
 
-    async fn fires(&self, alert: &str, code: &str) {
+    async fn wait_for_alert(&self, alert: &str, code: &str) {
         let wanted = (alert.to_owned(), code.to_owned());
         within(TIMEOUT, alert, async || {
             self.alerts()?.contains(&wanted).then_some(())
@@ -265,7 +271,7 @@ impl Prometheus {
         .await;
     }
 
-    async fn is_silent(&self) {
+    async fn wait_for_no_alerts(&self) {
         within(TIMEOUT, "no alert fires", async || {
             self.alerts()?.is_empty().then_some(())
         })

@@ -3,11 +3,12 @@
 //! Invariant checked: every committed event reaches the topic unchanged and, ignoring duplicates, in its aggregate's
 //! order. Consumers apply it once and in that order. No outbox event fails or needs an operator.
 
-use crate::account::account;
+use crate::account::find_violations;
 use crate::app::{Serving, TestApp, within};
 use crate::consumers::{Consumers, run_if_child};
 use crate::evidence::{
-    KEEP_DISCREPANCIES, assert_no_discrepancy, committed, number, number_of, topic,
+    KEEP_DISCREPANCIES, assert_no_discrepancy, committed_events, query_number, query_number_with,
+    topic_records,
 };
 use crate::server::{Server, is_stopped, resume, stop};
 use crate::writers::{BUSY, Writers, prepare};
@@ -72,7 +73,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
         .execute(KEEP_DISCREPANCIES)
         .await
         .unwrap();
-    let audit_rows = number(&app, AUDIT_ROWS).await;
+    let audit_rows = query_number(&app, AUDIT_ROWS).await;
 
     let mut relays = [(); 3].map(|()| app.serve());
     let mut consumers = Consumers::start(&app, TEST).await;
@@ -91,15 +92,15 @@ async fn every_event_is_accounted_for_whatever_fails() {
     );
     let writes = writers.stop().await;
     within(TIMEOUT, "the outbox is drained", async || {
-        (number(&app, UNSENT).await == 0).then_some(())
+        (query_number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
     for relay in relays {
         assert_eq!(relay.stop().await, Some(0));
     }
 
-    let (events, records) = (committed(&app).await, topic(&app).await);
-    let violations = account(&events, &records);
+    let (events, records) = (committed_events(&app).await, topic_records(&app).await);
+    let violations = find_violations(&events, &records);
     println!(
         "seed {}: {} events, {} records, {} wrong; {writes:?}; {relay_faults:?}; {consumers_killed} consumers killed; {server_faults:?}",
         run_settings.seed,
@@ -112,19 +113,19 @@ async fn every_event_is_accounted_for_whatever_fails() {
         "{:#?}",
         &violations[..violations.len().min(20)]
     );
-    assert_eq!(number(&app, FAILED_EVENTS).await, 0, "failed events");
+    assert_eq!(query_number(&app, FAILED_EVENTS).await, 0, "failed events");
     assert_eq!(
-        number(&app, NOT_RECORDED).await,
+        query_number(&app, NOT_RECORDED).await,
         0,
         "events in another state"
     );
     assert_eq!(
-        number(&app, AUDIT_ROWS).await,
+        query_number(&app, AUDIT_ROWS).await,
         audit_rows,
         "unexpected operator actions"
     );
     // The events that retention deleted are among those that were found in the topic above.
-    let deleted = number(&app, DELETED).await;
+    let deleted = query_number(&app, DELETED).await;
     assert!(
         (1..=deleted).contains(&server_faults.removed),
         "{deleted} events are gone; {server_faults:?}"
@@ -182,7 +183,7 @@ async fn fail_relays(
 async fn stop_past_the_lease(app: &TestApp, relay: &Serving) {
     let pid = relay.id().to_string();
     within(TIMEOUT, "the relay holds lanes", async || {
-        (number_of(app, LANES_OF, &pid).await > 0).then_some(())
+        (query_number_with(app, LANES_OF, &pid).await > 0).then_some(())
     })
     .await;
     stop(relay.id()).await;
@@ -194,7 +195,7 @@ async fn stop_past_the_lease(app: &TestApp, relay: &Serving) {
                 is_stopped(relay.id()),
                 "the process was resumed unexpectedly"
             );
-            (number_of(app, LANES_OF, &pid).await == 0).then_some(())
+            (query_number_with(app, LANES_OF, &pid).await == 0).then_some(())
         },
     )
     .await;
@@ -211,7 +212,7 @@ async fn cut_connections(app: &TestApp) -> i64 {
         )
         SELECT count(*) FROM ended WHERE relay AND ended";
     within(TIMEOUT, "relays have connections", async || {
-        Some(number(app, CUT).await).filter(|cut| *cut > 0)
+        Some(query_number(app, CUT).await).filter(|cut| *cut > 0)
     })
     .await
 }
@@ -250,7 +251,7 @@ async fn fail_servers(
     while done.broker_killed == 0 || Instant::now() < until {
         for fault in random.shuffled(ALL) {
             random.pause(500, 6_000).await;
-            done.removed += number(app, REMOVE).await;
+            done.removed += query_number(app, REMOVE).await;
             match fault {
                 ServerFault::DatabaseRestarted | ServerFault::DatabaseKilled => {
                     snapshot.assert_held(app).await;
@@ -276,7 +277,10 @@ async fn fail_servers(
                     broker.kill().await;
                     if time >= WITH_OUTAGE && done.outages_beyond_every_deadline == 0 {
                         pass(OUTAGE).await;
-                        assert!(number(app, UNSENT).await > 0, "services wrote meanwhile");
+                        assert!(
+                            query_number(app, UNSENT).await > 0,
+                            "no event is pending after the outage"
+                        );
                         done.outages_beyond_every_deadline += 1;
                     }
                     broker.start_again().await;
@@ -287,7 +291,7 @@ async fn fail_servers(
     }
     // In a short run, no event may have been old enough so far. Writers and relays are still running.
     within(TIMEOUT, "retention deletes events", async || {
-        done.removed += number(app, REMOVE).await;
+        done.removed += query_number(app, REMOVE).await;
         (done.removed > 0).then_some(())
     })
     .await;
@@ -328,7 +332,7 @@ impl OldSnapshot {
         within(
             TIMEOUT,
             "services write beside an old snapshot",
-            async || (number(app, Self::EVENTS).await > events).then_some(()),
+            async || (query_number(app, Self::EVENTS).await > events).then_some(()),
         )
         .await;
     }

@@ -4,7 +4,7 @@
 
 use crate::Random;
 use crate::app::{PARTITIONS, TestApp, within};
-use crate::evidence::number;
+use crate::evidence::query_number;
 use countersign::{Contract, Event};
 use countersign_consumer::{Configuration, Connection, Consumer, Error, Received, Transaction};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
@@ -118,12 +118,12 @@ impl<'s> Consumers<'s> {
         let app = self.app;
         let wait = async |description, query, wanted| {
             within(TIMEOUT, description, async || {
-                (number(app, query).await == wanted).then_some(())
+                (query_number(app, query).await == wanted).then_some(())
             })
             .await;
         };
         let blocked = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
-        let blocked = number(app, blocked).await;
+        let blocked = query_number(app, blocked).await;
         assert!(blocked > 0, "nothing was refused");
         wait(
             "only the rejected event and its successors are missing",
@@ -149,8 +149,16 @@ impl<'s> Consumers<'s> {
         ]);
         wait("every event is applied", MISSING, 0).await;
         wait("nothing is held", HELD, 0).await;
-        assert_eq!(number(app, INVENTED).await, 0, "effects without an event");
-        assert_eq!(number(app, OUT_OF_ORDER).await, 0, "effects out of order");
+        assert_eq!(
+            query_number(app, INVENTED).await,
+            0,
+            "effects without an event"
+        );
+        assert_eq!(
+            query_number(app, OUT_OF_ORDER).await,
+            0,
+            "effects out of order"
+        );
         within(TIMEOUT, "no partition has a record left", async || {
             (lag(app) == 0).then_some(())
         })

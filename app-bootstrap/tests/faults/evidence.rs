@@ -30,7 +30,7 @@ pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
     const UNFINISHED: &str = "SELECT count(*) FROM countersign.reconciliation_status()
                                WHERE behind IS NOT NULL OR not_checked IS NOT NULL";
     within(TIMEOUT, "reconciliation examines every event", async || {
-        (number(app, STEP).await + number(app, UNFINISHED).await == 0).then_some(())
+        (query_number(app, STEP).await + query_number(app, UNFINISHED).await == 0).then_some(())
     })
     .await;
     let found = "SELECT concat_ws(' ', kind, consumer_id, event_id) FROM discrepancy LIMIT 20";
@@ -38,12 +38,12 @@ pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
 }
 
 /// Runs a query that returns one number, and retries while the database is unavailable.
-pub(crate) async fn number(app: &TestApp, query: &'static str) -> i64 {
-    number_of(app, query, "").await
+pub(crate) async fn query_number(app: &TestApp, query: &'static str) -> i64 {
+    query_number_with(app, query, "").await
 }
 
-/// Like [`number`], and binds `name` as `$1` unless it is empty.
-pub(crate) async fn number_of(app: &TestApp, query: &'static str, name: &str) -> i64 {
+/// Like [`query_number`], and binds `name` as `$1` unless it is empty.
+pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: &str) -> i64 {
     let attempt = async || {
         let mut connection = <PgConnection as sqlx::Connection>::connect(&app.url).await?;
         let query = sqlx::query(query);
@@ -66,7 +66,7 @@ pub(crate) async fn number_of(app: &TestApp, query: &'static str, name: &str) ->
 
 /// Every committed event, with its recorded partition and offset. If a business row or its event is missing, the missing
 /// side has placeholder values.
-pub(crate) async fn committed(app: &TestApp) -> Vec<Event> {
+pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
     let all = "
         WITH recorded AS MATERIALIZED (
             SELECT t.position, l.partition, t.place
@@ -96,7 +96,7 @@ pub(crate) async fn committed(app: &TestApp) -> Vec<Event> {
 }
 
 /// All records of the topic.
-pub(crate) async fn topic(app: &TestApp) -> Vec<Record> {
+pub(crate) async fn topic_records(app: &TestApp) -> Vec<Record> {
     let (brokers, topic) = (app.brokers.clone(), app.topic.clone());
     tokio::task::spawn_blocking(move || read(&brokers, &topic))
         .await
@@ -122,7 +122,7 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
         let (first, end) = consumer
             .fetch_watermarks(topic, partition, TIMEOUT)
             .unwrap();
-        assert_eq!(first, 0, "nothing was deleted");
+        assert_eq!(first, 0, "the topic's first records were deleted");
         left.push(end);
     }
     consumer.assign(&all).unwrap();

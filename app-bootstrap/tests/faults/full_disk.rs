@@ -1,9 +1,10 @@
-//! A broker with a full disk.
+//! When the broker's disk fills up, the relay reports the outage and is not ready. After the broker restarts, it delivers
+//! every event in order, and none has failed.
 
-use crate::account::account;
+use crate::account::find_violations;
 use crate::app::{TestApp, eventually};
 use crate::chaos::{FAILED_EVENTS, UNSENT};
-use crate::evidence::{committed, number, topic};
+use crate::evidence::{committed_events, query_number, topic_records};
 use crate::server::Server;
 use crate::writers::{prepare, write};
 
@@ -33,16 +34,19 @@ async fn reports_full_broker_and_recovers() {
     assert!(log.contains("Error while appending records"), "{log}");
     relay.logged("BROKER_UNAVAILABLE").await;
     ready(false).await;
-    assert!(number(&app, UNSENT).await > 0);
+    assert!(query_number(&app, UNSENT).await > 0);
 
     broker.start_again().await;
     eventually("the outbox is drained", async || {
-        (number(&app, UNSENT).await == 0).then_some(())
+        (query_number(&app, UNSENT).await == 0).then_some(())
     })
     .await;
     ready(true).await;
-    let events = committed(&app).await;
+    let events = committed_events(&app).await;
     assert_eq!(events.len(), 6_000);
-    assert_eq!(account(&events, &topic(&app).await), [""; 0]);
-    assert_eq!(number(&app, FAILED_EVENTS).await, 0);
+    assert_eq!(
+        find_violations(&events, &topic_records(&app).await),
+        [""; 0]
+    );
+    assert_eq!(query_number(&app, FAILED_EVENTS).await, 0);
 }

@@ -3,10 +3,10 @@
 //! Invariant checked: every event of the recovered database is in the topic, unchanged and in order, without operator
 //! action. The lost events stay in the topic too.
 
-use crate::account::account;
+use crate::account::find_violations;
 use crate::app::{Serving, TestApp, environment, within};
 use crate::chaos::UNSENT;
-use crate::evidence::{committed, number, topic};
+use crate::evidence::{committed_events, query_number, topic_records};
 use crate::server::Server;
 use crate::tcp_proxy::TcpProxy;
 use crate::writers::{BUSY, Writers, prepare};
@@ -182,9 +182,9 @@ impl Deployment {
     async fn await_events(&self, events: i64) {
         let app = &self.app;
         for query in [WRITTEN, RECORDED] {
-            let before = number(app, query).await;
+            let before = query_number(app, query).await;
             within(TIMEOUT, query, async || {
-                (number(app, query).await >= before + events).then_some(())
+                (query_number(app, query).await >= before + events).then_some(())
             })
             .await;
         }
@@ -196,22 +196,22 @@ impl Deployment {
         self.proxy.cut().await;
         self.proxy.restore_to(second.address()).await;
         within(TIMEOUT, "the new server accepts writes", async || {
-            (number(&self.app, IN_RECOVERY).await == 0).then_some(())
+            (query_number(&self.app, IN_RECOVERY).await == 0).then_some(())
         })
         .await;
         self.await_events(STEP_EVENTS).await;
         let writes = self.writers.stop().await;
         let app = &self.app;
         within(TIMEOUT, "the outbox is drained", async || {
-            (number(app, UNSENT).await == 0).then_some(())
+            (query_number(app, UNSENT).await == 0).then_some(())
         })
         .await;
         for relay in self.relays {
             assert_eq!(relay.stop().await, Some(0));
         }
-        let events = committed(app).await;
+        let events = committed_events(app).await;
         let known: HashSet<_> = events.iter().map(|event| event.id.clone()).collect();
-        let (kept, lost): (Vec<_>, Vec<_>) = topic(app)
+        let (kept, lost): (Vec<_>, Vec<_>) = topic_records(app)
             .await
             .into_iter()
             .partition(|record| known.contains(&record.id));
@@ -222,12 +222,12 @@ impl Deployment {
             lost.len()
         );
         assert!(!lost.is_empty(), "the database lost no commit");
-        let violations = account(&events, &kept);
+        let violations = find_violations(&events, &kept);
         assert!(
             violations.is_empty(),
             "{:#?}",
             &violations[..violations.len().min(20)]
         );
-        assert_eq!(number(app, FAILED_EVENTS).await, 0, "failed events");
+        assert_eq!(query_number(app, FAILED_EVENTS).await, 0, "failed events");
     }
 }

@@ -1,9 +1,10 @@
-//! An operator pauses and resumes an aggregate while its events keep arriving.
+//! An aggregate's events stay in order when an operator pauses and resumes it (`scopes hold` and `scopes release`) while
+//! more keep arriving.
 
-use crate::account::account;
+use crate::account::find_violations;
 use crate::app::{TestApp, eventually};
 use crate::chaos::UNSENT;
-use crate::evidence::{committed, number, topic};
+use crate::evidence::{committed_events, query_number, topic_records};
 use crate::writers::{prepare, write};
 
 const PARKED: &str = "SELECT count(*) FROM countersign.outbox_parked";
@@ -26,7 +27,7 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     });
     let until = async |query, number_is: fn(i64) -> bool| {
         eventually(query, async || {
-            number_is(number(&app, query).await).then_some(())
+            number_is(query_number(&app, query).await).then_some(())
         })
         .await;
     };
@@ -49,5 +50,8 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     stop.send(()).unwrap();
     writer.await.unwrap();
     until(UNSENT, |unsent| unsent == 0).await;
-    assert_eq!(account(&committed(&app).await, &topic(&app).await), [""; 0]);
+    assert_eq!(
+        find_violations(&committed_events(&app).await, &topic_records(&app).await),
+        [""; 0]
+    );
 }

@@ -1,5 +1,6 @@
-//! Seeded calls that schedule, replace and cancel a few events, from connections at every isolation level, beside two relays
-//! of which one is killed.
+//! Concurrent calls that schedule, replace and cancel an event must take effect in commit order, at every isolation level.
+//! Seeded writers race with the runners, which move due events into the outbox: two relays, of which one is killed, and a
+//! loop in the test.
 //!
 //! Invariant: the oracle is the order of commits, which a trigger records without the product's help. A model replays the
 //! calls and the runner's moves in that order, and the topic must have exactly the events that the model has sent.
@@ -92,6 +93,7 @@ async fn run(seed: u64, transactions: usize) {
     }
     check_topic(&app, &model.sent).await;
     println!("{:?}", model.outcomes);
+    // Scheduled, replaced, cancelled, nothing to cancel, and sent.
     assert_eq!(
         model.outcomes.len(),
         5,

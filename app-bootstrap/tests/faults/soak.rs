@@ -4,7 +4,7 @@
 //! of the run. The delivery history (`outbox_window`) is not counted.
 
 use crate::app::{TestApp, leaders, seen_by, within};
-use crate::evidence::number;
+use crate::evidence::query_number;
 use crate::server::Server;
 use crate::writers::{Writers, prepare};
 use crate::{Random, RunSettings, pass};
@@ -54,7 +54,7 @@ async fn resource_usage_does_not_grow_over_time() {
     while samples.is_empty() || moved == 0 || begun.elapsed() < run_settings.faults {
         for _ in 0..between {
             pass(Duration::from_secs(1)).await;
-            number(&app, REMOVE).await;
+            query_number(&app, REMOVE).await;
             samples.push(Sample::of(&app, relay.id()).await);
         }
         seen_by([&relay], "secrets reloaded", || relay.signal("-HUP")).await;
@@ -71,7 +71,7 @@ async fn resource_usage_does_not_grow_over_time() {
     }
     let writes = writers.stop().await;
     within(TIMEOUT, "the outbox is drained", async || {
-        (number(&app, WAITING).await == 0).then_some(())
+        (query_number(&app, WAITING).await == 0).then_some(())
     })
     .await;
     assert_eq!(relay.stop().await, Some(0));
@@ -118,8 +118,8 @@ impl Sample {
         Self {
             memory: memory.trim_end_matches("kB").trim().parse().unwrap(),
             files: files.try_into().unwrap(),
-            connections: number(app, CONNECTIONS).await,
-            database_size: number(app, DATABASE_SIZE).await,
+            connections: query_number(app, CONNECTIONS).await,
+            database_size: query_number(app, DATABASE_SIZE).await,
         }
     }
 }

@@ -1,4 +1,6 @@
-//! A subscription to another team's topic, under seeded records and changes to the topic and the process.
+//! A webhook subscription to a topic that another producer writes must account for every record. A seed chooses the
+//! records' formats and the order of the faults: a killed process, a truncated partition, and an erasure or a stalled
+//! receiver.
 //!
 //! Invariant: the oracle is a plain consumer and the receiver's log. Each record is delivered once per id and in the order
 //! of its key, unless the product names it as held, dead-lettered, erased or truncated. Every request has
@@ -323,6 +325,7 @@ impl SubscriptionFaultRun {
         let first = 1 + i64::try_from(self.random.below(4)).unwrap();
         self.app.kafka().delete_before(partition, first).await;
         self.serve();
+        // Waits until the subscription has either reported the truncation or passed all five records.
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
@@ -391,9 +394,9 @@ impl SubscriptionFaultRun {
         fact: fn(&BorrowedMessage<'_>) -> T,
     ) -> BTreeSet<T> {
         let consumer = consumer(&self.app.brokers, topic, partitions);
-        let run_settings = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
+        let watermarks = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
         let count: i64 = (0..partitions)
-            .map(run_settings)
+            .map(watermarks)
             .map(|(start, end)| end - start)
             .sum();
         (0..count)

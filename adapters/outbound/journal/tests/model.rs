@@ -1,4 +1,6 @@
-//! Model-checks the journal with Shuttle, which explores thread interleavings.
+//! Under every thread interleaving that Shuttle tries, a journal's subscribers get each committed record once and in order.
+//! `barrier(n)`, which waits until record n is processed, must also return if the journal closes, a sync fails (`Latched`)
+//! or the consumer fails (`Degraded`).
 //!
 //! `RUSTFLAGS="--cfg shuttle" cargo test -p outbound-journal --test model --target-dir target/shuttle`
 //!
@@ -180,6 +182,7 @@ fn sequence(value: u64) -> Sequence {
     Sequence::new(value).expect("in range")
 }
 
+/// The cut-over is a subscription's switch from replaying the file to following new records.
 #[test]
 fn registration_and_cut_over_lose_and_repeat_nothing() {
     try_interleavings(u64::MAX, |journal| {

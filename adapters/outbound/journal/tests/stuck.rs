@@ -1,4 +1,5 @@
-//! Blocks one subscriber during a million appends. It is a separate binary so that its memory can be measured.
+//! A blocked subscriber must neither slow down a million journal appends nor make memory grow, and must get every record
+//! once it is released. This is a separate binary so that its memory can be measured.
 //!
 //! Syncs are left out: they take most of an append's time and would hide what a subscriber costs.
 #![forbid(unsafe_code)]

@@ -1,4 +1,6 @@
-//! Faults at each commit of a pipeline and its interaction.
+//! A NATS pipeline must finish, and store each message once, if its executor is killed just before or after any database
+//! commit, or loses the commit's reply. The pipeline `approveSite` runs `inspect`, which asks three peers, and then
+//! publishes a notice. A proxy in front of PostgreSQL injects the fault.
 
 use super::harness::{INPUT, PlantHarness, Process, on_version};
 use super::proxy::{contains, proxy};
@@ -76,7 +78,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     proxied.set_host(Some("127.0.0.1")).unwrap();
     proxied.set_port(Some(port)).unwrap();
     harness.write_profile("proxied", &harness.nats.urls(), Some(proxied.as_str()));
-    harness.workers();
+    harness.start_workers();
 
     let mut keys = Vec::new();
     for name in ["inspect", "approveSite"] {
@@ -130,13 +132,13 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
         .collect();
     for id in &ids {
         assert_eq!(
-            harness.succeeded(id)["steps"][1]["state"],
+            harness.wait_for_success(id)["steps"][1]["state"],
             json!("SUCCEEDED")
         );
     }
     let count = ids.len() as u64;
     assert_eq!(
-        (harness.stored("ask"), harness.stored("notice")),
+        (harness.stored_count("ask"), harness.stored_count("notice")),
         (count * 3, count),
         "each message is stored once"
     );

@@ -1,4 +1,8 @@
-//! Starting, stopping and replacing processes in an orderly way, and deleting streams and consumers.
+//! A NATS operation must not lose a result or repeat a request when its executor (`serve` or `operation start`) is stopped,
+//! reloaded or replaced by another version. `serve` is not ready while a stream or consumer is missing. The operation
+//! `inspect` asks three peers for approval.
+//!
+//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::harness::{INPUT, PEERS, PlantHarness, Process, on_each_version};
 use crate::server::{Message, until};
@@ -112,7 +116,7 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
         let harness = PlantHarness::on_sqlite(deployment, &REQUESTS);
         let (responder, _serve) = (Responder::start(&harness), harness.serve());
         harness.answering.send_replace(false);
-        harness.workers();
+        harness.start_workers();
         let ids: Vec<_> = (0..8)
             .map(|key| harness.start("approveSite", &key.to_string()))
             .collect();
@@ -121,7 +125,8 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
             harness.spawn("direct", &arguments)
         });
         until("the commands are waiting", || {
-            (harness.stored("ask") == 30).then_some(())
+            // Ten operations with three requests each.
+            (harness.stored_count("ask") == 30).then_some(())
         });
         harness.answering.send_replace(true);
         for command in &mut commands {
@@ -129,7 +134,7 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
         }
         (0..8).for_each(|index| responder.reply(index));
         for id in &ids {
-            harness.succeeded(id);
+            harness.wait_for_success(id);
         }
         assert_eq!(responder.count(), 8);
     });
@@ -143,8 +148,9 @@ fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
         let mut command = harness.spawn("direct", &PLAN_TWICE);
         responder.received(0);
         command.signal(Signal::INT);
-        harness.logged("waiting for steps in flight");
+        harness.wait_for_log("waiting for steps in flight");
         responder.reply(0);
+        // Exit code 11: the outcome is not known yet.
         assert_eq!((exit_code(&mut command), responder.count()), (Some(11), 1));
 
         let mut serve = harness.serve();
@@ -176,7 +182,7 @@ fn no_wait_leaves_a_request_to_serve_and_a_reload_does_not_interrupt_it() {
         let _serve = harness.serve();
         responder.received(0);
         harness.edit_profile("direct", "[nats]", "[nats]\nretention = '1d'");
-        harness.logged("secrets reloaded");
+        harness.wait_for_log("secrets reloaded");
         (0..2).for_each(|index| responder.reply(index));
         assert_eq!(
             exit_code(&mut harness.spawn("direct", &PLAN_TWICE)),
@@ -209,18 +215,18 @@ fn two_bundle_versions_share_a_result_consumer() {
             PlantHarness::on_sqlite(deployment, &[["P", "max_deliver: 100", "max_deliver: 3"]]);
         harness.write_next_version();
         let _new = harness.spawn("next", &["serve"]);
-        harness.workers();
+        harness.start_workers();
         let start = |key: u32| harness.start("inspect", &key.to_string());
         // The new version alone receives the first results.
         let mut ids: Vec<_> = (0..8).map(start).collect();
         wait_until_consumed(&harness, 24);
         let _old = harness.serve();
-        harness.succeeded(&ids[0]);
+        harness.wait_for_success(&ids[0]);
         ids.extend((8..16).map(start));
         let arguments = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
         assert_eq!(exit_code(&mut harness.spawn("next", &arguments)), Some(0));
         for id in &ids {
-            assert_eq!(harness.succeeded(id)["ignored"], json!({}));
+            assert_eq!(harness.wait_for_success(id)["ignored"], json!({}));
         }
     });
 }
@@ -245,7 +251,10 @@ fn results_that_the_consumer_lost_count_at_the_deadline() {
         wait_until_consumed(&harness, 3);
         drop(other);
         let _serve = harness.serve();
-        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
+        assert_eq!(
+            harness.wait_for_success(&id)["output"],
+            json!({"approvals": 3})
+        );
     });
 }
 
@@ -278,11 +287,11 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
             let deleted: Value = harness.nats.answer(call, &json!({}));
             assert_eq!(deleted["success"], true, "{deleted}");
             becomes_ready(false);
-            harness.logged(name);
+            harness.wait_for_log(name);
             harness.provision();
             becomes_ready(true);
         }
-        harness.workers();
-        harness.succeeded(&harness.start("approveSite", "key"));
+        harness.start_workers();
+        harness.wait_for_success(&harness.start("approveSite", "key"));
     });
 }

@@ -1,4 +1,8 @@
-//! The plant example on its own NATS servers and store, with the real binary as its executor.
+//! Runs `examples/plant` on its own NATS servers and store, with the real binary as the executor of its operations. There,
+//! a planner asks three peers to approve a site (`crew.PEER.ask`), and their workers answer (`crew.PEER.answer`).
+//!
+//! An edit `[file, old, new]` changes a copy of `examples/plant`. `P` and `W` are its planner's and worker's contracts, `C`
+//! their shared schemas and `S` its stream configuration.
 
 use crate::capture;
 use crate::plant::Plant;
@@ -211,7 +215,7 @@ impl PlantHarness {
     }
 
     /// Waits until a spawned command has logged the text.
-    pub(super) fn logged(&self, text: &str) {
+    pub(super) fn wait_for_log(&self, text: &str) {
         until(&format!("the log contains `{text}`"), || {
             let log = std::fs::read_to_string(self.path("log")).ok()?;
             log.contains(text).then_some(())
@@ -289,7 +293,7 @@ impl PlantHarness {
     }
 
     /// Waits until the operation is settled, and checks that it succeeded.
-    pub(super) fn succeeded(&self, id: &str) -> Value {
+    pub(super) fn wait_for_success(&self, id: &str) -> Value {
         let operation = self.wait_for(id, "the operation is settled", |operation| {
             operation["settled"] == true
         });
@@ -320,7 +324,7 @@ impl PlantHarness {
             .abort_handle()
     }
 
-    pub(super) fn workers(&self) {
+    pub(super) fn start_workers(&self) {
         for peer in PEERS {
             self.worker(peer);
         }
@@ -351,7 +355,7 @@ impl PlantHarness {
     }
 
     /// The number of stored messages whose subject ends with `kind`.
-    pub(super) fn stored(&self, kind: &str) -> u64 {
+    pub(super) fn stored_count(&self, kind: &str) -> u64 {
         let filter = json!({"subjects_filter": format!("crew.*.{kind}")});
         let state = until("the stream reports its state", || {
             self.nats

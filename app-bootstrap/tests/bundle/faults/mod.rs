@@ -1,6 +1,10 @@
-//! The executor under faults, as the real binary on real servers.
+//! A NATS operation must reach one correct decision despite lost acknowledgements, full or emptied streams, bad results and
+//! killed executors. Here the real binary runs `inspect`, which asks three peers for their votes. Each request is a branch,
+//! and its fence is a number that rises with each attempt, so that a replaced worker's result is ignored.
 //!
 //! `cargo xtask faults` repeats each test on three-node clusters that lose their leader.
+//!
+//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 mod commits;
 mod deployments;
@@ -29,6 +33,7 @@ const LEASES: [[&str; 3]; 3] = [
     ],
 ];
 
+/// Asks only one peer at a time, starting with the lowest id.
 const ONE_ELIGIBLE: [[&str; 3]; 3] = [
     [
         "P",
@@ -90,7 +95,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             operation["lastError"].is_string()
         });
         assert!(
-            !all_branches_are(&unconfirmed, "DISPATCHED") && harness.stored("ask") > 0,
+            !all_branches_are(&unconfirmed, "DISPATCHED") && harness.stored_count("ask") > 0,
             "{unconfirmed}"
         );
         harness.lose_leader();
@@ -98,9 +103,12 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
         harness.wait_for(&id, "the requests are confirmed", |operation| {
             all_branches_are(operation, "DISPATCHED")
         });
-        harness.workers();
-        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
-        assert_eq!(harness.stored("ask"), 3);
+        harness.start_workers();
+        assert_eq!(
+            harness.wait_for_success(&id)["output"],
+            json!({"approvals": 3})
+        );
+        assert_eq!(harness.stored_count("ask"), 3);
     });
 }
 
@@ -139,13 +147,14 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
         let _executor = harness.serve();
         let id = harness.start("inspect", "key");
         harness.wait_for(&id, "the refusal is reported", |operation| {
+            // JetStream's error code for a message that it could not store.
             operation["lastError"].to_string().contains("10077")
         });
-        assert_eq!(harness.stored("ask"), 1);
+        assert_eq!(harness.stored_count("ask"), 1);
         harness.lose_leader();
         limit(&harness, 100);
-        harness.workers();
-        let operation = harness.succeeded(&id);
+        harness.start_workers();
+        let operation = harness.wait_for_success(&id);
         assert!(
             operation["branches"]
                 .as_array()
@@ -154,7 +163,7 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
                 .all(|branch| branch["attempt"] == 1),
             "{operation}"
         );
-        assert_eq!(harness.stored("ask"), 3);
+        assert_eq!(harness.stored_count("ask"), 3);
     });
 }
 
@@ -196,7 +205,10 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
         );
         harness.answer("north", &north);
         harness.answer("south", &south);
-        assert_eq!(harness.succeeded(&id)["output"], json!({"approvals": 3}));
+        assert_eq!(
+            harness.wait_for_success(&id)["output"],
+            json!({"approvals": 3})
+        );
     });
 }
 
@@ -268,7 +280,7 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         });
         assert_eq!(fenced["state"], "RUNNING");
         harness.answering.send_replace(true);
-        let decided = harness.succeeded(&id);
+        let decided = harness.wait_for_success(&id);
         assert_eq!(
             (
                 &decided["branches"][0]["result"]["peer"],
@@ -280,8 +292,8 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         drop(second);
         first.signal(Signal::CONT);
         harness.worker("east");
-        harness.succeeded(&harness.start("inspect", "second"));
-        let after = harness.succeeded(&id);
+        harness.wait_for_success(&harness.start("inspect", "second"));
+        let after = harness.wait_for_success(&id);
         assert_eq!(
             (&after["decidedMs"], &after["branches"]),
             (&decided["decidedMs"], &decided["branches"])
@@ -313,7 +325,10 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
         );
         harness.worker("north");
         harness.worker("south");
-        assert_eq!(harness.succeeded(&id)["branches"][0], before["branches"][0]);
+        assert_eq!(
+            harness.wait_for_success(&id)["branches"][0],
+            before["branches"][0]
+        );
     });
 }
 
@@ -323,7 +338,7 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
         let mut harness = PlantHarness::on_postgres(deployment, &[]);
         let _executors = [harness.serve(), harness.serve()];
         harness.answering.send_replace(false);
-        harness.workers();
+        harness.start_workers();
         let mut ids: Vec<_> = ["a", "b", "c"]
             .map(|key| harness.start("approveSite", key))
             .into();
@@ -331,8 +346,12 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
         harness.lose_leader();
         ids.extend(["d", "e", "f"].map(|key| harness.start("approveSite", key)));
         for id in &ids {
-            harness.succeeded(id);
+            harness.wait_for_success(id);
         }
-        assert_eq!((harness.stored("ask"), harness.stored("notice")), (18, 6));
+        // Six pipelines, each with three requests and one notice.
+        assert_eq!(
+            (harness.stored_count("ask"), harness.stored_count("notice")),
+            (18, 6)
+        );
     });
 }

@@ -1,8 +1,12 @@
-//! Operations that are rejected before any request is sent, and how `status` and `check` explain that.
+//! A NATS operation that cannot succeed is rejected before any request is sent, and `status` or `bundle check` explains
+//! why. The interaction `inspect` sends one request (a branch) to each of three peers, and the pipeline `approveSite`
+//! starts with it.
+//!
+//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{INPUT, REQUEST, Site};
 use crate::server::{Nats, VERSIONS};
-use crate::{bundle, capture};
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED, bundle, capture};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use domain_core::hashing::Sha256Digest;
@@ -17,7 +21,7 @@ const NOTICE: [&str; 4] = [
     r#"--input={"approvals":1}"#,
 ];
 
-fn limit(site: &Site, field: &str, value: u64) {
+fn set_stream_limit(site: &Site, field: &str, value: u64) {
     let mut config = site.nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
     config[field] = value.into();
     assert_eq!(
@@ -47,11 +51,14 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
     let id = site.admit("inspect", "old");
     let bytes = site.stored()["bytes"].as_u64().unwrap();
     for (field, value) in [("max_msgs", 3), ("max_bytes", bytes + 100)] {
-        limit(&site, field, value);
+        set_stream_limit(&site, field, value);
         assert_rejected(&site, 1, "RUN_UNAVAILABLE: stream CREW is full");
-        assert!(site.status(7).contains("stream CREW is full"));
+        assert!(
+            site.status(EXIT_PROBLEM_FOUND)
+                .contains("stream CREW is full")
+        );
         assert_eq!(site.admit("inspect", "old"), id);
-        limit(&site, field, 100_000);
+        set_stream_limit(&site, field, 100_000);
     }
     site.status(0);
     site.admit("inspect", "new");
@@ -75,7 +82,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     );
     site.configure("user = 'planner'\npassword = 'planner'");
     site.provision();
-    limit(&site, "max_msgs", 1);
+    set_stream_limit(&site, "max_msgs", 1);
     // The first operation fills the stream with one request, which a peer may have received.
     for (key, last) in [("a", "INDETERMINATE"), ("b", "EXHAUSTED")] {
         let failed = site.json(1, &["start", "inspect", "--key", key, "--input", INPUT]);
@@ -105,9 +112,13 @@ fn a_revoked_principal_starts_nothing() {
         "--parameter=peer=ada",
     ];
     for arguments in [&NOTICE[..], &request] {
-        assert!(site.operation(10, arguments).err.contains("nats.revoked"));
+        assert!(
+            site.operation(EXIT_REJECTED, arguments)
+                .err
+                .contains("nats.revoked")
+        );
     }
-    assert_rejected(&site, 10, "RUN_AUDIENCE");
+    assert_rejected(&site, EXIT_REJECTED, "RUN_AUDIENCE");
     assert_eq!(site.operation(0, &["list"]).out, "");
 }
 
@@ -125,7 +136,7 @@ fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
     ] {
         let site = Site::new(&[edit]);
         site.provision();
-        assert_rejected(&site, 10, reason);
+        assert_rejected(&site, EXIT_REJECTED, reason);
         assert_eq!(site.stored()["messages"], 0);
         let checked = bundle(&site.plant, &["check", "plant"]);
         assert!(
@@ -162,6 +173,8 @@ fn check_warns_of_a_result_consumer_per_peer() {
     );
 }
 
+/// Production needs evidence: a signed document with the NATS permissions, which shows that only a peer can publish its
+/// answers.
 #[test]
 fn status_reports_missing_expired_and_expiring_evidence() {
     let mut site = Site::new(&[]);
@@ -188,14 +201,21 @@ fn status_reports_missing_expired_and_expiring_evidence() {
          groups.day.peers = ['ada']\n"
     );
     write("countersign.toml", profile.as_bytes());
-    assert_rejected(&site, 10, "RUN_EVIDENCE");
-    assert!(site.status(7).contains("set nats.evidence"));
+    assert_rejected(&site, EXIT_REJECTED, "RUN_EVIDENCE");
+    assert!(
+        site.status(EXIT_PROBLEM_FOUND)
+            .contains("set nats.evidence")
+    );
 
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    // The prefix is the DER header of an Ed25519 public key.
     let public = format!("MCowBQYDK2VwAyEA{}", STANDARD.encode(key.public_key()));
     let profile = format!("{profile}evidence = 'evidence.json'\nevidence-keys = ['{public}']");
     write("countersign.toml", profile.as_bytes());
-    assert!(site.status(7).contains("cannot read nats.evidence"));
+    assert!(
+        site.status(EXIT_PROBLEM_FOUND)
+            .contains("cannot read nats.evidence")
+    );
     let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
     let sign = |days: i64| {
         let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);
@@ -210,7 +230,10 @@ fn status_reports_missing_expired_and_expiring_evidence() {
         write("evidence.json.sig", key.sign(&document).as_ref());
     };
     sign(-1);
-    assert!(site.status(7).contains("evidence expired at"));
+    assert!(
+        site.status(EXIT_PROBLEM_FOUND)
+            .contains("evidence expired at")
+    );
     sign(2);
     assert!(
         site.status(0)

@@ -1,4 +1,5 @@
-//! Changed and rejected credentials, servers and databases.
+//! While it runs NATS operations, `serve` must pick up new credentials and server addresses without a restart, even after
+//! the old ones have stopped working. Its readiness shows whether it is connected, and it logs rejected credentials once.
 
 use super::{INPUT, Serve, Site, get};
 use crate::bundle;
@@ -82,7 +83,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
     becomes_ready(false);
     write("user.nk", &nkeys::KeyPair::new_user().seed().unwrap());
     configure(&second, "nkey-file = 'user.nk'");
-    site.log("stay in use: cannot connect to the NATS server: authorization violation");
+    site.wait_for_log("stay in use: cannot connect to the NATS server: authorization violation");
     write("user.nk", &key.seed().unwrap());
     becomes_ready(true);
 
@@ -111,7 +112,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         site.nats
             .request(&format!("crew.{peer}.answer"), &answer.to_string());
     }
-    site.log("operation decided");
+    site.wait_for_log("operation decided");
 }
 
 #[test]
@@ -123,7 +124,8 @@ fn serve_explains_rejected_credentials() {
     );
     site.configure("");
     let _serve = site.spawn(&["serve"]);
-    let log =
-        site.log("not connected to NATS: authorization violation; check the user and password");
+    let log = site.wait_for_log(
+        "not connected to NATS: authorization violation; check the user and password",
+    );
     assert_eq!(log.matches("authorization violation").count(), 1, "{log}");
 }

@@ -1,4 +1,8 @@
-//! Admitted operations that meet a failing or hung service, an outage or a revocation.
+//! The outcome of a running NATS operation when a service fails or hangs, NATS goes down, or the caller (its principal) is
+//! revoked. `getPlan` is a single request, `inspect` collects results from several peers, and the pipeline `approveSite`
+//! runs `inspect` and then publishes a notice.
+//!
+//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{REQUEST, Site};
 use crate::server::until;
@@ -20,6 +24,7 @@ async fn subscribe(site: &Site, filter: &'static str) -> (Client, Subscriber) {
     (client, messages)
 }
 
+/// Returns once the server has processed everything that the client sent before.
 async fn round_trip(client: &Client) {
     client.request("$JS.API.INFO", "".into()).await.unwrap();
 }
@@ -49,6 +54,7 @@ fn request(site: &Site, key: &str, peer: &str) -> String {
     started["id"].as_str().unwrap().to_owned()
 }
 
+/// The error headers of the NATS services API fail a single request. A peer's result is judged only by its payload.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_error_fails_a_request_but_not_a_result() {
     let site = Site::new(&REQUEST);
@@ -65,7 +71,7 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
             .publish_with_headers(reply, headers.clone(), body.into())
             .await
             .unwrap();
-        let failed = site.decided(&id);
+        let failed = site.wait_for_decision(&id);
         assert_eq!(
             (&failed["state"], &failed["output"]),
             (&json!("FAILED"), &Value::Null)
@@ -86,7 +92,7 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
             .await
             .unwrap();
     }
-    assert_eq!(site.decided(&id)["state"], "SUCCEEDED");
+    assert_eq!(site.wait_for_decision(&id)["state"], "SUCCEEDED");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,7 +118,7 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
         next(&mut hung).await;
     }
     assert_eq!(
-        site.decided(&request(&site, "other", "bob"))["state"],
+        site.wait_for_decision(&request(&site, "other", "bob"))["state"],
         "SUCCEEDED"
     );
     let waiting = site
@@ -138,7 +144,7 @@ async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
     // The revocation ends every branch, which completes the first step.
     site.configure("principal = 'another'\nrevoked = ['countersign']");
     let _serve = site.spawn(&["serve"]);
-    let failed = site.decided(&id);
+    let failed = site.wait_for_decision(&id);
     assert_eq!(failed["steps"][1]["state"], "FAILED", "{failed}");
     assert!(
         failed["reason"].to_string().contains("is revoked"),
@@ -189,14 +195,15 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     let mut worker = work(&site).await;
     let mut serve = Some(site.spawn(&["serve"]));
     let id = site.admit("inspect", "a");
+    // NATS is down for 8 s, longer than the lease of 6 s. The second time, `serve` restarts too, with a new log.
     for (restarts, connections) in [(false, 2), (true, 1)] {
-        site.log("connected to NATS");
+        site.wait_for_log("connected to NATS");
         serve.take_if(|_| restarts);
         worker.abort();
         site.nats.interrupt(8);
         serve.get_or_insert_with(|| site.spawn(&["serve"]));
         until("the executor is connected", || {
-            let log = site.log("connected to NATS");
+            let log = site.wait_for_log("connected to NATS");
             (log.lines()
                 .filter(|it| it.contains(" INFO ") && it.contains("connected to NATS"))
                 .count()

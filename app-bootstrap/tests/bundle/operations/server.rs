@@ -1,8 +1,11 @@
-//! The server's payload limit and version, and the readiness of a relay that also runs operations.
+//! A NATS operation is rejected if its request exceeds the server's `max_payload`, or the server is older than its contract
+//! allows. Readiness and `status` fail while the JetStream consumer for its results is missing.
+//!
+//! An edit `["P", old, new]` changes the planner's contract in a copy of `examples/plant`.
 
 use super::{INPUT, REQUEST, Site, get};
 use crate::server::{Nats, VERSIONS, until};
-use crate::{bundle, capture};
+use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED, bundle, capture};
 use serde_json::json;
 use testkit::service::app::TestApp;
 
@@ -21,7 +24,7 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
         &["getPlan", "--input", &long, "--parameter=peer=ada"],
     ] {
         let rejected = site.operation(
-            10,
+            EXIT_REJECTED,
             &[&["start", "--key=a", "--no-wait"], arguments].concat(),
         );
         assert!(
@@ -68,7 +71,7 @@ fn a_server_below_the_minimum_version_is_refused() {
     let [port] = testkit::ports::reserve();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
     let _serve = site.spawn(&["serve"]);
-    site.log(refusal);
+    site.wait_for_log(refusal);
     until("serve listens", || get(port, "/livez"));
     assert_eq!(get(port, "/readyz"), None);
 }
@@ -102,7 +105,12 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
 fn status_needs_only_the_nats_settings() {
     let site = Site::new(&[]);
     let unprovisioned = capture(&mut site.command(&["status"]));
-    assert_eq!(unprovisioned.code, Some(7), "{}", unprovisioned.err);
+    assert_eq!(
+        unprovisioned.code,
+        Some(EXIT_PROBLEM_FOUND),
+        "{}",
+        unprovisioned.err
+    );
     assert!(unprovisioned.out.contains("bundle provision"));
     site.provision();
     let ready = capture(&mut site.command(&["--json", "status"]));

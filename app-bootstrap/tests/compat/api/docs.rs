@@ -1,4 +1,5 @@
-//! The rustdoc JSON of a release's crates, and the public paths of the items that it mentions.
+//! Reads the rustdoc JSON of a release's crates, and finds the public path of each item that it mentions. `program.rs` uses
+//! the paths in a program that must still compile against the current crates.
 //!
 //! Invariant: where an item is defined only identifies it here. The generated program sees public paths alone.
 

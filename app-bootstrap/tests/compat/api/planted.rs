@@ -1,4 +1,5 @@
-//! The generator on a small crate with planted changes.
+//! Tests the API compatibility check itself. The program that it generates from a small sample crate must stop compiling
+//! after each breaking change to that crate, and still compile after compatible ones.
 
 use crate::libraries::{Libraries, Package};
 use std::fs;

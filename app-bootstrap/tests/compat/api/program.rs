@@ -85,8 +85,11 @@ impl Program {
             return self.function(syntax, &Generics::default(), path, it);
         }
         let generics = syntax.generics(&it["generics"])?;
-        let (declared, applied, clause) =
-            (generics.declared(), generics.applied(), generics.clause());
+        let (declared, applied, clause) = (
+            generics.declared(),
+            generics.applied(),
+            generics.where_clause(),
+        );
         let this = format!("{path}{applied}");
         let with_value = |body: &str| format!("fn f{declared}(v: &{this}){clause} {{ {body} }}");
         let primary = syntax.names.of(syntax.home, &item["id"]).unwrap_or(path);
@@ -168,7 +171,7 @@ impl Program {
         }
         let (head, clause) = (
             format!("fn f{}({parameters})", generics.declared()),
-            generics.clause(),
+            generics.where_clause(),
         );
         let signature = format!("{head}{}{clause}", receiver.output(&it["sig"]["output"])?);
         if it["header"]["is_async"] == true {
@@ -202,7 +205,7 @@ impl Program {
             let checked = match variant(&item["inner"]) {
                 ("function", it) => self.function(syntax, &generics, &path, it),
                 (_, constant) => syntax.ty(&constant["type"]).map(|ty| {
-                    let (declared, clause) = (generics.declared(), generics.clause());
+                    let (declared, clause) = (generics.declared(), generics.where_clause());
                     self.add(&format!(
                         "fn f{declared}(){clause} {{ of(&{path}).is::<{ty}>() }}"
                     ));
@@ -279,7 +282,7 @@ impl Program {
             }
         }
         if it["is_dyn_compatible"] == true {
-            let (declared, clause) = (own.declared(), own.clause());
+            let (declared, clause) = (own.declared(), own.where_clause());
             let object = format!("fn f{declared}(_: &dyn {bound}){clause} {{}}");
             self.candidates.insert(scoped(&object));
         }
@@ -331,7 +334,7 @@ impl Program {
         // The type is generic so that its supertraits can be assumed instead of implemented.
         let (declared, clause, parameters) = (
             generics.declared(),
-            generics.clause(),
+            generics.where_clause(),
             parameters.join(", "),
         );
         for optional in ["", &provided] {
@@ -389,7 +392,7 @@ fn method(syntax: Syntax<'_>, name: &str, it: &Value) -> Option<String> {
     } else {
         ""
     };
-    let (declared, clause) = (generics.declared(), generics.clause());
+    let (declared, clause) = (generics.declared(), generics.where_clause());
     Some(format!(
         "{qualifier} fn {name}{declared}({parameters}){output}{clause} {{ {body} }}"
     ))
@@ -402,8 +405,8 @@ fn implies(generics: &Generics, predicate: &str) -> String {
     let (declared, applied) = (generics.declared(), generics.applied());
     format!(
         "fn g{declared}(){} {{}} fn f{declared}(){} {{ g::{applied}() }}",
-        stronger.clause(),
-        generics.clause()
+        stronger.where_clause(),
+        generics.where_clause()
     )
 }
 

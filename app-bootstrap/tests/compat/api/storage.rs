@@ -1,4 +1,5 @@
-//! Stores the releases' programs, which share most of their lines.
+//! Stores each release's API program: generated Rust that uses all its public items, and must still compile. The programs
+//! share most of their lines.
 //!
 //! `fixtures/api-lines.txt` has each distinct line once, and only grows. A release's `api.index` has the SHA-256 of its
 //! program, and then the ranges of line numbers that make up the program.

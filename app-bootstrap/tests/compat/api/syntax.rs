@@ -1,13 +1,18 @@
-//! Renders rustdoc's JSON types and generics as Rust source.
+//! Renders rustdoc's JSON types and generics as Rust source. `program.rs` uses it to write out each released signature in a
+//! program that must still compile against the current crates. For example, `{"slice": {"primitive": "u8"}}` becomes
+//! `[u8]`.
 //!
 //! Invariant: every path is public. A rendering is `None` if it would need an item that users cannot name.
 
 use super::docs::{Crate, Names, list, text, variant};
 use serde_json::Value;
 
+/// The context in which a type is rendered.
 #[derive(Clone, Copy)]
 pub(super) struct Syntax<'a> {
+    /// The public path of each item.
     pub(super) names: &'a Names,
+    /// The crate whose JSON is being rendered. Item ids are valid only within it.
     pub(super) home: &'a Crate,
     /// Replaces `Self`.
     pub(super) this: &'a str,
@@ -44,22 +49,22 @@ impl Generics {
     /// `<'a, T: Bound>`
     pub(super) fn declared(&self) -> String {
         let others = self.others.iter().map(|(declaration, _)| declaration);
-        angled(self.lifetimes.iter().chain(others).cloned())
+        in_angle_brackets(self.lifetimes.iter().chain(others).cloned())
     }
 
     /// `<'a, T>`
     pub(super) fn applied(&self) -> String {
         let others = self.others.iter().map(|(_, name)| name);
-        angled(self.lifetimes.iter().chain(others).cloned())
+        in_angle_brackets(self.lifetimes.iter().chain(others).cloned())
     }
 
     /// `::<T>`, because a function's lifetimes cannot always be passed.
     pub(super) fn turbofish(&self) -> String {
-        let names = angled(self.others.iter().map(|(_, name)| name.clone()));
+        let names = in_angle_brackets(self.others.iter().map(|(_, name)| name.clone()));
         prefixed("::", &names)
     }
 
-    pub(super) fn clause(&self) -> String {
+    pub(super) fn where_clause(&self) -> String {
         prefixed(" where ", &self.predicates.join(", "))
     }
 }
@@ -218,7 +223,7 @@ impl Syntax<'_> {
             })
         });
         let all: Option<Vec<_>> = arguments.chain(constraints).collect();
-        Some(angled(all?.into_iter()))
+        Some(in_angle_brackets(all?.into_iter()))
     }
 
     /// `(A, B) -> C`, which has its own scope of elided lifetimes.
@@ -271,7 +276,7 @@ pub(super) fn prefixed(prefix: &str, text: &str) -> String {
     }
 }
 
-fn angled(items: impl Iterator<Item = String>) -> String {
+fn in_angle_brackets(items: impl Iterator<Item = String>) -> String {
     match Vec::from_iter(items).join(", ").as_str() {
         "" => String::new(),
         items => format!("<{items}>"),
@@ -281,7 +286,7 @@ fn angled(items: impl Iterator<Item = String>) -> String {
 /// `for<'a> `
 fn binder(owner: &Value) -> String {
     let names = list(&owner["generic_params"]).map(|one| text(&one["name"]).to_owned());
-    match angled(names).as_str() {
+    match in_angle_brackets(names).as_str() {
         "" => String::new(),
         names => format!("for{names} "),
     }

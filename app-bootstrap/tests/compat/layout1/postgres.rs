@@ -1,9 +1,11 @@
-//! `countersign migrate` on a database with layout 1.
+//! `countersign migrate` imports a database with layout 1 (the tables of commit 13cdc63). Every event keeps its bytes, and
+//! delivery resumes in order. The tests write the old rows with that commit's own statements, whose arguments are separated
+//! by ` | `. An event's id is its aggregate, named after its intended state, and its sequence.
 
 use super::{Event, PAYLOAD, SCHEMA_HASH, fixture, statement};
 use crate::app::{TestApp, eventually};
 use crate::release::read;
-use crate::service::{act, query};
+use crate::service::{query, run_action};
 use serde_json::Value;
 use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::io::{BufRead as _, BufReader};
@@ -18,12 +20,12 @@ const CHANGED_EVENTS: &str = "
     ) AS changed";
 
 /// A database with layout 1, and the old release's way of writing to it.
-struct Old {
+struct Layout1Database {
     app: TestApp,
     connection: PgConnection,
 }
 
-impl Old {
+impl Layout1Database {
     async fn new() -> Self {
         let app = TestApp::new().await;
         std::fs::remove_file(app.path().join("countersign.toml")).unwrap();
@@ -94,7 +96,7 @@ impl Old {
         query(&self.app, &format!("events show {id}")).remove(0)
     }
 
-    fn failure(&self, arguments: &[&str]) -> String {
+    fn run_expecting_failure(&self, arguments: &[&str]) -> String {
         let output = self.app.output(arguments);
         assert!(!output.status.success(), "{arguments:?} succeeded");
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -165,7 +167,7 @@ fn consume(id: &str) -> String {
 }
 
 /// Leaves events in every state that the old release can produce.
-async fn fill(old: &mut Old) {
+async fn fill(old: &mut Layout1Database) {
     // `pending-2` is inserted first: the old relay sends by sequence.
     old.append("pending-2 pending-1 done-1 moved-1 retry-1 lapsed-1 failed-1 failed-2 held-1")
         .await;
@@ -246,7 +248,7 @@ async fn fill(old: &mut Old) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn imports_every_state_and_resumes_delivery() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.app.run(&["migrate", "--skip-import"]);
     fill(&mut old).await;
     let report = old.app.run(&["migrate", "--import-from", "Old outbox"]);
@@ -277,6 +279,7 @@ async fn imports_every_state_and_resumes_delivery() {
             "skipped-1 SKIPPED 1 INDETERMINATE DEADLINE_EXCEEDED",
         ]
     );
+    // `moved-1` went to an earlier topic, so its offset is imported as unknown (-1).
     let acknowledged = "SELECT event_id || ' ' || numbers[1] FROM countersign.outbox_window w, countersign.numbers(offsets), \
                         countersign.outbox_event e WHERE phase = 'SETTLED' AND e.position = w.last_position ORDER BY 1";
     assert_eq!(
@@ -340,8 +343,8 @@ async fn imports_every_state_and_resumes_delivery() {
     ];
     assert_eq!(old.delivered(6).await, first);
     assert_eq!(old.show("failed-2")["state"], "READY");
-    act(&old.app, "events requeue failed-1");
-    act(
+    run_action(&old.app, "events requeue failed-1");
+    run_action(
         &old.app,
         &format!("aggregates release {}", Event::named("paused-1").key()),
     );
@@ -349,6 +352,7 @@ async fn imports_every_state_and_resumes_delivery() {
     later.retain(|id| !first.contains(&id.as_str()));
     assert_eq!(later, ["failed-1", "failed-2", "paused-1"]);
 
+    // Retention keeps only the event under the imported legal hold.
     old.run("SELECT countersign.remove_old('0 s', 100)").await;
     let kept = "SELECT event_id FROM countersign.outbox_event WHERE event_id IN ('done-1', 'moved-1', 'skipped-1')";
     assert_eq!(old.column(kept).await, ["done-1"]);
@@ -356,7 +360,7 @@ async fn imports_every_state_and_resumes_delivery() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn merges_with_existing_events_and_resumes_after_sigkill() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.app.run(&["migrate", "--skip-import"]);
     old.app.run(&["contracts", "publish"]);
     // Its sequence is its position, 1, which `shared-1` has too.
@@ -368,6 +372,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     old.append("shared-1").await;
     old.run(&own("own-1")).await;
     old.append("shared-5").await;
+    // Enough events for several import batches of 5,000.
     let history = "
          INSERT INTO outbox_event
          SELECT (jsonb_populate_record(e, jsonb_build_object('event_id', 'bulk-' || n, 'aggregate_sequence', 100 + n))).*
@@ -391,7 +396,10 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     migrate.wait().unwrap();
     blocker.execute("ROLLBACK").await.unwrap();
 
-    assert!(old.failure(&["preflight"]).contains("countersign migrate"));
+    assert!(
+        old.run_expecting_failure(&["preflight"])
+            .contains("countersign migrate")
+    );
     assert_eq!(
         old.column("SELECT 'open' FROM countersign.outbox_open_lane")
             .await,
@@ -417,7 +425,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_the_old_relay_to_finish_its_claims() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.append("sent-1").await;
     old.run(&claim("sent-1", 200_000_000)).await;
     let mut migrate = old.app.command(&["migrate"]);
@@ -443,12 +451,12 @@ async fn waits_for_the_old_relay_to_finish_its_claims() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_to_guess_and_changes_nothing() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.append("good-1").await;
     let corrupt = Event::named("corrupt-1");
     old.run(&append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH))
         .await;
-    let error = old.failure(&["migrate"]);
+    let error = old.run_expecting_failure(&["migrate"]);
     assert!(
         error.contains("event corrupt-1 does not match its SHA-256 hash"),
         "{error}"
@@ -463,22 +471,28 @@ async fn refuses_to_guess_and_changes_nothing() {
             .await,
         ["false"]
     );
-    assert!(old.failure(&["preflight"]).contains("countersign migrate"));
+    assert!(
+        old.run_expecting_failure(&["preflight"])
+            .contains("countersign migrate")
+    );
 
     let unknown = Event::named("unknown-1")
         .envelope
         .replace("reserved", "renamed");
     old.run(&append(&Event::of(unknown))).await;
-    let error = old.failure(&["migrate"]);
+    let error = old.run_expecting_failure(&["migrate"]);
     assert!(
         error.contains("contract portfolio.worklog.renamed.v1"),
         "{error}"
     );
 
     old.install("second").await;
-    assert!(old.failure(&["migrate"]).contains("--import-from"));
     assert!(
-        old.failure(&["migrate", "--import-from", "public"])
+        old.run_expecting_failure(&["migrate"])
+            .contains("--import-from")
+    );
+    assert!(
+        old.run_expecting_failure(&["migrate", "--import-from", "public"])
             .contains("does not hold")
     );
     old.app.run(&["migrate", "--skip-import"]);
@@ -488,7 +502,7 @@ async fn refuses_to_guess_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_the_golden_envelopes_byte_for_byte() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.app.run(&["migrate"]);
     let envelopes = read(fixture("envelopes.jsonl"));
     assert_eq!(envelopes.lines().count(), 20);
@@ -521,7 +535,7 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_erasure_clears_the_old_tables_too() {
-    let mut old = Old::new().await;
+    let mut old = Layout1Database::new().await;
     old.append("gone-1 gone-2 kept-1").await;
     old.app.run(&["migrate"]);
     let run = |command: &str| {

@@ -1,4 +1,6 @@
-//! The recorder: runs a fixed scenario on the current build and captures its data and its interface.
+//! Every command, flag, JSON field, route and SQL object of a release must still exist. The test runs a fixed scenario on
+//! the current build, and compares the interface that it captures with each release's. With `COUNTERSIGN_RECORD_RELEASE`,
+//! it also saves that interface and the data as a new release's fixtures.
 //!
 //! Invariant: the same code records a release and inspects later builds, so every test run exercises it.
 

@@ -1,4 +1,5 @@
-//! Leaves records of every state in PostgreSQL, using the binary and the SQL functions.
+//! Records a release's PostgreSQL fixture, which later builds must migrate and resume. It leaves events in every state, and
+//! captures the output fields of the commands and routes on the way.
 //!
 //! An event's ID is its aggregate, named after the intended state, and a sequence number: `failed-2` is parked
 //! behind `failed-1`.
@@ -7,7 +8,7 @@ use crate::app::{PARTITIONS, Serving, TestApp, consumer, eventually};
 use crate::interface::Interface;
 use crate::postgres::{append, append_payload};
 use crate::release::{copy_directory, run};
-use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, act, operator_api, parse, query};
+use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, operator_api, parse, query, run_action};
 use inbound_operator_http::api::BASE;
 use rdkafka::message::{Headers as _, Message as _};
 use serde_json::{Value, json};
@@ -34,7 +35,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     let mut action = |command: &str, arguments: &str| {
         interface.add_json(
             command,
-            &act(&app, format!("{command} {arguments}").trim_end()),
+            &run_action(&app, format!("{command} {arguments}").trim_end()),
         );
     };
 
@@ -84,12 +85,13 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
             .fetch_one(&mut database)
             .await
             .unwrap();
+        // The queue is empty, the subscription has stored both `rejected` events, and it has applied `delivered-1`.
         (counts == (0, 2, 1)).then_some(())
     })
     .await;
     action("events skip", "skipped-1 --approval CHG-1");
     action("events requeue --all", "--state EXHAUSTED --dry-run");
-    act(&app, &format!("replay count billing --topic {}", app.topic));
+    run_action(&app, &format!("replay count billing --topic {}", app.topic));
     eventually("the consumer counts the replay", async || {
         query(&app, "replay list")[0]["matched"].as_u64()
     })

@@ -1,4 +1,5 @@
-//! Leaves records of every state in SQLite, using the demo's relay and the embedded store.
+//! Records a release's SQLite fixture, which later builds must migrate and resume. It leaves delivered, failed, held,
+//! parked and pending events, two session commands and a held inbox record.
 
 use crate::interface::Interface;
 use crate::service::{dispose, documents, export_audit};
@@ -20,6 +21,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         interface.add_json(&command, &documents(directory, &command));
     }
     append(&file, &["failed-1", "failed-2", "held-1", "held-2"]).await;
+    // The relay gives up on an event after three quarters of its requeue horizon.
     let age = "UPDATE outbox_event AS e SET created_at = created_at - c.requeue_horizon * 4 / 5 \
                FROM outbox_contract c WHERE c.contract_id = e.contract_id AND event_id = 'failed-1'";
     let mut database = connect(&file).await;

@@ -1,10 +1,12 @@
-//! Two adopted tables, one of each kind, with their plan files and with queued, quarantined and blocked rows.
+//! After an upgrade, adopted tables (applications' own outbox tables that the relay publishes) must keep their plans and
+//! queued rows. `routed` has the columns of Debezium's event router, and `polled` is mapped by a view. A row for an
+//! unplanned topic is quarantined, and blocks the next row of its key until the plan has that topic.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{PARTITIONS, TestApp};
-use crate::postgres::{execute, until};
-use crate::service::{act, words};
+use crate::postgres::{execute, wait_for_sql_value};
+use crate::service::{run_action, run_command};
 use std::path::Path;
 
 /// The suffixes of the planned topic, and of one that the released plan lacks.
@@ -26,29 +28,29 @@ const REPORTS: [&str; 2] = ["adopt status", "cutover status"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adopted_tables_resume() {
-    scenario("adoption", record, resume).await;
+    scenario("adoption", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     execute(&app, TABLES).await;
     let topic = format!("{}{ROWS}", app.topic);
     app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
-    words(&app, &format!("adopt plan routed {route} --topic {topic}"));
-    words(
+    run_command(&app, &format!("adopt plan routed {route} --topic {topic}"));
+    run_command(
         &app,
         "adopt plan polled --view polled_records --quiet-seconds 0",
     );
     let relay = app.serve();
     for table in ["routed", "polled"] {
-        act(&app, &format!("adopt apply {table} --approval CHG-1"));
+        run_action(&app, &format!("adopt apply {table} --approval CHG-1"));
     }
     execute(&app, &row(ROWS, "routed", 1)).await;
     execute(&app, &row(NEW, "blocked", 1)).await;
     execute(&app, &row(NEW, "blocked", 2)).await;
-    until(&app, QUEUE, "QUARANTINED BLOCKED").await;
-    until(&app, DELIVERED, "2").await;
+    wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED").await;
+    wait_for_sql_value(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
 
     // Under this isolation level, rows wait in the queue for a relay.
@@ -59,12 +61,12 @@ async fn record(output: &Path) {
         &format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {rows}; COMMIT"),
     )
     .await;
-    until(&app, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
+    wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[ROWS], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     execute(&app, &row(ROWS, "routed", 3)).await;
@@ -85,15 +87,15 @@ async fn resume(fixture: &Path) {
     // Only the released plan file has the routing rule and the first topic.
     let new_topic = format!("{}{NEW}", app.topic);
     app.create_topic(&new_topic, PARTITIONS).await;
-    words(&app, &format!("adopt plan routed --topic {new_topic}"));
+    run_command(&app, &format!("adopt plan routed --topic {new_topic}"));
     let relay = app.serve();
-    until(&app, DELIVERED, "6").await;
-    until(&app, QUEUE, "QUARANTINED BLOCKED").await;
+    wait_for_sql_value(&app, DELIVERED, "6").await;
+    wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED").await;
     for table in ["routed", "polled"] {
-        act(&app, &format!("adopt apply {table} --approval CHG-2"));
+        run_action(&app, &format!("adopt apply {table} --approval CHG-2"));
     }
-    until(&app, DELIVERED, "8").await;
-    words(&app, "adopt status");
+    wait_for_sql_value(&app, DELIVERED, "8").await;
+    run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
     // Up to 0.1.2 a row blocked its key on every topic, so those fixtures have the blocked row on the first topic.
     assert_eq!(

@@ -1,12 +1,13 @@
-//! An outbox that Debezium publishes, with a confirmed event, a published but unconfirmed one, and two unpublished ones.
+//! After an upgrade, an outbox that Debezium published (CDC) must return to the relay with every event sent once. The
+//! release leaves an event that was confirmed in the topic, a published but unconfirmed one, and two unpublished ones.
 //!
 //! A dump has no replication slot, so the outbox continues as after a restore: with a gap and a recovery cutover.
 
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{PARTITIONS, TestApp, environment};
-use crate::postgres::{append, column, execute, until};
-use crate::service::{Receiver, act, parse};
+use crate::postgres::{append, column, execute, wait_for_sql_value};
+use crate::service::{Receiver, parse, run_action};
 use application_core::debezium::ports::connect::{ConnectorAction, KafkaConnect as _};
 use outbound_kafka_connect::ConnectClient;
 use serde_json::Value;
@@ -22,10 +23,10 @@ const SENTINELS: &str = ".cutover";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cdc_state_resumes() {
-    scenario("cdc", record, resume).await;
+    scenario("cdc", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let (app, connect) = (
         TestApp::new().await,
         environment("COUNTERSIGN_TEST_CONNECT_URL"),
@@ -45,8 +46,8 @@ async fn record(output: &Path) {
     let relay = app.serve();
     cut_over(&app, "--to cdc").await;
     append(&app, "confirmed-1").await;
-    until(&app, STATES, "confirmed-1 DELIVERY_RECORDED").await;
-    until(
+    wait_for_sql_value(&app, STATES, "confirmed-1 DELIVERY_RECORDED").await;
+    wait_for_sql_value(
         &app,
         "SELECT bool_and(proved_at IS NOT NULL)::text FROM countersign.outbox_cdc_proof",
         "true",
@@ -65,7 +66,7 @@ async fn record(output: &Path) {
         .await
         .unwrap();
     let slot = "FROM pg_replication_slots WHERE database = current_database()";
-    until(&app, &format!("SELECT active::text {slot}"), "false").await;
+    wait_for_sql_value(&app, &format!("SELECT active::text {slot}"), "false").await;
     execute(
         &app,
         &format!("SELECT pg_drop_replication_slot(slot_name) {slot}"),
@@ -74,18 +75,18 @@ async fn record(output: &Path) {
     for id in ["missed-1", "missed-2"] {
         append(&app, id).await;
     }
-    until(&app, STATES, RECORDED).await;
+    wait_for_sql_value(&app, STATES, RECORDED).await;
     save_fields(&reports(&app, &REPORTS), output);
     app.edit(&connect, CONNECT_URL);
     save(&app, &[SENTINELS], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let unavailable = Receiver::answering(|_| 503);
     app.edit(CONNECT_URL, &unavailable.url);
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
-    until(&app, STATES, RECORDED).await;
+    wait_for_sql_value(&app, STATES, RECORDED).await;
     // The released trigger still assigns new events to the connector.
     append(&app, "missed-3").await;
     let verified = command(&app, "cdc verify --json").output().unwrap();
@@ -97,7 +98,7 @@ async fn resume(fixture: &Path) {
     append(&app, "missed-4").await;
     let pending =
         "SELECT count(*)::text FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
-    until(&app, pending, "0").await;
+    wait_for_sql_value(&app, pending, "0").await;
     assert_eq!(relay.stop().await, Some(0));
     let envelopes = records(&app, "").await.into_iter();
     let envelopes =
@@ -120,7 +121,7 @@ async fn resume(fixture: &Path) {
 }
 
 async fn cut_over(app: &TestApp, flags: &str) {
-    until(
+    wait_for_sql_value(
         app,
         "SELECT (count(*) > 0)::text FROM countersign.outbox_worker \
          WHERE lease_until > now() AND NOT leaving",
@@ -139,7 +140,7 @@ async fn cut_over(app: &TestApp, flags: &str) {
     let id = column(app, "SELECT max(id)::text FROM countersign.cutover")
         .await
         .remove(0);
-    act(app, &format!("cutover approve {id} --approval CHG-1"));
+    run_action(app, &format!("cutover approve {id} --approval CHG-1"));
     audited("cutover run");
 }
 

@@ -1,11 +1,12 @@
-//! A webhook subscription and a keyed Rust consumer, each with stored retries and committed offsets.
+//! After an upgrade, a webhook subscription and a Rust consumer that delivers by key must continue from their stored
+//! retries and committed offsets.
 //!
 //! `retried-1` and `exhausted-1` have failed once, which leaves them one more attempt. `retried-2` waits behind the first.
 
 use super::snapshot::{commits, committed, identity, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{TestApp, eventually};
-use crate::postgres::{append, column, execute, until};
+use crate::postgres::{append, column, execute, wait_for_sql_value};
 use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL};
 use countersign::{Contract, Event};
 use countersign_consumer::{
@@ -33,10 +34,10 @@ impl Event for OrderPlaced {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_retries_and_committed_offsets_resume() {
-    scenario("consumers", record, resume).await;
+    scenario("consumers", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     execute(&app, "CREATE TABLE applied (number serial, event_id text)").await;
     app.edit(
@@ -53,7 +54,7 @@ async fn record(output: &Path) {
     let stored = ["billing", "revenue"]
         .map(|name| format!("{name} exhausted-1 1, {name} retried-1 1, {name} retried-2 0"));
     let settled = async {
-        until(&app, STORED, &stored.join(", ")).await;
+        wait_for_sql_value(&app, STORED, &stored.join(", ")).await;
         all_committed(&app, 4).await;
     };
     keyed(&app, fails).await.run(settled).await.unwrap();
@@ -63,7 +64,7 @@ async fn record(output: &Path) {
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let (commits, topic) = (commits(&app).await, identity(&app, "").await);
@@ -98,7 +99,7 @@ async fn resume(fixture: &Path) {
         // A consumer that had lost the first attempt would schedule another one instead.
         let held = "SELECT string_agg(concat_ws(' ', consumer_id, event_id, trouble IS NOT NULL), ', ' ORDER BY consumer_id) \
                     FROM countersign.inbox_hold";
-        until(&app, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
+        wait_for_sql_value(&app, held, "billing exhausted-1 t, revenue exhausted-1 t").await;
     };
     keyed(&app, fails).await.run(settled).await.unwrap();
     assert_eq!(relay.stop().await, Some(0));

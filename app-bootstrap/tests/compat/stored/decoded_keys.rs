@@ -1,4 +1,5 @@
-//! Held records whose keys a registry's serializer wrote, each with the receiver's responses.
+//! After an upgrade, a held record must keep its receiver's responses and its key as decoded from Avro, by which an erasure
+//! finds it.
 //!
 //! The receiver rejected one record of `retried` and one of `erased`. Those are the decoded keys.
 
@@ -6,8 +7,10 @@ use super::erasure::{apply, approve};
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::TestApp;
-use crate::postgres::{column, produce, until};
-use crate::service::{REGISTRY_URL, Receiver, WEBHOOK_URL, act, query, read_request, respond};
+use crate::postgres::{column, produce, wait_for_sql_value};
+use crate::service::{
+    REGISTRY_URL, Receiver, WEBHOOK_URL, query, read_request, respond, run_action,
+};
 use serde_json::{Value, json};
 use std::fs;
 use std::net::TcpListener;
@@ -18,10 +21,10 @@ const REPORTS: [&str; 1] = ["inbox list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn held_records_keep_their_decoded_keys_and_responses() {
-    scenario("decoded-keys", record, resume).await;
+    scenario("decoded-keys", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     let (receiver, registry) = (Receiver::answering(|_| 503), start_registry());
     let profile = format!(
@@ -52,7 +55,7 @@ retry-schedule = ["10ms"]
     let records = [message("retried", 1), message("erased", 1)];
     produce(&app, &app.topic, &records).await;
     let serving = app.serve();
-    until(&app, HELD, "erased-1 retried-1").await;
+    wait_for_sql_value(&app, HELD, "erased-1 retried-1").await;
     assert_eq!(serving.stop().await, Some(0));
     app.edit(&receiver.url, WEBHOOK_URL);
     app.edit(&registry, REGISTRY_URL);
@@ -60,7 +63,7 @@ retry-schedule = ["10ms"]
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let receiver = Receiver::start(None);
@@ -69,19 +72,19 @@ async fn resume(fixture: &Path) {
     let held = query(&app, "inbox list");
     let retried = held.iter().find(|it| it["eventId"] == "retried-1");
     let retried = retried.unwrap()["record"].as_str().unwrap();
-    let attempts = act(&app, &format!("inbox attempts {retried}"));
+    let attempts = run_action(&app, &format!("inbox attempts {retried}"));
     let responses = attempts.iter().map(|it| (&it["status"], &it["excerpt"]));
     let response = (&json!(503), &json!("cannot process retried-1"));
     assert_eq!(Vec::from_iter(responses), [response; 2]);
 
     produce(&app, &app.topic, &[message("retried", 2)]).await;
     let serving = app.serve();
-    act(&app, "events erase --aggregate erased");
+    run_action(&app, "events erase --aggregate erased");
     approve(&app, &serving, "erased").await;
     apply(&app, "erased");
     assert_eq!(column(&app, HELD).await, ["retried-1"]);
 
-    act(&app, &format!("inbox retry {retried}"));
+    run_action(&app, &format!("inbox retry {retried}"));
     let accepted = receiver.wait_for(&["retried-2"]).await;
     assert_eq!(accepted, ["retried-1", "retried-2"]);
     let envelope = receiver.envelope("retried-1").await;

@@ -1,11 +1,13 @@
-//! A finished, an approved and a previewed erasure. Each erases the aggregate that is named after its state.
+//! An erasure deletes an aggregate's events: it is previewed, approved by a second operator and then applied. After an
+//! upgrade, an unfinished one must continue, and a finished one must still list its Kafka offsets. Each aggregate is named
+//! after its erasure's state.
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{Serving, TestApp};
-use crate::postgres::{append, column, until};
+use crate::postgres::{append, column, wait_for_sql_value};
 use crate::release::{read, run};
-use crate::service::{act, operator_api, query};
+use crate::service::{operator_api, query, run_action};
 use std::fs;
 use std::path::Path;
 
@@ -13,10 +15,10 @@ const REPORTS: [&str; 1] = ["erasures list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn erasures_resume() {
-    scenario("erasure", record, resume).await;
+    scenario("erasure", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     app.edit(
         "[kafka]",
@@ -26,14 +28,14 @@ async fn record(output: &Path) {
         append(&app, id).await;
     }
     let relay = app.serve();
-    until(
+    wait_for_sql_value(
         &app,
         "SELECT count(*)::text FROM countersign.outbox_waiting",
         "0",
     )
     .await;
     for aggregate in ["done", "approved", "previewed"] {
-        act(&app, &format!("events erase --aggregate {aggregate}"));
+        run_action(&app, &format!("events erase --aggregate {aggregate}"));
     }
     for aggregate in ["done", "approved"] {
         approve(&app, &relay, aggregate).await;
@@ -49,7 +51,7 @@ async fn record(output: &Path) {
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     let offsets = |documents: Vec<serde_json::Value>| {
@@ -105,6 +107,6 @@ pub(super) async fn approve(app: &TestApp, relay: &Serving, aggregate: &str) {
 }
 
 pub(super) fn apply(app: &TestApp, aggregate: &str) {
-    let result = act(app, &format!("erasures apply {}", id(app, aggregate)));
+    let result = run_action(app, &format!("erasures apply {}", id(app, aggregate)));
     assert_eq!(result.last().unwrap()["state"], "DONE");
 }

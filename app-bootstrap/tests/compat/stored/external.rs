@@ -1,4 +1,5 @@
-//! A subscription to another team's topic, with a start, an `id` rule and held records.
+//! After an upgrade, a subscription to a topic that another producer writes must keep its start offsets and held records,
+//! and derive the same event ids, so that it delivers nothing twice.
 //!
 //! `early-1` precedes the start. `applied-1` and a CloudEvent were delivered. The receiver rejected `rejected-1`, which has a
 //! binary key, so `rejected-2` and a tombstone wait behind it. One more record is held because it has no id.
@@ -6,8 +7,8 @@
 use super::snapshot::{committed, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{TestApp, eventually};
-use crate::postgres::{column, execute, produce, until};
-use crate::service::{Receiver, WEBHOOK_URL, act, query};
+use crate::postgres::{column, execute, produce, wait_for_sql_value};
+use crate::service::{Receiver, WEBHOOK_URL, query, run_action};
 use rdkafka::admin::AdminOptions;
 use serde_json::{Value, json};
 use std::fs;
@@ -18,10 +19,10 @@ const REPORTS: [&str; 2] = ["subscriptions list", "inbox list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_subscription_keeps_its_start_ids_and_held_records() {
-    scenario("external", record, resume).await;
+    scenario("external", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     let receiver = Receiver::start(Some("rejected-1"));
     let profile = format!(
@@ -46,7 +47,7 @@ retry-schedule = ["10ms"]
     produce(&app, &app.topic, &[message("early", "early-1")]).await;
     let serving = app.serve();
     let started = "SELECT count(start_offsets)::text FROM countersign.inbox_subscription";
-    until(&app, started, "1").await;
+    wait_for_sql_value(&app, started, "1").await;
 
     let binary = json!({ "base64": "AAD/Bw==" });
     let records = [
@@ -58,7 +59,7 @@ retry-schedule = ["10ms"]
         json!({ "partition": 0, "key": "unidentified", "headers": {}, "value": "{}" }),
     ];
     produce(&app, &app.topic, &records).await;
-    until(&app, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
+    wait_for_sql_value(&app, HELD, "HANDLER_FAILED UNREADABLE waiting waiting").await;
     await_commits(&app, 7).await;
     assert_eq!(serving.stop().await, Some(0));
     app.edit(&receiver.url, WEBHOOK_URL);
@@ -66,7 +67,7 @@ retry-schedule = ["10ms"]
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     // Everything is read again from the stored start, so each record must get the id that the release gave it.
@@ -94,8 +95,8 @@ async fn resume(fixture: &Path) {
     let held = query(&app, "inbox list");
     let rejected = held.iter().find(|it| it["eventId"] == "rejected-1");
     let rejected = rejected.unwrap()["record"].as_str().unwrap();
-    act(&app, &format!("inbox retry {rejected}"));
-    until(&app, HELD, "UNREADABLE").await;
+    run_action(&app, &format!("inbox retry {rejected}"));
+    wait_for_sql_value(&app, HELD, "UNREADABLE").await;
     let accepted = receiver.wait_for(&["rejected-2"]).await;
     assert_eq!(accepted[..3], ["applied-2", "rejected-1", "rejected-2"]);
     let envelope = receiver.envelope("rejected-1").await;

@@ -1,4 +1,5 @@
-//! Schema pins with the bytes that they encode to, and two revisions of a destination's declared headers.
+//! After an upgrade, the relay must encode a payload to the same Avro, Protobuf or JSON Schema bytes, from the stored
+//! (pinned) schema and without the registry. An event keeps the headers that its destination declared when it was appended.
 //!
 //! Each format has a destination, a delivered event and a pending one with the same payload. The pending Avro event was
 //! appended before the headers changed.
@@ -7,9 +8,9 @@ use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{records, restore, save};
 use crate::app::{PARTITIONS, TestApp};
-use crate::postgres::{execute, until};
+use crate::postgres::{execute, wait_for_sql_value};
 use crate::release::read;
-use crate::service::{REGISTRY_URL, words};
+use crate::service::{REGISTRY_URL, run_command};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -75,10 +76,10 @@ const FORMATS: [Format; 3] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pinned_schemas_and_header_sets_give_the_released_records() {
-    scenario("formats", record, resume).await;
+    scenario("formats", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let mut registry = Server::start("registry", &[]);
     let app = TestApp::migrated().await;
     let url = registry.url().await;
@@ -91,33 +92,33 @@ async fn record(output: &Path) {
         "format = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\n\
          headers = { source = 'old', item = '{/item}' }",
     );
-    words(&app, "contracts lock");
-    words(&app, "contracts publish --register");
+    run_command(&app, "contracts lock");
+    run_command(&app, "contracts publish --register");
     append_each(&app, "delivered").await;
     let relay = app.serve();
-    until(&app, DELIVERED, "3").await;
+    wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
 
     append_each(&app, "pending").await;
     app.edit("source = 'old'", "source = 'new'");
-    words(&app, "contracts publish");
+    run_command(&app, "contracts publish");
     app.edit(&url, REGISTRY_URL);
     save(&app, &[".avro", ".protobuf", ".json-schema"], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let [closed] = testkit::ports::reserve();
     app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
     let lock = app.path().join("messaging/contracts/contracts.lock");
     let released_lock = read(&lock);
     assert_adding_again_changes_nothing(&app);
-    words(&app, "contracts lock");
+    run_command(&app, "contracts lock");
     assert_eq!(read(&lock), released_lock);
-    words(&app, "contracts publish");
+    run_command(&app, "contracts publish");
     append_each(&app, "new").await;
     let relay = app.serve();
-    until(&app, DELIVERED, "9").await;
+    wait_for_sql_value(&app, DELIVERED, "9").await;
 
     for Format { name, .. } in FORMATS {
         let sent = records(&app, &format!(".{name}")).await;
@@ -135,7 +136,7 @@ async fn resume(fixture: &Path) {
             assert_eq!(header("source"), ["old", "old", "new"]);
             assert_eq!(header("item"), ["café"; 3]);
         }
-        let verified = words(&app, &format!("outbox verify --destination {name}"));
+        let verified = run_command(&app, &format!("outbox verify --destination {name}"));
         assert!(verified.contains(" 3  found"), "{verified}");
     }
     assert_eq!(relay.stop().await, Some(0));
@@ -177,7 +178,7 @@ fn add_contract(app: &TestApp, format: &Format) {
     let (_, file) = source.rsplit_once(' ').unwrap();
     fs::write(app.path().join(file), format.schema).unwrap();
     let add = format!("contracts add --name {contract} --to {name} --aggregate order {source}");
-    words(app, &add);
+    run_command(app, &add);
 }
 
 async fn append_each(app: &TestApp, prefix: &str) {

@@ -1,10 +1,11 @@
-//! An erasure that waits for approval, with the stored identity of the Entra ID user who requested it.
+//! After an upgrade, the requester of an erasure must still be unable to approve it. Entra ID gives a person another `sub`
+//! for each client application, so only the identity that the release stored can recognize them.
 
 use super::scenario;
 use super::snapshot::{restore, save};
 use crate::app::{Serving, TestApp};
 use crate::jwt::{SigningKey, server_url};
-use crate::postgres::{append, field, until};
+use crate::postgres::{append, field, wait_for_sql_value};
 use crate::release::run;
 use serde_json::json;
 use std::path::Path;
@@ -24,15 +25,15 @@ permissions = ["outbox:read", "outbox:disposition", "outbox:disposition:destruct
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stored_identity_prevents_self_approval() {
-    scenario("identities", record, resume).await;
+    scenario("identities", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     app.edit("[kafka]", PROFILE);
     append(&app, "order-1").await;
     let api = Api::start(&app);
-    until(
+    wait_for_sql_value(
         &app,
         "SELECT count(*)::text FROM countersign.outbox_waiting",
         "0",
@@ -49,7 +50,7 @@ async fn record(output: &Path) {
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let api = Api::start(&app);
     let approve = [
@@ -58,6 +59,7 @@ async fn resume(fixture: &Path) {
         &field(&app, "erasures list", "erasureId"),
     ];
     let refused = api.command("ada", "cli", &approve).await.output().unwrap();
+    // Exit code 10: the action was rejected.
     assert_eq!(refused.status.code(), Some(10), "{refused:?}");
     // Without the stored identity, nobody could approve from another client.
     run(&mut api.command("grace", "cli", &approve).await);

@@ -1,46 +1,48 @@
-//! A table adopted in `queue` mode, with a queued row and with a row that its disabled trigger missed.
+//! A trigger queues the rows of an adopted table (an application's own outbox table) for the relay. If it was disabled for
+//! a while, `adopt status` must still report the missed rows after an upgrade (exit code 7), until they are acknowledged.
+//! Queued rows are still published.
 
 use super::adoption::{DELIVERED, QUEUE, ROWS, TABLES, by_key, row};
 use super::scenario;
 use super::snapshot::{restore, save};
 use crate::app::{PARTITIONS, TestApp};
-use crate::postgres::{column, execute, until};
-use crate::service::{act, words};
+use crate::postgres::{column, execute, wait_for_sql_value};
+use crate::service::{run_action, run_command};
 use std::path::Path;
 
 const STATE: &str = "SELECT capture_mode || ' ' || missed_rows FROM countersign.outbox_adoption";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn missed_rows_are_reported_until_acknowledged() {
-    scenario("missed-rows", record, resume).await;
+    scenario("missed-rows", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     execute(&app, TABLES).await;
     let topic = format!("{}{ROWS}", app.topic);
     app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
-    words(&app, &format!("adopt plan routed {route} --topic {topic}"));
+    run_command(&app, &format!("adopt plan routed {route} --topic {topic}"));
     let relay = app.serve_fast();
-    act(&app, "adopt apply routed --approval CHG-1");
+    run_action(&app, "adopt apply routed --approval CHG-1");
     execute(&app, &row(ROWS, "key", 1)).await;
-    until(&app, DELIVERED, "1").await;
+    wait_for_sql_value(&app, DELIVERED, "1").await;
     execute(&app, "ALTER TABLE routed DISABLE TRIGGER countersign_adopt").await;
     execute(&app, &row(ROWS, "missed", 1)).await;
-    until(&app, STATE, "queue true").await;
+    wait_for_sql_value(&app, STATE, "queue true").await;
     assert_eq!(relay.stop().await, Some(0));
     execute(&app, "ALTER TABLE routed ENABLE TRIGGER countersign_adopt").await;
     execute(&app, &row(ROWS, "key", 2)).await;
     save(&app, &[ROWS], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     execute(&app, &row(ROWS, "key", 3)).await;
     assert_eq!(column(&app, QUEUE).await, ["WAITING WAITING"]);
     let relay = app.serve();
-    until(&app, DELIVERED, "3").await;
+    wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(by_key(&app, ROWS).await, ["key 1", "key 2", "key 3"]);
 
     assert_eq!(column(&app, STATE).await, ["queue true"]);
@@ -50,6 +52,6 @@ async fn resume(fixture: &Path) {
         "SELECT countersign.acknowledge_missed_rows('public.routed', 'INC-1')",
     )
     .await;
-    words(&app, "adopt status");
+    run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
 }

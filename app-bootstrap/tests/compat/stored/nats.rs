@@ -1,4 +1,5 @@
-//! NATS operations in SQLite and in PostgreSQL: one succeeded, one cancelled, and a pipeline that needs one more vote.
+//! A NATS operation asks several peers, and is decided by their votes. After an upgrade, both stores must keep a succeeded
+//! and a cancelled one, and finish a pipeline that needs one more vote.
 //!
 //! They continue on an empty NATS server, so the first vote can only come from the store. The executor is embedded,
 //! because every command checks the bundle again, which is slow in a debug build.
@@ -8,7 +9,7 @@ use super::{assert_fields_remain, save_fields, scenario};
 use crate::app::{TestApp, eventually};
 use crate::interface::Interface;
 use crate::release::{copy_directory, read, root};
-use crate::service::words;
+use crate::service::run_command;
 use crate::{postgres, sqlite};
 use countersign_operations::{Attestation, Config, Invocation, Operations, PostgresStore, Store};
 use domain_core::hashing::Sha256Digest;
@@ -28,10 +29,10 @@ struct Executor {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nats_operations_resume_in_both_stores() {
-    scenario("nats", record, resume).await;
+    scenario("nats", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     single_node_bundle(&app);
     copy_directory(&app.path().join("plant"), &output.join("plant"));
@@ -60,7 +61,7 @@ async fn record(output: &Path) {
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let now = "SELECT (extract(epoch FROM now()) * 1000)::bigint::text";
     let now = postgres::column(&app, now).await[0].parse().unwrap();
@@ -115,7 +116,7 @@ fn stores(app: &TestApp) -> [Store; 2] {
 impl Executor {
     async fn open(app: &TestApp, store: Store) -> Self {
         let nats = Nats::start(VERSIONS[1], 1);
-        words(
+        run_command(
             app,
             &format!(
                 "bundle provision plant --apply --value peer=ada --server {}",
@@ -213,7 +214,7 @@ fn single_node_bundle(app: &TestApp) {
                 .into(),
         );
     }
-    words(app, "bundle lock plant");
+    run_command(app, "bundle lock plant");
 }
 
 /// Statements that move all times forward by the age of the first admission, so that no deadline has passed.

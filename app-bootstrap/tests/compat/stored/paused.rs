@@ -1,10 +1,11 @@
-//! A paused subscription with a group prefix. It has a held record with metadata, and has not read the next record.
+//! After an upgrade, a paused subscription must stay paused. Once unpaused, it delivers its unread record, and a retry of
+//! its held record still has the forwarded headers.
 
 use super::snapshot::{restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{TestApp, eventually};
-use crate::postgres::{column, field, produce, until};
-use crate::service::{Receiver, WEBHOOK_URL, act};
+use crate::postgres::{column, field, produce, wait_for_sql_value};
+use crate::service::{Receiver, WEBHOOK_URL, run_action};
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -13,10 +14,10 @@ const REPORTS: [&str; 2] = ["inbox list", "subscriptions list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_stays_paused_and_its_stored_record_keeps_its_metadata() {
-    scenario("paused", record, resume).await;
+    scenario("paused", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Some("held")));
     let subscription = format!(
         r#"[subscriptions.billing]
@@ -34,9 +35,9 @@ secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
     app.create_topic(&topic(&app), crate::app::PARTITIONS).await;
     produce(&app, &topic(&app), &["held", "applied"].map(message)).await;
     let serving = app.serve();
-    until(&app, HELD, "held").await;
+    wait_for_sql_value(&app, HELD, "held").await;
     receiver.wait_for(&["applied"]).await;
-    act(&app, "subscriptions pause billing");
+    run_action(&app, "subscriptions pause billing");
     assert_eq!(serving.stop().await, Some(0));
     produce(&app, &topic(&app), &[message("unread")]).await;
     app.edit(&receiver.url, WEBHOOK_URL);
@@ -44,7 +45,7 @@ secret = "MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
     save(&app, &[".partner"], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let (app, receiver) = (restore(fixture).await, Receiver::start(None));
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     app.edit(WEBHOOK_URL, &receiver.url);
@@ -55,18 +56,19 @@ async fn resume(fixture: &Path) {
     .await
     .remove(0);
     let serving = app.serve();
+    // Waits until the new process has reported on every partition, so that it could have delivered.
     let reported =
         format!("SELECT (min(reported_at) > '{started}')::text FROM countersign.inbox_partition");
-    until(&app, &reported, "true").await;
+    wait_for_sql_value(&app, &reported, "true").await;
     eventually("the subscription is paused", async || {
         (field(&app, "subscriptions list", "state") == "PAUSED").then_some(())
     })
     .await;
     assert_eq!(receiver.wait_for(&[]).await, [""; 0]);
 
-    act(&app, "subscriptions unpause billing");
+    run_action(&app, "subscriptions unpause billing");
     receiver.wait_for(&["unread"]).await;
-    act(
+    run_action(
         &app,
         &format!("inbox retry {}", field(&app, "inbox list", "record")),
     );

@@ -1,10 +1,11 @@
-//! A database from `migrate --only receipts`, with one receipt.
+//! A receipt records that a webhook receiver has seen an event, and `migrate --only receipts` installs only their tables. A
+//! release's receipt must still deduplicate after that command and a full migration, in either order.
 
 use super::scenario;
 use crate::app::TestApp;
 use crate::postgres::{ROLES, column, execute};
 use crate::release::read;
-use crate::service::words;
+use crate::service::run_command;
 use std::path::Path;
 
 /// A whole dump, because it has little in common with that of the full schema.
@@ -13,23 +14,23 @@ const INSTALL: &str = "migrate --only receipts";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_survive_an_upgrade_and_a_full_migration() {
-    scenario("receipts", record, resume).await;
+    scenario("receipts", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::new().await;
-    words(&app, INSTALL);
+    run_command(&app, INSTALL);
     assert!(is_new(&app, "released").await);
     std::fs::write(output.join(DUMP), crate::record::dump(&app)).unwrap();
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     for commands in [[INSTALL, "migrate"], ["migrate", INSTALL]] {
         let app = TestApp::new().await;
         execute(&app, ROLES).await;
         execute(&app, &read(fixture.join(DUMP))).await;
         for (number, command) in commands.into_iter().enumerate() {
-            words(&app, command);
+            run_command(&app, command);
             assert!(!is_new(&app, "released").await, "{command}");
             assert!(is_new(&app, &format!("new-{number}")).await, "{command}");
         }

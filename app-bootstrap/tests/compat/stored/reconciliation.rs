@@ -1,16 +1,18 @@
-//! A subscription's checkpoint, and a discrepancy that is still open.
+//! After an upgrade, a subscription must continue from its checkpoint (the offset saved in the database), and a missing
+//! event that reconciliation found must still be listed and repairable.
 //!
 //! `applied-1` was consumed. `lost-1` was never published, because its queue row was deleted.
 
 use super::snapshot::{committed, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::{TestApp, eventually};
-use crate::postgres::{append, column, execute, field, until};
-use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, act};
+use crate::postgres::{append, column, execute, field, wait_for_sql_value};
+use crate::service::{Receiver, SUBSCRIPTION, WEBHOOK_URL, run_action};
 use rdkafka::admin::AdminOptions;
 use std::path::Path;
 
 const DISCREPANCIES: &str = "SELECT coalesce(string_agg(kind || ' ' || event_id, ', '), '') FROM countersign.outbox_discrepancy";
+/// Counts the accounts in which reconciliation has checked both events. The outbox and the subscription have one each.
 const CHECKED_ACCOUNTS: &str = "
     SELECT count(*)::text FROM countersign.outbox_account
      WHERE checked_below > (SELECT max(position) FROM countersign.outbox_event)
@@ -19,10 +21,10 @@ const REPORTS: [&str; 2] = ["reconciliation status", "reconciliation list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn checkpoints_and_open_discrepancies_resume() {
-    scenario("reconciliation", record, resume).await;
+    scenario("reconciliation", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     let receiver = Receiver::start(None);
     app.edit("[kafka]", &format!("{SUBSCRIPTION}\n[kafka]"));
@@ -35,19 +37,20 @@ async fn record(output: &Path) {
         (committed(&app).await == 1).then_some(())
     })
     .await;
-    until(&app, DISCREPANCIES, "NOT_PUBLISHED lost-1").await;
-    until(&app, CHECKED_ACCOUNTS, "2").await;
+    wait_for_sql_value(&app, DISCREPANCIES, "NOT_PUBLISHED lost-1").await;
+    wait_for_sql_value(&app, CHECKED_ACCOUNTS, "2").await;
     assert_eq!(relay.stop().await, Some(0));
     app.edit(&receiver.url, WEBHOOK_URL);
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     assert_eq!(field(&app, "reconciliation list", "eventId"), "lost-1");
     let status = app.output(&["reconciliation", "status"]).status;
+    // Exit code 7: a problem was found.
     assert_eq!(status.code(), Some(7));
 
     // Without the inbox rows and the group's offsets, only the checkpoint prevents a second `applied-1`.
@@ -63,9 +66,9 @@ async fn resume(fixture: &Path) {
     append(&app, "applied-2").await;
     let relay = app.serve_fast();
     assert_eq!(receiver.wait_for(&["applied-2"]).await, ["applied-2"]);
-    act(&app, "reconciliation repair");
+    run_action(&app, "reconciliation repair");
     let received = receiver.wait_for(&["lost-1"]).await;
     assert_eq!(received, ["applied-2", "lost-1"]);
-    until(&app, DISCREPANCIES, "").await;
+    wait_for_sql_value(&app, DISCREPANCIES, "").await;
     assert_eq!(relay.stop().await, Some(0));
 }

@@ -1,20 +1,21 @@
-//! Events that were scheduled by key. Each key is named after what the current code does with its event.
+//! After an upgrade, an event that was scheduled under a key must still be replaced or cancelled by that key, or sent when
+//! it is due. Each key is named after its event's expected outcome, and the payload's `total` identifies the event.
 
 use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{restore, save};
 use crate::app::TestApp;
-use crate::postgres::{column, execute, until};
+use crate::postgres::{column, execute, wait_for_sql_value};
 use std::path::Path;
 
 const PENDING: &str = "SELECT schedule_key FROM countersign.outbox_scheduled ORDER BY 1";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_key_still_replaces_and_cancels_its_event() {
-    scenario("schedule-keys", record, resume).await;
+    scenario("schedule-keys", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     for (key, total) in [("sent é", 1), ("replaced", 2), ("cancelled", 3)] {
         schedule(&app, key, "1 day", total).await;
@@ -25,7 +26,7 @@ async fn record(output: &Path) {
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let cancel = "SELECT countersign.cancel_by_key(key)::text FROM unnest('{cancelled, unknown}'::text[]) key";
     assert_eq!(column(&app, cancel).await, ["true", "false"]);
@@ -39,7 +40,7 @@ async fn resume(fixture: &Path) {
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
     execute(&app, two_days_pass).await;
     let relay = app.serve();
-    until(&app, DELIVERED, "3").await;
+    wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
     let mut records = app.records(3).await;
     records.retain(|event| event["aggregate"]["id"] == "a");

@@ -1,4 +1,5 @@
-//! Scheduled events, and a retired contract version.
+//! After an upgrade, scheduled events must be sent with their stored bytes when they are due, unless they are cancelled. A
+//! retired contract version must still reject appends.
 //!
 //! `fired-1` has been sent. `due-1`, `due-2` and `cancelled-1` are due in a day, in that order, and `later-1` in a year.
 
@@ -6,8 +7,8 @@ use super::adoption::DELIVERED;
 use super::snapshot::{records, restore, save};
 use super::{assert_fields_remain, reports, save_fields, scenario};
 use crate::app::TestApp;
-use crate::postgres::{column, execute, until};
-use crate::service::{act, words};
+use crate::postgres::{column, execute, wait_for_sql_value};
+use crate::service::{run_action, run_command};
 use serde_json::Value;
 use sqlx::Executor as _;
 use std::path::Path;
@@ -18,17 +19,17 @@ const REPORTS: [&str; 2] = ["scheduled count", "scheduled list"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scheduled_events_fire_and_a_retired_version_stays_retired() {
-    scenario("scheduling", record, resume).await;
+    scenario("scheduling", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     std::fs::write(app.path().join("note.json"), r#"{"note": "x"}"#).unwrap();
     let add = "contracts add --name shop.order.noted --to shop-events --aggregate order";
-    words(&app, &format!("{add} --sample note.json"));
-    words(&app, "contracts lock");
-    words(&app, "contracts publish");
-    act(&app, "contracts retire shop.order.noted.v1");
+    run_command(&app, &format!("{add} --sample note.json"));
+    run_command(&app, "contracts lock");
+    run_command(&app, "contracts publish");
+    run_action(&app, "contracts retire shop.order.noted.v1");
     for (id, delay) in [
         ("fired-1", "0"),
         ("due-2", "25 hours"),
@@ -43,16 +44,16 @@ async fn record(output: &Path) {
         execute(&app, &schedule).await;
     }
     let relay = app.serve();
-    until(&app, DELIVERED, "1").await;
+    wait_for_sql_value(&app, DELIVERED, "1").await;
     assert_eq!(relay.stop().await, Some(0));
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
-    words(&app, "contracts publish");
+    run_command(&app, "contracts publish");
     let refusal = app.connect().await.execute(APPEND_RETIRED).await;
     let refusal = format!("{:?}", refusal.unwrap_err());
     assert!(refusal.contains("retired by an operator"), "{refusal}");
@@ -66,7 +67,7 @@ async fn resume(fixture: &Path) {
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";
     execute(&app, two_days_pass).await;
     let relay = app.serve();
-    until(&app, DELIVERED, "3").await;
+    wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
     let sent = records(&app, "").await.into_iter();
     let sent: Vec<_> = sent
@@ -77,6 +78,6 @@ async fn resume(fixture: &Path) {
     let pending = "SELECT event_id FROM countersign.outbox_scheduled";
     assert_eq!(column(&app, pending).await, ["later-1"]);
 
-    act(&app, "contracts unretire shop.order.noted.v1");
+    run_action(&app, "contracts unretire shop.order.noted.v1");
     execute(&app, APPEND_RETIRED).await;
 }

@@ -1,4 +1,5 @@
-//! Saves and restores an app: project files, database, topics and committed offsets.
+//! Saves an app as a release's fixture, and restores it for an upgrade test: project files, database, topics and committed
+//! offsets.
 //!
 //! Invariant: a restored app differs from the saved one only in its age, its addresses, and the names and IDs that
 //! the servers gave it.

@@ -1,11 +1,12 @@
-//! Two contracts that share the subject of an Avro union. Each has a delivered event and a pending one.
+//! Two contracts can share one registry subject, as branches of an Avro union. After an upgrade, each must still be encoded
+//! as its own branch, without the registry. The release leaves a delivered and a pending event of each.
 
 use super::adoption::DELIVERED;
 use super::scenario;
 use super::snapshot::{records, restore, save};
 use crate::app::{PARTITIONS, TestApp};
-use crate::postgres::{execute, until};
-use crate::service::{REGISTRY_URL, words};
+use crate::postgres::{execute, wait_for_sql_value};
+use crate::service::{REGISTRY_URL, run_command};
 use serde_json::json;
 use std::path::Path;
 use testkit::service::mock_registry::{bank_union, bank_value, use_mock_with};
@@ -15,10 +16,10 @@ const CONTRACTS: [(&str, &str); 2] = [("bank.in", "Deposited"), ("bank.out", "Wi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn union_contracts_keep_their_branches() {
-    scenario("unions", record, resume).await;
+    scenario("unions", record_on_release, resume_after_upgrade).await;
 }
 
-async fn record(output: &Path) {
+async fn record_on_release(output: &Path) {
     let app = TestApp::migrated().await;
     let schema = json!({ "id": 1, "schema": bank_union().to_string() });
     let registry = use_mock_with(&app, move |_, _| Some(schema.clone())).await;
@@ -28,33 +29,33 @@ async fn record(output: &Path) {
     app.edit("[kafka]", &format!("{destination}\n\n[kafka]"));
     for (contract, record) in CONTRACTS {
         let add = "contracts add --to bank --aggregate account --subject bank";
-        words(&app, &format!("{add} --name {contract} --message {record}"));
+        run_command(&app, &format!("{add} --name {contract} --message {record}"));
     }
-    words(&app, "contracts lock");
-    words(&app, "contracts publish --register");
+    run_command(&app, "contracts lock");
+    run_command(&app, "contracts publish --register");
     append_each(&app).await;
     let relay = app.serve();
-    until(&app, DELIVERED, "2").await;
+    wait_for_sql_value(&app, DELIVERED, "2").await;
     assert_eq!(relay.stop().await, Some(0));
     append_each(&app).await;
     app.edit(&format!("http://{}", registry.address), REGISTRY_URL);
     save(&app, &[".bank"], output).await;
 }
 
-async fn resume(fixture: &Path) {
+async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let [closed] = testkit::ports::reserve();
     app.edit(REGISTRY_URL, &format!("http://127.0.0.1:{closed}"));
-    words(&app, "contracts publish");
+    run_command(&app, "contracts publish");
     append_each(&app).await;
     let relay = app.serve();
-    until(&app, DELIVERED, "6").await;
+    wait_for_sql_value(&app, DELIVERED, "6").await;
     let sent = records(&app, ".bank").await.into_iter();
     assert_eq!(
         Vec::from_iter(sent.filter_map(|record| record.value)),
         [0, 1, 0, 1, 0, 1].map(|branch| bank_value(branch, "a", 1))
     );
-    let verified = words(&app, "outbox verify --destination bank");
+    let verified = run_command(&app, "outbox verify --destination bank");
     assert!(verified.contains(" 6  found"), "{verified}");
     assert_eq!(relay.stop().await, Some(0));
 }

@@ -1,4 +1,5 @@
-//! Seeded faults of the brokers' addresses, under keyed traffic.
+//! `serve` must resume relaying and webhook delivery by itself after the brokers' addresses refuse connections, go silent,
+//! move or lead to another cluster. Proxies inject these faults, chosen by a seed, while events are appended.
 //!
 //! Invariant: the oracles are the receiver's log and a plain consumer that bypasses the faults. Every event reaches the
 //! right cluster, and then the receiver in key order or the dead-letter topic. Only if another cluster takes every address
@@ -29,6 +30,7 @@ const KEYS: usize = 18;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
+    /// The bootstrap address in the profile.
     Listed,
     /// A leader that is not the group's coordinator.
     Leader,
@@ -93,7 +95,7 @@ mod release_tier {
             Fault::EmptyMetadata,
             Fault::RebootstrapRequired,
         ] {
-            fault_run.delivers(LIMIT).await;
+            fault_run.assert_delivery_within(LIMIT).await;
             let (before, start) = (fault_run.network.connections(), Instant::now());
             fault_run.inject((fault, Scope::All, 20)).await;
             let rate =
@@ -101,14 +103,14 @@ mod release_tier {
             println!("{fault:?}: {rate:.1} connections a second");
             assert!(rate > 0.0 && rate <= 5.0);
         }
-        fault_run.delivers(LIMIT).await;
+        fault_run.assert_delivery_within(LIMIT).await;
     }
 }
 
 async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
     let mut fault_run = AddressFaultRun::start(true).await;
     fault_run.traffic(Duration::from_secs(2)).await;
-    fault_run.delivers(LIMIT).await;
+    fault_run.assert_delivery_within(LIMIT).await;
     rows(&fault_run.app, "inbox_hold", 0).await;
     let threads = fault_run.threads();
     for &step in steps {
@@ -119,14 +121,14 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
             fault_run.await_return().await;
         }
         fault_run
-            .delivers(time_to_resume(step.0).saturating_sub(start.elapsed()))
+            .assert_delivery_within(time_to_resume(step.0).saturating_sub(start.elapsed()))
             .await;
         println!("resumed after {:.1?}", start.elapsed());
         // A member that cannot reach its coordinator keeps fetching until its session times out.
         fault_run
             .traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed()))
             .await;
-        fault_run.delivers(LIMIT).await;
+        fault_run.assert_delivery_within(LIMIT).await;
     }
     fault_run.check(steps).await;
     eventually(&format!("at most {threads} Kafka threads"), async || {
@@ -238,7 +240,7 @@ impl AddressFaultRun {
     }
 
     /// Appends to new keys, and waits for those events.
-    async fn delivers(&mut self, limit: Duration) {
+    async fn assert_delivery_within(&mut self, limit: Duration) {
         self.rounds += 1;
         let prefix = format!("round-{}-key", self.rounds);
         append(&self.app, &prefix, KEYS, KEYS).await;

@@ -1,4 +1,5 @@
-//! The administration test for a JetStream destination, which has no subscriptions or consumer groups.
+//! Every committed event must end up in its JetStream stream, in order, after the relay is killed, the stream is purged,
+//! recreated or restored, and the database is restored. A seed shuffles these actions.
 //!
 //! Invariant: the operator repairs only what reconciliation reports, and a loss that was not caused must not be reported.
 
@@ -108,6 +109,7 @@ impl JetStreamSystem {
         self.append().await;
         self.settle().await;
         let mut blocker = self.shop.app.connect().await;
+        // This lock keeps the reconciliation job from running.
         let block = "SELECT pg_advisory_lock('countersign.outbox_account'::regclass::oid::integer, hashtext('shop-events'))";
         blocker.execute(block).await.unwrap();
         self.shop.nats.restore();

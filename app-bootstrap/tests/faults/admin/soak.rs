@@ -1,4 +1,7 @@
-//! The run that `cargo xtask faults --admin` asks for, and lists of actions that once lost events.
+//! Every committed event must reach every consumer after a series of administration actions, such as restores and topic
+//! changes. One test runs the series that `cargo xtask faults --admin` asks for, and the others run fixed lists that once
+//! lost events. A step is `NAME` or `NAME:PICK`: a function in `actions/`, and the number that selects its variant or
+//! target.
 
 use super::{run_list, run_seed};
 

@@ -1,4 +1,5 @@
-//! Appends under a publication authority that publishes nothing.
+//! Events that are appended while the authority is CDC (Debezium), but no connector exists, are never published. Retention
+//! must keep them, and an operator can requeue them once the relay (`POLLING_V2`) is the authority again.
 
 use super::{
     NOTHING_PENDING, append_numbered, assert_fails, assert_numbered_in_order, execute, value,
@@ -6,7 +7,7 @@ use super::{
 };
 use crate::app::TestApp;
 
-fn audited(command: &str) -> Vec<&str> {
+fn with_audit_flags(command: &str) -> Vec<&str> {
     command
         .split(' ')
         .chain(["--reference", "CHG-1", "--reason", "test"])
@@ -21,7 +22,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         "outbox epoch --expected 1 CDC",
         "outbox resume",
     ] {
-        app.run(&audited(command));
+        app.run(&with_audit_flags(command));
     }
     // The first ten are stored as an earlier release left them: without delivery rows.
     append_numbered(&app.url, 1, 10).await;
@@ -55,10 +56,11 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     .await;
     assert_fails(
         &app,
-        &audited(&format!("events requeue {id}")),
+        &with_audit_flags(&format!("events requeue {id}")),
         "POLLING_V2",
     );
 
+    // Unchanged row versions show that a requeue does not update the stored events.
     let row_versions =
         "SELECT array_agg((ctid, xmin) ORDER BY position) FROM countersign.outbox_event";
     let before = value(&app.url, row_versions).await;
@@ -68,7 +70,7 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
         "events requeue --all --state LEGACY_RECORDED_UNVERIFIED --no-input",
         "outbox resume",
     ] {
-        app.run(&audited(command));
+        app.run(&with_audit_flags(command));
     }
     assert_numbered_in_order(&app, 20).await;
     wait_until(&app.url, NOTHING_PENDING).await;

@@ -1,4 +1,6 @@
-//! A Citus coordinator with one worker. Only `cargo xtask matrix --postgres citus` runs these tests.
+//! On Citus, a write to a worker can commit although the coordinator's transaction, which has the event, fails at commit.
+//! `migrate` installs a guard that makes the two atomic, and `status` reports CITUS_UNGUARDED without it. Only `cargo xtask
+//! matrix --postgres citus` runs these tests.
 
 use super::{app_on, assert_fails, assert_numbered_in_order, create_user, execute, value};
 use crate::app::{TestApp, eventually};

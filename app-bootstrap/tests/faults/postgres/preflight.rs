@@ -1,4 +1,5 @@
-//! Servers and profiles that preflight and `migrate` reject or warn about.
+//! `preflight` and `migrate` reject an unsupported PostgreSQL version or encoding before they change anything. `preflight`
+//! also fails if commits can be lost, and warns of risky settings in lines marked `?`.
 
 use super::{app_on, assert_fails, create_database, execute, value};
 use crate::app::TestApp;

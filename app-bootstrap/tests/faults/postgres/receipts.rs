@@ -1,4 +1,6 @@
-//! `migrate --only receipts`, and the full migration that may follow it.
+//! `migrate --only receipts` installs only the tables with which a webhook receiver deduplicates events:
+//! `countersign.receive` stores a receipt, and returns true the first time that it sees an event. A later full migration
+//! must keep the receipts and give the usual schema.
 
 use super::migrate::apply_files;
 use super::{app_on, assert_fails, create_database, create_user, dump_and_restore, execute, value};
@@ -80,6 +82,7 @@ async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_wi
         "{error}"
     );
 
+    // As if a later release had installed the receipts.
     execute(
         &app.url,
         "UPDATE countersign.migration SET checksum = 'receipts 999'",

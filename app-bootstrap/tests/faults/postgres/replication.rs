@@ -1,4 +1,6 @@
-//! Publications, upgrades by logical replication, and queries on a standby.
+//! The outbox must work with PostgreSQL's replication. Logical replication copies rows but not sequences, so `preflight`
+//! and the relay must detect a lagging sequence, and `migrate` must repair it. Queue maintenance must not stall a standby
+//! that is being dumped.
 
 use super::{
     NOTHING_PENDING, app_on, append_numbered, assert_fails, assert_numbered_in_order, create_user,
@@ -17,6 +19,7 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     let relay = app.serve();
     assert_numbered_in_order(&app, 50).await;
     wait_until(&app.url, NOTHING_PENDING).await;
+    // PostgreSQL rejects updates and deletes on a published table without a replica identity.
     let without_identity = "ARRAY(SELECT relname FROM pg_class c WHERE relnamespace = 'countersign'::regnamespace \
                                AND relkind IN ('r', 'p') AND relnatts > 0 AND relreplident <> 'f' \
                                AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary))";
@@ -119,6 +122,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         (app.described().first()?["ready"] == true).then_some(())
     })
     .await;
+    // Reconciliation has checked all 15 events.
     wait_until(
         &target,
         "SELECT checked_below > 70015 AND in_transit = '{}' FROM countersign.outbox_account",
@@ -141,6 +145,7 @@ async fn checks_every_sequence_and_tick_column_for_lag() {
         &format!("ALTER DATABASE {} SET search_path = countersign", app.topic),
     )
     .await;
+    // Without its last filter, the product's query lists every sequence that it checks.
     let (listed, _) = query.rsplit_once("WHERE").unwrap();
     execute(&app.url, &format!("CREATE VIEW listed AS {listed}")).await;
     let sequences = "ARRAY(SELECT oid::regclass FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relkind = 'S' \

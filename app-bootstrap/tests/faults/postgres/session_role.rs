@@ -1,4 +1,5 @@
-//! The optional roles on a server where an administrator creates the roles.
+//! The roles `countersign_session` and `countersign_executor` are optional. An owner who cannot create roles can migrate
+//! without them, and the next `migrate` grants their privileges once an administrator has created them.
 
 use super::{app_on, create_user, execute, value};
 use crate::server::Server;

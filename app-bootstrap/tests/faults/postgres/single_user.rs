@@ -1,4 +1,5 @@
-//! A server without the `countersign_*` roles, and a database owner who cannot create them.
+//! A database owner who cannot create the `countersign_*` roles can still install, upgrade, serve and operate the outbox,
+//! as a single-user installation. It gets the usual migrations and functions, and other users get no access.
 
 use super::migrate::apply_files;
 use super::{

@@ -1,4 +1,5 @@
-//! A blue/green switchover behind one address. Blue becomes read-only and keeps its connections.
+//! In a blue/green switchover, the old server (blue) becomes read-only and keeps its connections, while its address moves
+//! to the new one (green). The relay must reconnect and deliver from green without a restart.
 
 use super::{
     NOTHING_PENDING, app_on, append_numbered, assert_numbered_in_order, execute, wait_until,

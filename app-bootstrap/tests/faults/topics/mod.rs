@@ -1,4 +1,5 @@
-//! Topic changes under load, and a replaced cluster.
+//! A subscription's offsets are valid only in the Kafka cluster that they came from. If the profile names another cluster,
+//! the subscription stops with CLUSTER_CHANGED until an operator resets it.
 
 mod soak;
 

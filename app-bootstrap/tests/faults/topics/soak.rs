@@ -1,4 +1,5 @@
-//! Topic changes under load.
+//! Adds partitions, recreates the topic and kills `serve` in a seeded order, while writers append and the receiver fails at
+//! intervals.
 //!
 //! Invariant checked: every committed event reaches the webhook receiver in its aggregate's order, or was deleted with
 //! its topic and is listed as missed. The runbook's resend delivers the rest.
@@ -44,6 +45,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     };
 
     let (mut partitions, mut recreations) = (6_u16, 0);
+    // Waits until the relay has stored the topic's id, by which it recognizes a recreation.
     rows(&app, "outbox_topic", 1).await;
     while recreations == 0
         || rejected.load(Ordering::Relaxed) == 0

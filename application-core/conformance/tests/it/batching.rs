@@ -1,4 +1,5 @@
-//! How a lane forms batches while the broker has not acknowledged the first one.
+//! A lane may send a second batch before the first is acknowledged. In a worker with more than 16 lanes, it does so only
+//! with a backlog, because many small batches would queue at the broker.
 
 use crate::times::relay;
 use application_core::relay::ports::{
@@ -21,10 +22,10 @@ use std::sync::{Arc, Mutex};
 
 /// Records the size of each batch, and acknowledges none.
 #[derive(Default)]
-struct Silent(Mutex<Vec<usize>>);
+struct UnresponsiveBroker(Mutex<Vec<usize>>);
 
 #[async_trait::async_trait]
-impl Broker for Silent {
+impl Broker for UnresponsiveBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         self.0.lock().expect("one thread").push(batch.events.len());
         pending().boxed()
@@ -43,15 +44,15 @@ impl Broker for Silent {
     }
 }
 
-impl Observer for Silent {
+impl Observer for UnresponsiveBroker {
     fn observe(&self, _: Observation) {}
 }
 
 /// Grants only so many of the store's last lanes, which include those of the orders.
-struct Limited(Arc<dyn RelayStore>, usize);
+struct LaneLimitedStore(Arc<dyn RelayStore>, usize);
 
 #[async_trait::async_trait]
-impl RelayStore for Limited {
+impl RelayStore for LaneLimitedStore {
     async fn lease(&self, request: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         let lanes = self.0.lease(request).await?;
         Ok(lanes[lanes.len() - self.1..].to_vec())
@@ -71,11 +72,14 @@ impl RelayStore for Limited {
 }
 
 /// The batches in flight after three bursts of one aggregate's events. A full batch has ten events.
-fn in_flight(lanes: usize, burst: usize) -> Vec<usize> {
-    let (time, broker) = (Arc::new(ManualTime::default()), Arc::new(Silent::default()));
+fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
+    let (time, broker) = (
+        Arc::new(ManualTime::default()),
+        Arc::new(UnresponsiveBroker::default()),
+    );
     let store = FakeStore::new(time.clone(), None);
     let mut relay = relay(&time, broker.clone(), broker.clone());
-    relay.store = Arc::new(Limited(store.clone(), lanes));
+    relay.store = Arc::new(LaneLimitedStore(store.clone(), lanes));
     let mut run = pin!(relay.run(pending()));
     for _ in 0..3 {
         let mut writer = store.begin();
@@ -92,11 +96,11 @@ fn in_flight(lanes: usize, burst: usize) -> Vec<usize> {
 
 #[test]
 fn one_of_few_lanes_sends_a_second_batch() {
-    assert_eq!(in_flight(16, 3), [3, 3]);
+    assert_eq!(batch_sizes_in_flight(16, 3), [3, 3]);
 }
 
 #[test]
 fn one_of_many_lanes_sends_a_second_batch_only_with_a_backlog() {
-    assert_eq!(in_flight(17, 3), [3]);
-    assert_eq!(in_flight(17, 25), [10, 10]);
+    assert_eq!(batch_sizes_in_flight(17, 3), [3]);
+    assert_eq!(batch_sizes_in_flight(17, 25), [10, 10]);
 }

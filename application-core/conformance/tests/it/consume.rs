@@ -1,4 +1,6 @@
-//! The production consume use case, on fakes.
+//! A consumer holds or dead-letters a record that fails by itself, and continues with other keys. During an outage that
+//! affects every record, it waits and holds nothing. `event(id, key, offset)` builds a record; the fake handler fails on
+//! the ids in `bad()`, transiently (`Later`) if they start with `late`.
 
 use application_core::inbox::consume::{Consume, DeadLetters, Observation, Observer, Reading};
 use application_core::inbox::ports::{Received, Record};
@@ -82,7 +84,7 @@ impl ConsumeHarness {
         }
     }
 
-    fn take(&self, events: impl IntoIterator<Item = Received>) -> Result<(), StoreError> {
+    fn process(&self, events: impl IntoIterator<Item = Received>) -> Result<(), StoreError> {
         let records = events.into_iter().map(|event| event.record).collect();
         block_on(self.consume.take(records, &|next| {
             let before = self.passed.swap(next, Ordering::Relaxed);
@@ -101,7 +103,7 @@ impl ConsumeHarness {
         self.inboxes.resume(&retry, false).expect("released");
     }
 
-    fn passed(&self) -> i64 {
+    fn next_offset(&self) -> i64 {
         self.passed.load(Ordering::Relaxed)
     }
 }
@@ -131,7 +133,7 @@ fn malformed(key: &str, offset: i64) -> Received {
 #[test]
 fn holds_only_the_poison_record() {
     let harness = ConsumeHarness::new(false, 100);
-    let window = [
+    let batch = [
         event("e-1", "k", 1),
         event("bad", "k", 2),
         event("e-3", "l", 3),
@@ -141,14 +143,15 @@ fn holds_only_the_poison_record() {
         event("e-7", "l", 7),
         event("other", "l", 8),
     ];
-    harness.take(window).expect("taken");
+    harness.process(batch).expect("taken");
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-3", "e-7"]);
-    assert_eq!(harness.passed(), 9);
+    assert_eq!(harness.next_offset(), 9);
     let holds = harness.inboxes.holds(None);
     let held: Vec<_> = holds
         .iter()
         .map(|hold| (hold.record.offset, hold.behind))
         .collect();
+    // Offsets 2 and 5 are held, each with one later record of its key behind it.
     assert_eq!(held, [(2, 1), (5, 1)]);
 }
 
@@ -156,8 +159,8 @@ fn holds_only_the_poison_record() {
 #[test]
 fn unsubscribed_records_count_as_progress() {
     let harness = ConsumeHarness::new(false, 100);
-    harness.take([event("other", "l", 1)]).expect("taken");
-    assert_eq!(harness.passed(), 2);
+    harness.process([event("other", "l", 1)]).expect("taken");
+    assert_eq!(harness.next_offset(), 2);
     assert_eq!(harness.waits.1.load(Ordering::Relaxed), 1);
 }
 
@@ -165,30 +168,31 @@ fn unsubscribed_records_count_as_progress() {
 fn commits_past_a_dead_letter_only_after_its_acknowledgement() {
     let harness = ConsumeHarness::new(true, 100);
     harness.letters.failures.store(3, Ordering::Relaxed);
-    let window = [
+    let batch = [
         event("bad", "k", 1),
         event("e-2", "k", 2),
         malformed("k", 3),
     ];
-    harness.take(window).expect("taken");
+    harness.process(batch).expect("taken");
     assert_eq!(*harness.letters.sent.lock().expect("fine"), [1, 3]);
     assert_eq!(harness.waits.0.load(Ordering::Relaxed), 3);
     assert_eq!(harness.inboxes.effects(), ["e-2"]);
 
     // If the dead letter is never acknowledged, the record is held instead.
     harness.letters.failures.store(u32::MAX, Ordering::Relaxed);
-    harness.take([malformed("l", 4)]).expect("taken");
+    harness.process([malformed("l", 4)]).expect("taken");
     let holds = harness.inboxes.holds(None);
     assert_eq!(holds.len(), 1);
-    assert_eq!(harness.passed(), 5);
+    assert_eq!(harness.next_offset(), 5);
 }
 
 #[test]
 fn waits_for_an_unavailable_store_without_holding_records() {
     let harness = ConsumeHarness::new(false, 100);
+    // The next 50 calls find the database unavailable.
     harness.inboxes.go_away(50);
     harness
-        .take([event("e-1", "k", 1), event("e-2", "k", 2)])
+        .process([event("e-1", "k", 1), event("e-2", "k", 2)])
         .expect("taken");
     assert_eq!(harness.waits.0.load(Ordering::Relaxed), 50);
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-2"]);
@@ -199,9 +203,10 @@ fn waits_for_an_unavailable_store_without_holding_records() {
 #[test]
 fn holds_no_record_while_every_record_fails_transiently() {
     let harness = ConsumeHarness::new(false, 100);
+    // The handler fails transiently on the next 50 batches.
     harness.inboxes.be_late(50);
-    let window = [event("e-1", "k", 1), event("e-2", "l", 2)];
-    harness.take(window).expect("taken");
+    let batch = [event("e-1", "k", 1), event("e-2", "l", 2)];
+    harness.process(batch).expect("taken");
     assert!(harness.inboxes.holds(None).is_empty());
     assert_eq!(harness.inboxes.effects().len(), 2);
 }
@@ -215,7 +220,7 @@ fn one_postponed_event_does_not_block_others() {
         (2..=8).map(|offset| event(&format!("e-{offset}"), &format!("k{}", offset % 4), offset));
     let first = event("late-1", "k0", 1);
     harness
-        .take([first].into_iter().chain(others))
+        .process([first].into_iter().chain(others))
         .expect("taken");
     let holds = harness.inboxes.holds(None);
     let [held] = &holds[..] else {
@@ -226,7 +231,7 @@ fn one_postponed_event_does_not_block_others() {
         harness.inboxes.effects(),
         ["e-2", "e-3", "e-5", "e-6", "e-7"]
     );
-    assert_eq!(harness.passed(), 9);
+    assert_eq!(harness.next_offset(), 9);
 }
 
 /// Several keys can keep returning `Later`, each for its own reason.
@@ -244,7 +249,9 @@ fn several_postponed_events_do_not_block_others() {
             let kind = if offset < 4 + good { "e" } else { "tag" };
             event(&format!("{kind}-{offset}"), &format!("o{offset}"), offset)
         });
-        harness.take(late.into_iter().chain(others)).expect("taken");
+        harness
+            .process(late.into_iter().chain(others))
+            .expect("taken");
         let held = harness.inboxes.holds(None);
         let held: Vec<_> = held.iter().map(|hold| hold.record.offset).collect();
         assert_eq!(held, [1, 2, 3]);
@@ -264,7 +271,7 @@ fn success_of_another_contract_causes_no_hold() {
         (3..20).map(|offset| event(&format!("tag-{offset}"), &format!("o{offset}"), offset));
     let all: Vec<_> = late.into_iter().chain(others).collect();
     std::thread::scope(|scope| {
-        let taking = scope.spawn(|| harness.take(all));
+        let taking = scope.spawn(|| harness.process(all));
         while harness.waits.0.load(Ordering::Relaxed) < 50 {
             assert!(!taking.is_finished(), "{:?}", harness.inboxes.holds(None));
             std::thread::yield_now();
@@ -294,10 +301,10 @@ fn earlier_record_arriving_after_a_hold_does_not_block() {
 #[test]
 fn release_frees_a_full_store() {
     let harness = ConsumeHarness::new(false, 1);
-    harness.take([event("bad", "k", 1)]).expect("taken");
+    harness.process([event("bad", "k", 1)]).expect("taken");
     harness.inboxes.bad().clear();
     harness.release();
-    harness.take([event("e-2", "k", 2)]).expect("taken");
+    harness.process([event("e-2", "k", 2)]).expect("taken");
     assert_eq!(harness.inboxes.effects(), ["bad", "e-2"]);
 }
 
@@ -307,14 +314,14 @@ fn released_records_wait_for_an_unavailable_dependency() {
     let harness = ConsumeHarness::new(false, 100);
     let others = (2..=5).map(|offset| event(&format!("e-{offset}"), "k", offset));
     let records = [event("bad", "k", 1)].into_iter().chain(others);
-    harness.take(records).expect("taken");
+    harness.process(records).expect("taken");
     harness.inboxes.bad().clear();
     harness.inboxes.be_late(20);
     harness.release();
-    let look = || block_on(harness.consume.released("shop.events", 0)).expect("an answer");
-    let looks = std::iter::repeat_with(look).take(30);
+    let poll = || block_on(harness.consume.released("shop.events", 0)).expect("an answer");
+    let polls = std::iter::repeat_with(poll).take(30);
     assert_eq!(
-        looks.filter(|done| *done).count(),
+        polls.filter(|done| *done).count(),
         1,
         "a failure is not progress"
     );
@@ -339,7 +346,7 @@ fn blocked_records_do_not_count_as_progress() {
         event("e-7", "n", 7),
     ];
     harness
-        .take([event("late-1", "k", 1)].into_iter().chain(others))
+        .process([event("late-1", "k", 1)].into_iter().chain(others))
         .expect("taken");
     harness.release();
     let done = block_on(harness.consume.released("shop.events", 0)).expect("an answer");

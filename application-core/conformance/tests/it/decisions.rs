@@ -1,4 +1,5 @@
-//! How a running relay reacts to operator actions.
+//! A running relay must respect operator actions: a requeued event gets both of its attempts again, and an event that was
+//! held while its batch was being opened is not sent.
 
 use crate::times::relay;
 use application_core::operator::ports::{
@@ -26,13 +27,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 /// Rejects every batch until its topic has been checked `until` times.
-struct Refusing {
+struct RejectingBroker {
     checks: AtomicU32,
     until: u32,
 }
 
 #[async_trait::async_trait]
-impl Broker for Refusing {
+impl Broker for RejectingBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let published = if self.checks.load(Ordering::Relaxed) < self.until {
             let class = FailureClass::RecordTooLarge;
@@ -90,10 +91,10 @@ impl Observer for Outcomes {
     }
 }
 
-async fn decide(store: &FakeStore, event: &EventId, disposition: Disposition) {
+async fn apply_operator_action(store: &FakeStore, event: &EventId, disposition: Disposition) {
     let standing = store.story(event).await.expect("an answer");
     let standing = standing.expect("an event").standing;
-    let deed = OperatorAction::Dispose(DispositionRequest {
+    let action = OperatorAction::Dispose(DispositionRequest {
         event_id: event.clone(),
         generation: standing.generation,
         row_version: standing.row_version,
@@ -109,7 +110,7 @@ async fn decide(store: &FakeStore, event: &EventId, disposition: Disposition) {
         approval: None,
     };
     let command = CommandId::parse("command-1").expect("valid");
-    let done = store.perform(&command, &act, &deed).await;
+    let done = store.perform(&command, &act, &action).await;
     done.expect("an answer").expect("allowed");
 }
 
@@ -123,7 +124,7 @@ fn a_requeued_event_has_both_tries_again() {
     writer.append(&Append::order("order-1")).expect("appended");
     writer.commit().expect("committed");
     // The event fails after two checks. The third check is the first after its requeue.
-    let broker = Refusing {
+    let broker = RejectingBroker {
         checks: AtomicU32::new(0),
         until: 3,
     };
@@ -133,7 +134,7 @@ fn a_requeued_event_has_both_tries_again() {
     let operator = async {
         let given_up = outcomes.wait_for(1).await.expect("it is refused twice");
         let given_up = EventId::parse(given_up).expect("valid");
-        decide(&store, &given_up, Disposition::Requeue).await;
+        apply_operator_action(&store, &given_up, Disposition::Requeue).await;
     };
     let settled = async {
         outcomes.wait_for(2).await;
@@ -144,7 +145,7 @@ fn a_requeued_event_has_both_tries_again() {
 }
 
 /// Commits the first write, but withholds the response until the lease has expired and an operator has held the event.
-struct Silent {
+struct LostReplyStore {
     store: Arc<FakeStore>,
     time: Arc<ManualTime>,
     event: EventId,
@@ -152,7 +153,7 @@ struct Silent {
 }
 
 #[async_trait::async_trait]
-impl RelayStore for Silent {
+impl RelayStore for LostReplyStore {
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         self.store.lease(lease).await
     }
@@ -171,7 +172,7 @@ impl RelayStore for Silent {
             return written;
         }
         self.time.pass(Duration::from_hours(1));
-        decide(&self.store, &self.event, Disposition::Hold).await;
+        apply_operator_action(&self.store, &self.event, Disposition::Hold).await;
         Err(StoreError::OutcomeUnknown("cut after the commit".into()))
     }
 }
@@ -183,23 +184,23 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     let (mut writer, order) = (store.begin(), Append::order("order-1"));
     let event = writer.append(&order).expect("appended");
     writer.commit().expect("committed");
-    let takes_all = Refusing {
+    let takes_all = RejectingBroker {
         checks: AtomicU32::new(0),
         until: 0,
     };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(takes_all), outcomes.clone());
-    let silent = Arc::new(Silent {
+    let lossy_store = Arc::new(LostReplyStore {
         store: store.clone(),
         time,
         event: EventId::parse(event).expect("valid"),
         writes: AtomicU32::new(0),
     });
-    relay.store = silent.clone();
+    relay.store = lossy_store.clone();
     // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
     assert_eq!(
-        silent.writes.load(Ordering::Relaxed),
+        lossy_store.writes.load(Ordering::Relaxed),
         3,
         "opened twice, and settled"
     );

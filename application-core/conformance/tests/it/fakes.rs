@@ -1,4 +1,5 @@
-//! Runs the conformance suites against the fakes.
+//! The in-memory store, broker and inbox must pass the same conformance suites as the real adapters, because the
+//! simulations rely on them. Each `conformance::…!` macro generates one test per case of its suite.
 
 use application_core::inbox::ports::{Consumer, Inbox};
 use application_core::operator::ports::{CommandStore, OperatorStore, OperatorView};

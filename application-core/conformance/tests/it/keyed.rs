@@ -1,4 +1,7 @@
-//! Delivery by key in virtual time (R7 to R9).
+//! Delivery by key sends different keys concurrently and each key in order, and commits no offset past an unfinished
+//! record. A circuit breaker tells a receiver's outage from poison messages, and the rate adapts to throttling. These are
+//! rules R7 to R9 of `docs/internals/protocol.md`, tested in virtual time; a receiver is a closure of the key and the time
+//! that returns a failure, or `None` to accept.
 
 use crate::sim::keyed::{Bug, History, Plan, Receiver, play};
 use conformance::inbox::FakeInboxes;
@@ -33,7 +36,7 @@ fn plan(events: u32, keys: u32, interval: Duration, receiver: Receiver) -> Plan 
 }
 
 #[track_caller]
-fn checked(seed: u64, plan: Plan, accepted: usize) -> History {
+fn run_expecting_accepted(seed: u64, plan: Plan, accepted: usize) -> History {
     let history = play(seed, plan);
     assert_eq!(history.violations, [""; 0], "seed {seed}");
     assert_eq!(history.accepted.len(), accepted, "seed {seed}");
@@ -60,7 +63,7 @@ fn fake_retry_store_conforms() {
 #[test]
 fn delivers_everything_in_key_order_through_crashes_and_flapping() {
     for seed in 0..600 {
-        let history = checked(seed, chaos(seed), 60);
+        let history = run_expecting_accepted(seed, chaos(seed), 60);
         assert_eq!(
             (history.holds, history.committed.into_iter().max()),
             (0, Some(60)),
@@ -97,20 +100,21 @@ fn uses_the_whole_concurrency_and_obeys_the_rate_limit() {
     let last = |rate| {
         let mut plan = plan(320, 320, Duration::ZERO, Box::new(|_, _, _| None));
         plan.policy.rate_limit = NonZeroU32::new(rate);
-        checked(1, plan, 320)
+        run_expecting_accepted(1, plan, 320)
             .accepted
             .into_values()
             .max()
             .unwrap()
             .as_secs()
     };
+    // 320 requests of 200 ms take 2 s with 32 in flight, and 32 s at 10 a second. A rate of 0 is no limit.
     assert_eq!((last(0), last(10)), (2, 32));
 }
 
 #[test]
 fn buffers_a_bounded_part_of_a_backlog_if_the_feed_cannot_read_ahead() {
     let backlog = plan(20_000, 1, Duration::ZERO, Box::new(|_, _, _| None));
-    let history = checked(
+    let history = run_expecting_accepted(
         1,
         Plan {
             duration: SECOND,
@@ -118,6 +122,7 @@ fn buffers_a_bounded_part_of_a_backlog_if_the_feed_cannot_read_ahead() {
         },
         5,
     );
+    // The buffer holds 1,024 records, and was refilled after each of the first four deliveries.
     assert_eq!(history.fetched, 1_024 + 4);
 }
 
@@ -133,7 +138,7 @@ fn recovers_from_an_outage_with_any_status_without_an_operator() {
                 Box::new(move |_, _, now| (now < SECOND * 600).then_some(kind)),
             );
             plan.policy.retry_schedule = vec![SECOND; 2];
-            let history = checked(
+            let history = run_expecting_accepted(
                 1,
                 Plan {
                     duration: SECOND * 620,
@@ -167,7 +172,7 @@ fn poison_messages_neither_delay_others_nor_keep_the_circuit_open() {
     plan.events
         .extend((1..=40).map(|index| (200 + index as usize, SECOND / 2 * index)));
     let events = plan.events.clone();
-    let history = checked(
+    let history = run_expecting_accepted(
         1,
         Plan {
             latency: SECOND / 50,
@@ -189,7 +194,7 @@ fn a_success_from_before_an_outage_does_not_blame_the_other_events() {
         slow_key: Some(0),
         ..plan(20, 20, Duration::ZERO, receiver)
     };
-    assert_eq!(checked(1, plan, 20).holds, 0);
+    assert_eq!(run_expecting_accepted(1, plan, 20).holds, 0);
 }
 
 /// Rejections are distrusted for a minute after the last reversal, which covers an outage of this length.
@@ -203,7 +208,11 @@ fn holds_nothing_while_some_replicas_reject_everything() {
             duration: SECOND * 4_000,
             ..plan(300, 100, SECOND / 20, receiver)
         };
-        assert_eq!(checked(seed, plan, 300).holds, 0, "seed {seed}");
+        assert_eq!(
+            run_expecting_accepted(seed, plan, 300).holds,
+            0,
+            "seed {seed}"
+        );
     }
 }
 
@@ -216,7 +225,7 @@ fn an_unanswered_event_stalls_its_partition_only_until_another_succeeds() {
             ..plan(events, 2, SECOND * 10, receiver)
         };
         plan.policy.retry_schedule = vec![SECOND * 3_600];
-        let history = checked(1, plan, events as usize - 1);
+        let history = run_expecting_accepted(1, plan, events as usize - 1);
         assert_eq!(history.stalled.contains(&0), stalled);
     }
 }
@@ -224,7 +233,7 @@ fn an_unanswered_event_stalls_its_partition_only_until_another_succeeds() {
 #[test]
 fn sends_nothing_during_retry_after() {
     let throttle: Receiver = Box::new(|_, _, now| (now < SECOND).then_some(Throttled(SECOND * 20)));
-    let history = checked(1, plan(100, 100, Duration::ZERO, throttle), 100);
+    let history = run_expecting_accepted(1, plan(100, 100, Duration::ZERO, throttle), 100);
     assert!(
         !history
             .requests
@@ -271,6 +280,7 @@ fn assert_adapts(bucket: Option<u32>, retry_after: u32, latency: u64) {
     let case =
         format!("bucket {bucket:?}, Retry-After {retry_after}, {latency} ms: {accepted} of {sent}");
     assert_eq!((history.violations.len(), history.holds), (0, 0), "{case}");
+    // At least 60% of the receiver's limit for a minute, with at most one request in eight throttled.
     assert!(accepted >= 60 * 50 * 6 / 10, "{case}");
     assert!(sent - accepted <= sent / 8, "{case}");
 }
@@ -296,7 +306,7 @@ fn delivers_the_first_800_events_at_30_of_50_per_second_despite_stalls() {
                 limited(bucket, SECOND * retry_after),
             )
         };
-        checked(1, plan, 800);
+        run_expecting_accepted(1, plan, 800);
     }
 }
 
@@ -313,7 +323,7 @@ fn throttled_keys_do_not_delay_the_others() {
             ..plan(800, keys, SECOND / 40, receiver)
         };
         let events = plan.events.clone();
-        for (index, at) in checked(1, plan, 760).accepted {
+        for (index, at) in run_expecting_accepted(1, plan, 760).accepted {
             assert!(at - events[index].1 < SECOND * 3, "event {index} at {at:?}");
         }
     }
@@ -324,7 +334,7 @@ fn returns_to_full_speed_when_the_receiver_stops_throttling() {
     let limited = limited(None, Duration::ZERO);
     let receiver: Receiver =
         Box::new(move |env, key, now| limited(env, key, now).filter(|_| now < SECOND * 5));
-    let history = checked(1, plan(3_000, 1_500, Duration::ZERO, receiver), 3_000);
+    let history = run_expecting_accepted(1, plan(3_000, 1_500, Duration::ZERO, receiver), 3_000);
     let last = *history.accepted.values().max().unwrap();
     let recent = history
         .accepted
@@ -344,7 +354,7 @@ fn occasional_throttling_neither_slows_delivery_nor_uses_the_retry_schedule() {
     let mut plan = plan(1_200, 1_200, Duration::ZERO, receiver);
     plan.policy.retry_schedule = vec![SECOND * 3_600];
     plan.latency = SECOND / 50;
-    let history = checked(1, plan, 1_200);
+    let history = run_expecting_accepted(1, plan, 1_200);
     assert!(history.accepted.values().all(|at| *at < SECOND * 3));
 }
 
@@ -352,7 +362,7 @@ fn occasional_throttling_neither_slows_delivery_nor_uses_the_retry_schedule() {
 fn holds_an_event_only_after_its_schedule_which_survives_restarts() {
     let mut plan = plan(1, 1, Duration::ZERO, Box::new(|_, _, _| Some(Transient)));
     plan.policy.retry_schedule = vec![SECOND * 100, SECOND * 200];
-    let history = checked(
+    let history = run_expecting_accepted(
         3,
         Plan {
             faults: 4,
@@ -393,6 +403,6 @@ mod soak {
             duration: SECOND * 10,
             ..plan(6_001, 6_001, Duration::ZERO, receiver)
         };
-        checked(1, plan, 1);
+        run_expecting_accepted(1, plan, 1);
     }
 }

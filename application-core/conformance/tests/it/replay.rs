@@ -1,4 +1,6 @@
-//! The replay use case, on an in-memory topic and the fake inbox.
+//! A replay first counts the matching records, and after an operator begins it, applies exactly those. It is cancelled
+//! (`Lost`) if its records are deleted or its topic is recreated. The tests run the use case on an in-memory topic and the
+//! fake inbox.
 
 use application_core::clock::Clock as _;
 use application_core::inbox::consume;
@@ -80,7 +82,7 @@ fn between(since: i64, until: i64) -> ReplayScope {
     }
 }
 
-fn left(records: u64, trouble: Option<&str>) -> ReplayReport {
+fn records_left(records: u64, trouble: Option<&str>) -> ReplayReport {
     let trouble = trouble.map(str::to_owned);
     ReplayReport::Left { records, trouble }
 }
@@ -138,7 +140,7 @@ impl ReplayHarness {
         self.state().reports.remove(0)
     }
 
-    /// Counts the replay and starts it.
+    /// Counts the replay and starts it, at `rate` records a second or without a limit for 0.
     fn begin(&self, rate: u32) {
         let ReplayReport::Counted { parts, .. } = self.next_report() else {
             panic!("not counted");
@@ -224,7 +226,7 @@ fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     harness.begin(0);
     harness.state().log.end = 14;
     harness.run_until(|state| {
-        if state.reports.last() == Some(&left(0, None)) {
+        if state.reports.last() == Some(&records_left(0, None)) {
             state.replay = None;
         }
         state.replay.is_none() && !state.consuming
@@ -252,7 +254,10 @@ fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
     harness.begin(0);
     harness.state().stall = Some("database unavailable");
     harness.state().committed = Some(4);
-    assert_eq!(harness.next_report(), left(6, Some("database unavailable")));
+    assert_eq!(
+        harness.next_report(),
+        records_left(6, Some("database unavailable"))
+    );
     harness.state().log.start = 5;
     let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));

@@ -1,4 +1,5 @@
-//! Runs the production relay through seeded histories, both as is and with injected bugs.
+//! The relay must not lose, invent, strand or reorder an event in any seeded simulation run (a history). To show that the
+//! checks work, each test in `planted!` injects a bug, and expects the violation after `=>`.
 
 mod subscriptions;
 
@@ -50,7 +51,7 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
     let seeds = seeds(250).count();
     let mut met = BTreeMap::new();
     for seed in self::seeds(250) {
-        for (what, times) in assert_passes(Plan::storm(seed)) {
+        for (what, times) in assert_passes(Plan::with_faults(seed)) {
             *met.entry(what).or_insert(0) += times;
         }
     }
@@ -63,13 +64,13 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
 }
 
 /// With one record per batch there are enough batches that one is opened by an indeterminate commit while its event
-/// fails elsewhere (S5).
+/// fails elsewhere (rule S5 of `docs/internals/protocol.md`).
 #[test]
 fn invariants_hold_with_single_record_batches() {
     for seed in seeds(250) {
         assert_passes(Plan {
             records: 1,
-            ..Plan::storm(seed)
+            ..Plan::with_faults(seed)
         });
     }
 }
@@ -79,10 +80,11 @@ fn invariants_hold_with_single_record_batches() {
 fn sends_every_event_once_without_faults() {
     for seed in 0..50 {
         let met = assert_passes(Plan {
-            fair: true,
-            ..Plan::storm(seed)
+            fault_free: true,
+            ..Plan::with_faults(seed)
         });
         assert_eq!(met.get("repeated record"), None, "seed {seed}: {met:?}");
+        // Fetches are bounded by the number of batches, plus an allowance for idle polls.
         assert!(
             met["reading"] < 3 * met["window"] + 1_000,
             "seed {seed}: {met:?}"
@@ -119,7 +121,7 @@ fn assert_detected(bug: Bug, expected: &[&str]) {
     for seed in 0..SEEDS_FOR_A_BUG {
         let plan = Plan {
             bug: Some(bug),
-            ..Plan::storm(seed)
+            ..Plan::with_faults(seed)
         };
         if let Some(finding) = play(plan).finding {
             println!("{bug:?}, seed {seed}: {finding}");

@@ -1,4 +1,5 @@
-//! The relay's latency breakdown and stall reports, and its behaviour with a slow store.
+//! The relay attributes an event's latency to the right phase, and reports a lane as stalled until a batch is acknowledged.
+//! With a slow store or busy lanes, it still renews its lease, bounds its transactions and shares lanes with a new relay.
 
 use application_core::clock::{Clock as _, Timer as _};
 use application_core::relay::ports::{
@@ -27,10 +28,10 @@ const ACKNOWLEDGE: Duration = Duration::from_millis(70);
 const UNSEEN: Duration = Duration::from_millis(400);
 
 /// A broker with fixed latencies, which it reports.
-struct Slow(Arc<ManualTime>);
+struct SlowBroker(Arc<ManualTime>);
 
 #[async_trait::async_trait]
-impl Broker for Slow {
+impl Broker for SlowBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let time = Arc::clone(&self.0);
         Box::pin(async move {
@@ -59,9 +60,9 @@ impl Broker for Slow {
 }
 
 #[derive(Default)]
-struct Notes(Mutex<Vec<Times>>);
+struct RecordedTimes(Mutex<Vec<Times>>);
 
-impl Observer for Notes {
+impl Observer for RecordedTimes {
     fn observe(&self, observation: Observation) {
         if let Observation::Recorded { times, .. } = observation {
             self.0.lock().expect("one thread").push(times);
@@ -105,8 +106,8 @@ pub(crate) fn relay(
 fn reports_wait_send_acknowledge_and_record_times() {
     futures_executor::block_on(async {
         let time = Arc::new(ManualTime::default());
-        let notes = Arc::new(Notes::default());
-        let relay = relay(&time, Arc::new(Slow(time.clone())), notes.clone());
+        let notes = Arc::new(RecordedTimes::default());
+        let relay = relay(&time, Arc::new(SlowBroker(time.clone())), notes.clone());
         time.pass(WAITED);
         let begun = time.now();
         relay.run(std::future::ready(())).await;
@@ -124,13 +125,13 @@ fn reports_wait_send_acknowledge_and_record_times() {
 }
 
 /// A broker that does not acknowledge the first batches.
-struct Mute {
+struct TimingOutBroker {
     time: Arc<ManualTime>,
     windows: AtomicU32,
 }
 
 #[async_trait::async_trait]
-impl Broker for Mute {
+impl Broker for TimingOutBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let (time, window) = (
             self.time.clone(),
@@ -191,7 +192,7 @@ impl Observer for LaneObservations {
 #[test]
 fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let time = Arc::new(ManualTime::default());
-    let mute = Mute {
+    let mute = TimingOutBroker {
         time: time.clone(),
         windows: AtomicU32::new(0),
     };
@@ -209,7 +210,7 @@ fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
 }
 
 /// A store whose fetches are slow, as with many dead rows.
-struct Busy {
+struct SlowStore {
     store: Arc<dyn RelayStore>,
     time: Arc<ManualTime>,
     /// The most events that were given up in one transaction.
@@ -217,7 +218,7 @@ struct Busy {
 }
 
 #[async_trait::async_trait]
-impl RelayStore for Busy {
+impl RelayStore for SlowStore {
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError> {
         self.store.lease(lease).await
     }
@@ -262,8 +263,9 @@ impl Observer for Counts {
     }
 }
 
-/// Runs a relay on a slow store until it has recorded or failed `orders` events, or a day has passed.
-fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
+/// Runs a relay on a slow store with `orders` events of age `after`, until it has recorded a batch or failed them all, or a
+/// day has passed. Returns the recorded batches, the failed events, and the most that failed in one transaction.
+fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     let (time, counts) = (Arc::new(ManualTime::default()), Arc::new(Counts::default()));
     let store = FakeStore::new(time.clone(), None);
     let mut writer = store.begin();
@@ -274,9 +276,9 @@ fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
     writer.commit().expect("committed");
     time.pass(after);
     let until = time.now().plus(Duration::from_hours(24));
-    let broker = Arc::new(Slow(time.clone()));
+    let broker = Arc::new(SlowBroker(time.clone()));
     let mut relay = relay(&time, broker, counts.clone());
-    let busy = Arc::new(Busy {
+    let busy = Arc::new(SlowStore {
         store,
         time: time.clone(),
         most_failed_at_once: AtomicU32::new(0),
@@ -302,14 +304,14 @@ fn relay_from(orders: u32, after: Duration) -> (u32, u32, u32) {
 /// Otherwise the lease would expire during every fetch, and no event would ever be sent.
 #[test]
 fn renews_the_lease_during_a_slow_fetch() {
-    let (recorded, given_up, _) = relay_from(1, Duration::ZERO);
+    let (recorded, given_up, _) = run_on_slow_store(1, Duration::ZERO);
     assert_eq!((recorded, given_up), (1, 0));
 }
 
-/// A single transaction for all of them might always time out.
+/// A single transaction for all of them might always time out, so each fails at most 500.
 #[test]
 fn fails_many_expired_events_in_several_transactions() {
-    let (recorded, given_up, at_once) = relay_from(1_200, Duration::from_hours(24 * 365));
+    let (recorded, given_up, at_once) = run_on_slow_store(1_200, Duration::from_hours(24 * 365));
     assert_eq!((recorded, given_up, at_once), (0, 1_200, 500));
 }
 
@@ -327,7 +329,7 @@ fn new_relay_gets_lanes_while_all_are_busy() {
     let counts = [(); 2].map(|()| Arc::new(Counts::default()));
     let [first, second] = [1, 2].map(|number: u8| {
         let counts = counts[usize::from(number) - 1].clone();
-        let mut relay = relay(&time, Arc::new(Slow(time.clone())), counts);
+        let mut relay = relay(&time, Arc::new(SlowBroker(time.clone())), counts);
         (relay.store, relay.worker) = (store.clone(), format!("worker-{number}"));
         relay.token = ClaimToken::from_random([number; 16]);
         relay.settings.lease = Duration::from_secs(5);

@@ -1,8 +1,10 @@
-//! Idempotency keys and rejected invocations.
+//! The NATS executor runs one operation per idempotency key until its retention ends, which takes 600 s here. It rejects an
+//! invalid invocation before it stores or publishes anything. `start` always uses the same key, `inspect` asks each of a
+//! crew's three peers, and times are virtual milliseconds.
 
 use crate::checker::Checker;
 use crate::contract::inspect;
-use crate::harness::{CREW, ExecutorHarness, site};
+use crate::harness::{CREW, ExecutorHarness, site_input};
 use crate::scheduler::lock;
 use application_core::nats::Invocation;
 use domain_core::interaction::{CompletionMode as Mode, Quorum};
@@ -12,7 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 #[test]
 fn a_key_names_one_operation_until_retention_ends() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     harness.set_crew(&[], &[]);
     assert_eq!(
         harness.start("inspect", json!({"site": "hall 7", "crew": "north"})),
@@ -25,10 +27,10 @@ fn a_key_names_one_operation_until_retention_ends() {
     );
     assert!(
         harness
-            .rejection("notify", site())
+            .rejection("notify", site_input())
             .starts_with("RUN_KEY_REUSED")
     );
-    assert_eq!(harness.after(590_000, &id).state(), "SUCCEEDED");
+    assert_eq!(harness.show_after(590_000, &id).state(), "SUCCEEDED");
     harness.pass(80_000);
     assert!(
         harness
@@ -44,7 +46,7 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
     let record = || Invocation::new("sendRecord", "record", json!({"approvals": 1}));
     for round in 1..=2 {
         let ids = [
-            harness.start("inspect", site()),
+            harness.start("inspect", site_input()),
             harness.try_start(record()).unwrap(),
         ];
         for id in ids {
@@ -69,10 +71,14 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
     for (name, input, expected) in [
         (
             "inspct",
-            site(),
+            site_input(),
             "RUN_NAME: urn:example:planner has no interaction, pipeline or sending operation `inspct`; it has: inspect",
         ),
-        ("repair", site(), "RUN_UNSUPPORTED: `repair` is a workflow"),
+        (
+            "repair",
+            site_input(),
+            "RUN_UNSUPPORTED: `repair` is a workflow",
+        ),
         (
             "inspect",
             json!([]),
@@ -134,21 +140,21 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         ),
     ] {
         harness.set_crew(crew, revoked);
-        let message = harness.rejection("inspect", site());
+        let message = harness.rejection("inspect", site_input());
         assert!(message.starts_with(expected), "{message}");
     }
     harness.set_crew(&CREW, &[]);
     harness.shared.attested.store(false, Relaxed);
     assert!(
         harness
-            .rejection("inspect", site())
+            .rejection("inspect", site_input())
             .starts_with("RUN_EVIDENCE")
     );
     harness.setup.adapters.verifiers.clear();
     harness.restart(0);
     assert!(
         harness
-            .rejection("inspect", site())
+            .rejection("inspect", site_input())
             .starts_with("RUN_UNSUPPORTED: adapter version `accept.v1`")
     );
     assert_eq!(

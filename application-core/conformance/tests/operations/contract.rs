@@ -1,4 +1,5 @@
-//! A contract like `examples/plant`, which tests vary.
+//! The contract that the NATS executor's simulation runs, modelled on `examples/plant`. Its interaction `inspect` sends a
+//! request (a branch) to each peer of a crew, and counts their approvals. Tests change it through [`Vary`].
 
 use application_core::nats::definition::*;
 use application_core::nats::ports::Schemas;
@@ -174,6 +175,7 @@ pub(crate) trait Vary: Sized {
         self.with(|it| it.results.iter_mut().next().map(change).unwrap_or_default())
     }
 
+    /// A branch is retried if its peer stops pulling for a lease period.
     fn leased(self, max_attempts: u32) -> Interaction {
         self.with(|it| {
             it.delivery.ownership = Some(Ownership {
@@ -185,12 +187,14 @@ pub(crate) trait Vary: Sized {
         })
     }
 
+    /// Asks one peer at a time.
     fn one_eligible(self) -> Interaction {
         self.leased(3).with(|it| {
             (it.dispatch, it.rule.unit) = (Dispatch::OneEligible(adapter("least.v1")), Unit::Branch)
         })
     }
 
+    /// The caller lists the branches in the input `work`.
     fn declared(self) -> Interaction {
         self.with(|it| {
             it.dispatch = Dispatch::Branches("work".into());
@@ -198,6 +202,7 @@ pub(crate) trait Vary: Sized {
         })
     }
 
+    /// Sends no requests, and only collects results under an id that the caller gives.
     fn gathering(self) -> Interaction {
         self.declared().with(|it| {
             (it.dispatch, it.request, it.peer_consumer) =
@@ -207,6 +212,7 @@ pub(crate) trait Vary: Sized {
         })
     }
 
+    /// Peers with open branches are asked to stop, and confirm it.
     fn cooperative(self) -> Interaction {
         let (request, result) = (
             sender("crew.{peer}.cancel", "any", true),
@@ -221,6 +227,7 @@ pub(crate) trait Vary: Sized {
         })
     }
 
+    /// Uses Core NATS, and keeps no durable state.
     fn in_memory(self) -> Interaction {
         self.with_results(|it| it.receiver.consumer = None)
             .with(|it| {

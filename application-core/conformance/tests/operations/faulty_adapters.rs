@@ -1,7 +1,8 @@
-//! An adapter of each kind that panics or hangs for one operation, and works for the others.
+//! An adapter here is a plug-in that the NATS executor calls, such as an authorizer or a result verifier. One that panics
+//! or hangs for one operation must not keep other operations from succeeding, before or after a restart.
 
 use crate::contract::*;
-use crate::harness::{ExecutorHarness, site};
+use crate::harness::{ExecutorHarness, site_input};
 use application_core::Cause;
 use application_core::nats::adapters::*;
 use application_core::nats::definition::AudienceKind;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-/// The kind of adapter that is faulty, and for an authorizer also the step.
+/// The faulty kind of adapter, or the step for an authorizer, and the values of `hangs` to try. `false` makes it panic.
 const FAULTS: [(&str, &[bool]); 9] = [
     ("audience", &[false, true]),
     ("Admit", &[false, true]),
@@ -145,7 +146,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
 /// Starts the pipeline, answers its request if one is published, and returns its state after `ms`.
 fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
     let asked = harness.published("ask").len();
-    let id = match harness.try_start(Invocation::new("notify", key, site())) {
+    let id = match harness.try_start(Invocation::new("notify", key, site_input())) {
         Ok(id) => id,
         Err(error) => {
             assert_eq!(error.code(), "RUN_UNAVAILABLE", "{error}");
@@ -154,9 +155,9 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
     };
     harness.pass(500);
     if harness.published("ask").len() > asked {
-        harness.answer(asked, true);
+        harness.answer_request(asked, true);
     }
-    Some(harness.after(ms, &id).state().to_owned())
+    Some(harness.show_after(ms, &id).state().to_owned())
 }
 
 #[test]

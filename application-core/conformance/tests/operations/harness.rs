@@ -1,4 +1,6 @@
-//! Executors, a store and a broker under one scheduler.
+//! Runs real NATS executors on a simulated store and broker, in virtual time. Tests start operations and answer their
+//! requests in place of the peers. Every commit goes to the [`Checker`], and dropping the harness asserts that no invariant
+//! was violated.
 
 use crate::broker::{Broker, Client, Message};
 use crate::checker::Checker;
@@ -37,6 +39,7 @@ pub(crate) struct Shared {
     /// Whether calls are randomly slow or fail.
     pub(crate) faulty: AtomicBool,
     pub(crate) store_down: AtomicBool,
+    /// Whether the evidence of the peers' NATS permissions is valid.
     pub(crate) attested: AtomicBool,
 }
 
@@ -206,7 +209,7 @@ pub(crate) struct ExecutorHarness {
 
 pub(crate) const CREW: [&str; 3] = ["ada", "bob", "cyd"];
 
-pub(crate) fn site() -> Value {
+pub(crate) fn site_input() -> Value {
     json!({"crew": "north", "site": "hall 7"})
 }
 
@@ -352,7 +355,7 @@ impl ExecutorHarness {
     }
 
     /// The operation after `ms` more milliseconds.
-    pub(crate) fn after(&mut self, ms: u64, id: &str) -> Operation {
+    pub(crate) fn show_after(&mut self, ms: u64, id: &str) -> Operation {
         self.pass(ms);
         let id = id.to_owned();
         self.call(async move |executor| executor.show(&id).await)
@@ -372,7 +375,7 @@ impl ExecutorHarness {
     }
 
     /// Answers the request that was published at this position.
-    pub(crate) fn answer(&self, request: usize, approved: bool) {
+    pub(crate) fn answer_request(&self, request: usize, approved: bool) {
         let request = &self.published("ask")[request];
         self.shared.answer_as(
             request["peer"].as_str().expect("a peer"),

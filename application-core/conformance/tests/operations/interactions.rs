@@ -1,7 +1,9 @@
-//! Scripted interactions.
+//! An interaction sends a request (a branch) to each peer over NATS, and its completion mode decides it once from their
+//! valid, timely results. Here `inspect` asks ada, bob and cyd, in virtual milliseconds. A peer keeps its branch's lease
+//! while it pulls; a new attempt raises the fence, a number that makes earlier results stale.
 
 use crate::contract::*;
-use crate::harness::{CREW, ExecutorHarness, answer, site, states};
+use crate::harness::{CREW, ExecutorHarness, answer, site_input, states};
 use crate::scheduler::{EPOCH_MS, Time, lock};
 use application_core::nats::adapters::Verdict;
 use application_core::nats::definition::{AudienceKind, Dispatch};
@@ -14,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 fn with_work(work: &[(&str, &str)]) -> Value {
-    let mut input = site();
+    let mut input = site_input();
     input["work"] = work
         .iter()
         .map(|(id, peer)| json!({"branchId": id, "peerId": peer, "input": format!("do {id}")}))
@@ -29,6 +31,7 @@ fn the_memory_store_passes_the_conformance_suite() {
     ));
 }
 
+/// Both deliveries are durable and in-memory. `None` is a peer that never answers.
 #[test]
 fn each_completion_mode_decides_in_both_deliveries() {
     let (yes, no) = (Some(true), Some(false));
@@ -60,11 +63,12 @@ fn each_completion_mode_decides_in_both_deliveries() {
         for interaction in [inspect(mode), inspect(mode).in_memory()] {
             let mut harness =
                 ExecutorHarness::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
-            let id = harness.start("inspect", site());
-            answers
-                .iter()
-                .zip(0..)
-                .for_each(|(approved, n)| approved.iter().for_each(|it| harness.answer(n, *it)));
+            let id = harness.start("inspect", site_input());
+            answers.iter().zip(0..).for_each(|(approved, n)| {
+                approved
+                    .iter()
+                    .for_each(|it| harness.answer_request(n, *it))
+            });
             let done = harness.wait(&id);
             assert_eq!(
                 (done.state(), done.decided_ms >= done.deadline_ms),
@@ -75,7 +79,7 @@ fn each_completion_mode_decides_in_both_deliveries() {
             let output =
                 (state != "FAILED" && mode != Mode::None).then(|| json!({"approvals": approvals}));
             assert_eq!(done.output, output);
-            assert!(harness.after(SETTLEMENT_MS + 300, &id).settled);
+            assert!(harness.show_after(SETTLEMENT_MS + 300, &id).settled);
             assert_eq!(harness.published("ask").len(), 3);
         }
     }
@@ -84,7 +88,7 @@ fn each_completion_mode_decides_in_both_deliveries() {
 #[test]
 fn bad_results_are_counted_and_do_not_vote() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     let [ada, bob, _] = &harness.published("ask")[..] else {
         panic!("three requests")
     };
@@ -107,7 +111,7 @@ fn bad_results_are_counted_and_do_not_vote() {
         edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))),
     );
     shared.send("crew.bob.answer", "{");
-    let running = harness.after(200, &id);
+    let running = harness.show_after(200, &id);
     assert_eq!(states(&running), [Succeeded, Dispatched, Dispatched]);
     assert_eq!(
         json!(running.ignored),
@@ -118,12 +122,12 @@ fn bad_results_are_counted_and_do_not_vote() {
 #[test]
 fn results_stored_by_the_deadline_count_after_a_long_outage() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).leased(2));
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     harness.scheduler.kill(0);
     harness.pass(DEADLINE_MS - 100);
-    (0..2).for_each(|request| harness.answer(request, true));
+    (0..2).for_each(|request| harness.answer_request(request, true));
     harness.pass(200);
-    harness.answer(2, true);
+    harness.answer_request(2, true);
     harness.pass(RECOVERY_MS / 2);
     harness.restart(0);
     let done = harness.wait(&id);
@@ -141,21 +145,21 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
             .with(|it| it.deadline_ms = 60_000),
     );
     lock(&harness.shared.broker).down = true;
-    let id = harness.start("inspect", site());
-    let waiting = harness.after(5_000, &id);
+    let id = harness.start("inspect", site_input());
+    let waiting = harness.show_after(5_000, &id);
     assert_eq!(
         (states(&waiting), waiting.last_error.is_some()),
         (vec![Claimed; 3], true)
     );
     lock(&harness.shared.broker).down = false;
-    assert_eq!(states(&harness.after(4_000, &id)), [Dispatched; 3]);
+    assert_eq!(states(&harness.show_after(4_000, &id)), [Dispatched; 3]);
     harness.shared.store_down.store(true, Relaxed);
-    harness.answer(0, true);
+    harness.answer_request(0, true);
     harness.pass(10_000);
     harness.shared.store_down.store(false, Relaxed);
     harness.shared.attested.store(false, Relaxed);
-    (1..3).for_each(|request| harness.answer(request, true));
-    assert_eq!(states(&harness.after(10_000, &id)), [Dispatched; 3]);
+    (1..3).for_each(|request| harness.answer_request(request, true));
+    assert_eq!(states(&harness.show_after(10_000, &id)), [Dispatched; 3]);
     harness.shared.attested.store(true, Relaxed);
     assert_eq!(
         (harness.wait(&id).state(), harness.published("ask").len()),
@@ -167,7 +171,7 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
 fn unconfirmed_dispatch_is_indeterminate() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     lock(&harness.shared.broker).down = true;
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     assert_eq!(harness.wait(&id).outcome, Some(Outcome::Indeterminate));
 }
 
@@ -177,14 +181,14 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
         .with(|it| (it.dispatch, it.audience.kind) = (Dispatch::Direct, AudienceKind::Peer));
     let mut harness = ExecutorHarness::new(direct);
     let id = harness.start("inspect", json!({"crew": "dee", "site": ""}));
-    harness.answer(0, true);
+    harness.answer_request(0, true);
     assert_eq!(harness.wait(&id).branches[0].peer, "dee");
 
     let mut harness = ExecutorHarness::new(
         inspect(Mode::AllSuccessful).with(|it| it.audience.include_offline = false),
     );
     harness.set_offline(&["bob"]);
-    harness.start("inspect", site());
+    harness.start("inspect", site_input());
     assert_eq!(
         harness
             .published("ask")
@@ -198,22 +202,25 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
 #[test]
 fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).one_eligible());
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     assert_eq!(
-        harness.after(2 * LEASE_MS, &id).branches[0].attempt,
+        harness.show_after(2 * LEASE_MS, &id).branches[0].attempt,
         1,
         "a pulling peer keeps its lease"
     );
     harness.set_offline(&["ada"]);
     harness.set_crew(&CREW, &["bob"]);
-    let moved = harness.after(2 * LEASE_MS, &id).branches.remove(0);
+    let moved = harness.show_after(2 * LEASE_MS, &id).branches.remove(0);
     assert_eq!(
         (&*moved.id, &*moved.peer, moved.attempt, moved.fence),
         ("ada", "cyd", 2, 2)
     );
-    harness.answer(0, true);
-    assert_eq!(json!(harness.after(100, &id).ignored), json!({"stale": 1}));
-    harness.answer(1, true);
+    harness.answer_request(0, true);
+    assert_eq!(
+        json!(harness.show_after(100, &id).ignored),
+        json!({"stale": 1})
+    );
+    harness.answer_request(1, true);
     assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
 }
 
@@ -232,15 +239,15 @@ fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
         Arc::new(move |_, claim, _, _| verdict(claim.peer_id)),
     );
     harness.restart(0);
-    let id = harness.start("inspect", site());
-    (0..2).for_each(|request| harness.answer(request, true));
+    let id = harness.start("inspect", site_input());
+    (0..2).for_each(|request| harness.answer_request(request, true));
     assert_eq!(
-        states(&harness.after(100, &id)),
+        states(&harness.show_after(100, &id)),
         [Waiting, Dispatched, Dispatched]
     );
     harness.pass(400);
-    harness.answer(3, true);
-    let operation = harness.after(100, &id);
+    harness.answer_request(3, true);
+    let operation = harness.show_after(100, &id);
     assert_eq!(
         (states(&operation), json!(operation.ignored)),
         (
@@ -257,8 +264,8 @@ fn renewals_do_not_grow_the_log_without_bound() {
             .leased(1)
             .with(|it| it.deadline_ms = 600_000),
     );
-    let id = harness.start("inspect", site());
-    harness.answer(0, true);
+    let id = harness.start("inspect", site_input());
+    harness.answer_request(0, true);
     harness.pass(120_000);
     let stored = block_on(harness.store.load(&id, 0)).unwrap();
     assert!(
@@ -268,28 +275,28 @@ fn renewals_do_not_grow_the_log_without_bound() {
         stored.revision
     );
     harness.restart(0);
-    (1..3).for_each(|request| harness.answer(request, true));
+    (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(harness.wait(&id).output, Some(json!({"approvals": 3})));
 }
 
 #[test]
 fn revocation_ends_open_branches_and_keeps_accepted_results() {
     let mut harness = ExecutorHarness::new(inspect(Mode::AllTerminal));
-    let id = harness.start("inspect", site());
-    harness.answer(0, true);
+    let id = harness.start("inspect", site_input());
+    harness.answer_request(0, true);
     harness.set_crew(&["dee"], &[]);
     assert_eq!(
-        states(&harness.after(300, &id)),
+        states(&harness.show_after(300, &id)),
         [Succeeded, Dispatched, Dispatched],
         "membership is a snapshot"
     );
     harness.set_crew(&CREW, &["ada", "bob"]);
     assert_eq!(
-        states(&harness.after(300, &id)),
+        states(&harness.show_after(300, &id)),
         [Succeeded, Revoked, Dispatched]
     );
     harness.set_crew(&CREW, &["cyd"]);
-    (1..3).for_each(|request| harness.answer(request, true));
+    (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(states(&harness.wait(&id)), [Succeeded, Revoked, Revoked]);
 }
 
@@ -320,9 +327,9 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
         "inspect",
         with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]),
     );
-    (0..2).for_each(|request| harness.answer(request, true));
-    assert_eq!(harness.after(200, &id).state(), "RUNNING");
-    harness.answer(2, true);
+    (0..2).for_each(|request| harness.answer_request(request, true));
+    assert_eq!(harness.show_after(200, &id).state(), "RUNNING");
+    harness.answer_request(2, true);
     let output = harness.wait(&id).output.unwrap();
     assert_eq!(
         [0, 1, 2].map(|n| output[n]["job"]["part"].clone()),
@@ -349,7 +356,7 @@ fn gathering_counts_results_that_arrived_before_it_started() {
     let mut input = with_work(&[("x", "ada"), ("y", "bob")]);
     input["operationId"] = "job-1".into();
     let id = harness.start("inspect", input.clone());
-    assert_eq!(states(&harness.after(0, &id)), [Succeeded, Dispatched]);
+    assert_eq!(states(&harness.show_after(0, &id)), [Succeeded, Dispatched]);
     harness.shared.answer_as("bob", result("y", "bob"));
     assert_eq!(
         (harness.wait(&id).state(), harness.published("ask").len()),
@@ -373,8 +380,8 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
         .cooperative()
         .with_results(|it| it.wait_for_settled = true);
     let mut harness = ExecutorHarness::new(settling);
-    let id = harness.start("inspect", site());
-    harness.answer(0, true);
+    let id = harness.start("inspect", site_input());
+    harness.answer_request(0, true);
     harness.pass(300);
     let mut requests = harness.published("cancel");
     assert_eq!(
@@ -409,10 +416,10 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
 fn cancelling_is_final_and_starts_no_further_attempt() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).leased(3));
     harness.set_offline(&CREW);
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     assert_eq!(harness.cancel(&id).state(), "CANCELLED");
-    harness.answer(0, true);
-    let settled = harness.after(SETTLEMENT_MS + 300, &id);
+    harness.answer_request(0, true);
+    let settled = harness.show_after(SETTLEMENT_MS + 300, &id);
     assert_eq!(
         (settled.state(), states(&settled)),
         ("CANCELLED", vec![Succeeded, Indeterminate, Indeterminate])
@@ -429,11 +436,11 @@ fn cancelling_is_final_and_starts_no_further_attempt() {
 #[test]
 fn an_in_memory_operation_is_unknown_after_a_restart() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).in_memory());
-    let id = harness.start("inspect", site());
-    assert!(!harness.after(100, &id).durable);
+    let id = harness.start("inspect", site_input());
+    assert!(!harness.show_after(100, &id).durable);
     assert!(
         harness
-            .rejection("notify", site())
+            .rejection("notify", site_input())
             .starts_with("RUN_KEY_REUSED")
     );
     harness.restart(0);
@@ -448,11 +455,11 @@ fn an_in_memory_operation_is_unknown_after_a_restart() {
 #[test]
 fn an_operation_resumes_only_under_its_own_bundle() {
     let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess));
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     let original = std::mem::replace(&mut harness.setup.contract.closure_digest, "changed".into());
     harness.restart(0);
-    harness.answer(0, true);
-    assert_eq!(harness.after(2 * DEADLINE_MS, &id).state(), "RUNNING");
+    harness.answer_request(0, true);
+    assert_eq!(harness.show_after(2 * DEADLINE_MS, &id).state(), "RUNNING");
     let cancelled = id.clone();
     assert!(matches!(
         harness.call(async move |executor| executor.cancel(&cancelled).await),
@@ -460,7 +467,7 @@ fn an_operation_resumes_only_under_its_own_bundle() {
     ));
     assert!(
         harness
-            .rejection("inspect", site())
+            .rejection("inspect", site_input())
             .starts_with("RUN_CONTRACT_CHANGED")
     );
     harness.setup.contract.closure_digest = original;
@@ -473,9 +480,9 @@ fn an_operation_resumes_only_under_its_own_bundle() {
 fn stopping_records_what_was_published() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
     harness.scheduler.kill(0);
-    let id = harness.start("inspect", site());
+    let id = harness.start("inspect", site_input());
     harness.call(async |executor| executor.run_until(async {}).await);
-    assert_eq!(states(&harness.after(0, &id)), [Dispatched; 3]);
+    assert_eq!(states(&harness.show_after(0, &id)), [Dispatched; 3]);
 }
 
 #[test]
@@ -484,7 +491,7 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         let mut harness = ExecutorHarness::new(inspect(Mode::AllSuccessful));
         let crew: Vec<_> = (0..peers).map(|n| format!("p{n:04}")).collect();
         harness.set_crew(&crew.iter().map(String::as_str).collect::<Vec<_>>(), &[]);
-        let id = harness.start("inspect", site());
+        let id = harness.start("inspect", site_input());
         for batch in harness.published("ask").chunks(50) {
             batch.iter().for_each(|ask| {
                 harness
@@ -515,7 +522,7 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
                 .one_eligible()
                 .with(|it| it.deadline_ms = 60_000),
         );
-        let id = harness.start("inspect", site());
+        let id = harness.start("inspect", site_input());
         harness.pass(2 * LEASE_MS);
         match reconnects {
             true => harness.scheduler.freeze(0, 3 * LEASE_MS),
@@ -527,7 +534,7 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
         broker.peers_return_ms = harness.shared.time.now_ms() + LEASE_MS - 1;
         drop(broker);
         assert_eq!(
-            harness.after(4 * LEASE_MS, &id).branches[0].attempt,
+            harness.show_after(4 * LEASE_MS, &id).branches[0].attempt,
             1,
             "{reconnects}"
         );

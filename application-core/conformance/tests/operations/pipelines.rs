@@ -1,7 +1,9 @@
-//! Scripted pipelines and requests.
+//! A NATS pipeline runs each step at most once, and only after the previous one succeeded, also across restarts. `notify`
+//! runs `inspect`, which asks three peers, and then publishes their approval count as a notice. `quote` is a single
+//! request, which its first response decides; times are virtual milliseconds.
 
 use crate::contract::*;
-use crate::harness::{ExecutorHarness, site};
+use crate::harness::{ExecutorHarness, site_input};
 use crate::scheduler::lock;
 use application_core::nats::definition::{Action, Binding, Bindings, Step};
 use application_core::nats::ports::Response;
@@ -28,12 +30,12 @@ fn quote(key: &str) -> Invocation {
 #[test]
 fn a_pipeline_passes_its_output_on_across_a_restart() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
-    let id = harness.start("notify", site());
-    harness.answer(0, true);
+    let id = harness.start("notify", site_input());
+    harness.answer_request(0, true);
     harness.pass(100);
     harness.restart(0);
-    assert_eq!(harness.start("notify", site()), id);
-    harness.answer(2, true);
+    assert_eq!(harness.start("notify", site_input()), id);
+    harness.answer_request(2, true);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
     assert_eq!(
         harness.published("notice"),
@@ -46,8 +48,8 @@ fn a_pipeline_passes_its_output_on_across_a_restart() {
 fn a_partial_step_stops_the_pipeline() {
     let mut harness =
         ExecutorHarness::new(inspect(TWO_THIRDS).with(|it| it.rule.partial_on_timeout = true));
-    let id = harness.start("notify", site());
-    harness.answer(0, true);
+    let id = harness.start("notify", site_input());
+    harness.answer_request(0, true);
     let done = harness.wait(&id);
     assert_eq!(
         (done.state(), done.reason.as_deref()),
@@ -61,11 +63,11 @@ fn wait_for_settled_delays_the_next_step() {
     let mut harness = ExecutorHarness::new(
         inspect(Mode::FirstSuccess).with_results(|it| it.wait_for_settled = true),
     );
-    let id = harness.start("notify", site());
-    harness.answer(0, true);
-    assert_eq!(steps(&harness.after(2_000, &id)), ["RUNNING"]);
-    (1..3).for_each(|request| harness.answer(request, true));
-    assert_eq!(harness.after(200, &id).state(), "SUCCEEDED");
+    let id = harness.start("notify", site_input());
+    harness.answer_request(0, true);
+    assert_eq!(steps(&harness.show_after(2_000, &id)), ["RUNNING"]);
+    (1..3).for_each(|request| harness.answer_request(request, true));
+    assert_eq!(harness.show_after(200, &id).state(), "SUCCEEDED");
     assert_eq!(
         harness.published("notice")[0]["approvals"],
         1,
@@ -82,7 +84,7 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
         harness.restart(0);
         assert!(
             harness
-                .rejection("notify", site())
+                .rejection("notify", site_input())
                 .starts_with("RUN_UNSUPPORTED")
         );
         harness.setup.adapters.transforms.insert(
@@ -90,8 +92,8 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
             Arc::new(move |_, _| Ok(json!({"approvals": approvals}))),
         );
         harness.restart(0);
-        let id = harness.start("notify", site());
-        harness.answer(0, true);
+        let id = harness.start("notify", site_input());
+        harness.answer_request(0, true);
         assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED", state]);
         assert_eq!(
             harness
@@ -115,7 +117,7 @@ fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
     });
     assert_eq!(
         [
-            harness.after(5_000, &stored).state(),
+            harness.show_after(5_000, &stored).state(),
             harness.wait(&core).state()
         ],
         ["RUNNING", "FAILED"]
@@ -133,16 +135,16 @@ fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
 #[test]
 fn cancelling_a_pipeline_cancels_its_interaction() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).cooperative());
-    let id = harness.start("notify", site());
+    let id = harness.start("notify", site_input());
     let cancelled = harness.cancel(&id);
     assert_eq!(
         (cancelled.state(), steps(&cancelled)),
         ("CANCELLED", vec!["CANCELLED"])
     );
-    (0..3).for_each(|request| harness.answer(request, true));
+    (0..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(
         harness
-            .after(5_000, cancelled.steps[0].operation.as_ref().unwrap())
+            .show_after(5_000, cancelled.steps[0].operation.as_ref().unwrap())
             .state(),
         "CANCELLED"
     );
@@ -160,12 +162,12 @@ fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
     for (killed, state) in [(false, "SUCCEEDED"), (true, "INDETERMINATE")] {
         let mut harness = ExecutorHarness::new(inspect(Mode::FirstSuccess).in_memory());
         harness.restart(1);
-        let id = harness.start("notify", site());
+        let id = harness.start("notify", site_input());
         harness.pass(3_000);
         if killed {
             harness.restart(0);
         }
-        harness.answer(0, true);
+        harness.answer_request(0, true);
         assert_eq!(
             (harness.wait(&id).state(), harness.published("ask").len()),
             (state, 3)
@@ -266,10 +268,10 @@ fn a_stopping_executor_finishes_its_in_memory_step_and_leaves_the_next() {
     harness.scheduler.spawn(0, async move {
         executor.run_until(time.pass(500)).await;
     });
-    let id = harness.start("notify", site());
+    let id = harness.start("notify", site_input());
     harness.pass(2_000);
-    harness.answer(0, true);
-    assert_eq!(steps(&harness.after(60_000, &id)), ["SUCCEEDED"]);
+    harness.answer_request(0, true);
+    assert_eq!(steps(&harness.show_after(60_000, &id)), ["SUCCEEDED"]);
     assert!(harness.published("notice").is_empty());
     harness.restart(0);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
@@ -285,10 +287,10 @@ fn an_executor_without_the_transform_leaves_the_step_to_another() {
     let transforms = &mut harness.setup.adapters.transforms;
     transforms.insert("same.v1".into(), Arc::new(|_, value| Ok(value.clone())));
     harness.restart(0);
-    let id = harness.start("notify", site());
+    let id = harness.start("notify", site_input());
     harness.scheduler.kill(0);
-    harness.answer(0, true);
-    assert_eq!(steps(&harness.after(5_000, &id)), ["SUCCEEDED"]);
+    harness.answer_request(0, true);
+    assert_eq!(steps(&harness.show_after(5_000, &id)), ["SUCCEEDED"]);
     harness.restart(0);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
 }
@@ -317,8 +319,8 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
         Arc::new(|context, _| Ok(json!(context.deadline_ms))),
     );
     harness.restart(0);
-    let id = harness.start("notify", site());
-    harness.answer(0, true);
+    let id = harness.start("notify", site_input());
+    harness.answer_request(0, true);
     harness.wait(&id);
     let sent = harness.published("quote").remove(0);
     let deadline = json!(sent["now"].as_u64().unwrap() + 1_000);

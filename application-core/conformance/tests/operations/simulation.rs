@@ -1,8 +1,9 @@
-//! Seeded histories: two executors run a random contract while they, the store, the broker and the
-//! peers misbehave. `COUNTERSIGN_SIM_FIRST` and `COUNTERSIGN_SIM_SEEDS` select the histories.
+//! NATS operations must keep the invariants of `checker.rs` in every seeded run (a history). Two executors run a random
+//! contract while they, the store, the broker and the answering peers misbehave. `COUNTERSIGN_SIM_FIRST` and
+//! `COUNTERSIGN_SIM_SEEDS` select the histories.
 
 use crate::contract::*;
-use crate::harness::{Bug, CREW, ExecutorHarness, answer, site};
+use crate::harness::{Bug, CREW, ExecutorHarness, answer, site_input};
 use crate::scheduler::{Scheduler, Time, lock};
 use application_core::nats::definition::{Dispatch, Interaction};
 use application_core::nats::{Invocation, Operation};
@@ -54,7 +55,7 @@ struct History {
 impl History {
     fn run(seed: u64, bug: Option<Bug>) -> (BTreeSet<&'static str>, Vec<Operation>) {
         let interaction = random_interaction(&Time::new(!seed));
-        let mut input = site();
+        let mut input = site_input();
         if matches!(interaction.dispatch, Dispatch::Branches(_)) {
             let work = ["ada", "ada", "ada", "bob", "cyd"].iter().zip(0..);
             input["work"] = work.map(|(peer, n)| json!({"branchId": format!("part-{n}"), "peerId": peer, "input": n})).collect();

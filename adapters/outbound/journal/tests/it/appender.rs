@@ -1,4 +1,6 @@
-//! Runs the `append_numbers` example as a child process and checks the file that it leaves.
+//! Helpers for the tests that crash a journal's writer. The appender is the `append_numbers` example, run as a child
+//! process: it appends in rounds, prints each committed (acknowledged) sequence number, and exits when a write or sync
+//! fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,26 +11,28 @@ use outbound_journal::{OpenError, Schemas, export_valid};
 use crate::numbered::{contents, open, registry, rejection};
 
 /// The example's number of concurrent appends.
-pub(crate) const AT_ONCE: u64 = 5;
+pub(crate) const CONCURRENT_APPENDS: u64 = 5;
 
 /// An example program, which cargo builds beside the tests.
-pub(crate) fn example(name: &str) -> PathBuf {
+pub(crate) fn example_path(name: &str) -> PathBuf {
     let tests = std::env::current_exe().expect("this binary");
     let profile = tests.ancestors().nth(2).expect("the profile's folder");
     profile.join("examples").join(name)
 }
 
 /// The result of an appender that exited on its own.
-pub(crate) struct Ended {
+pub(crate) struct AppenderExit {
     /// The last acknowledged sequence number, or 0.
     pub(crate) acknowledged: u64,
+    /// Appends whose write or sync failed, so that they may or may not be in the file.
     pub(crate) uncertain: usize,
+    /// Appends that were not written, because that failure had stopped (latched) the journal.
     pub(crate) latched: usize,
     pub(crate) stderr_text: String,
 }
 
 /// Runs a command until its appender exits.
-pub(crate) fn run(command: &mut Command) -> Ended {
+pub(crate) fn run_until_failure(command: &mut Command) -> AppenderExit {
     let Output {
         status,
         stdout,
@@ -37,7 +41,7 @@ pub(crate) fn run(command: &mut Command) -> Ended {
     let stderr_text = String::from_utf8(stderr).expect("text");
     assert!(
         !status.success(),
-        "it ends when its journal fails: {stderr_text}"
+        "the appender should have failed: {stderr_text}"
     );
     let printed = String::from_utf8(stdout).expect("text");
     let count = |word| {
@@ -46,7 +50,7 @@ pub(crate) fn run(command: &mut Command) -> Ended {
             .filter(|line| line.starts_with(word))
             .count()
     };
-    Ended {
+    AppenderExit {
         acknowledged: printed
             .lines()
             .last()
@@ -58,9 +62,9 @@ pub(crate) fn run(command: &mut Command) -> Ended {
 }
 
 /// Checks the file that a process left, and returns its record count. The file must open with every acknowledged record
-/// and at most one round of unacknowledged ones. If its tail is torn, it is replaced by its export, which must satisfy
-/// the same condition.
-pub(crate) fn accounted_for(path: &Path, acknowledged: u64) -> u64 {
+/// and at most one round of unacknowledged ones. If its last record is incomplete, the file is first replaced by an
+/// export of its valid records.
+pub(crate) fn assert_acknowledged_records_survive(path: &Path, acknowledged: u64) -> u64 {
     if let Err(OpenError::History { .. }) = open(path) {
         let torn = rejection(open(path));
         assert!(torn.is_truncated_tail(), "{torn:?}");
@@ -75,7 +79,7 @@ pub(crate) fn accounted_for(path: &Path, acknowledged: u64) -> u64 {
     let count = records.len() as u64;
     assert!(records.iter().map(|(sequence, _)| *sequence).eq(1..=count));
     assert!(
-        (acknowledged..=acknowledged + AT_ONCE).contains(&count),
+        (acknowledged..=acknowledged + CONCURRENT_APPENDS).contains(&count),
         "{count} records, {acknowledged} acknowledged"
     );
     count

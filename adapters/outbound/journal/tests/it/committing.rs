@@ -1,4 +1,6 @@
-//! Successful, rejected and queued appends.
+//! The journal commits appends in bounded batches, and a record is visible only after its sync. A rejected record takes no
+//! sequence number and affects no other. A `Gate` blocks the writer thread in a sync, so that a test can queue the next
+//! batch behind it.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,7 +16,7 @@ use outbound_journal::{
 };
 use tempfile::tempdir;
 
-use crate::hooked::{self, Gate, Hooks, PATIENCE, Writes};
+use crate::hooked::{self, Gate, Hooks, TIMEOUT, Writes};
 use crate::numbered::{committed, contents, event_type, filled, number_of, numbered, open};
 
 fn refused(outcome: AppendOutcome) -> Refusal {
@@ -120,6 +122,7 @@ fn the_largest_record_is_committed_and_one_byte_more_is_not() {
 #[test]
 fn batches_are_bounded_in_records_and_bytes() {
     let dir = tempdir().expect("a directory");
+    // The limits are records per batch, bytes per batch and queued records. `batches` has the records in each write.
     for (name, limits, batches) in [
         ("count", Limits::new(2, 1 << 20, 100), vec![1, 2, 2, 1]),
         ("bytes", Limits::new(100, 1_024, 100), vec![1, 3, 2]),
@@ -151,7 +154,7 @@ fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
     let dir = tempdir().expect("a directory");
     let limits = Limits::new(10, 10_240, 2).expect("valid");
     let (gate, journal) = hooked::gated(&dir.path().join("j"), limits);
-    let under_way = journal.append(numbered(1));
+    let in_flight = journal.append(numbered(1));
     gate.await_sync();
     let waiting = [journal.append(numbered(2)), journal.append(numbered(3))];
     assert_eq!(
@@ -159,7 +162,7 @@ fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
         Refusal::QueueFull
     );
     drop(gate);
-    assert_eq!(committed(under_way.wait()), 1);
+    assert_eq!(committed(in_flight.wait()), 1);
     let [two, three] = waiting.map(|append| append.wait());
     assert_eq!((committed(two), committed(three)), (2, 3));
 }
@@ -180,7 +183,7 @@ fn records_are_invisible_until_synced() {
     assert_eq!(reader.next_record().expect("readable"), None);
     gate.pass();
     assert_eq!(committed(append.wait()), 1);
-    assert_eq!(journal.wait_beyond(0, PATIENCE).records(), 1);
+    assert_eq!(journal.wait_beyond(0, TIMEOUT).records(), 1);
     let record = reader.next_record().expect("readable").expect("there");
     assert_eq!((record.sequence.value(), record.offset), (1, 0));
     assert_eq!((record.event_type, record.event_version), ("Numbered", 1));
@@ -206,8 +209,8 @@ fn dropped_appends_are_still_committed_on_close() {
     assert_eq!(open(&path).expect("free").head().records(), 2);
     // Waiting for more records returns immediately.
     let begun = Instant::now();
-    assert_eq!(journal.wait_beyond(5, PATIENCE).records(), 2);
-    assert!(begun.elapsed() < PATIENCE);
+    assert_eq!(journal.wait_beyond(5, TIMEOUT).records(), 2);
+    assert!(begun.elapsed() < TIMEOUT);
 }
 
 #[test]
@@ -223,7 +226,7 @@ fn callback_panic_does_not_affect_other_appends() {
     });
     drop(gate);
     assert_eq!(committed(first.wait()), 1);
-    let third = outcomes.recv_timeout(PATIENCE).expect("an answer");
+    let third = outcomes.recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(committed(third), 3);
     assert_eq!(committed(journal.append(numbered(4)).wait()), 4);
 }
@@ -237,13 +240,13 @@ fn the_last_handle_may_be_dropped_by_a_callback() {
     let held = Arc::clone(&journal);
     let (release, released) = channel::<()>();
     journal.append_with(numbered(1), move |outcome| {
-        _ = released.recv_timeout(PATIENCE);
+        _ = released.recv_timeout(TIMEOUT);
         drop(held);
         sender.send(outcome).expect("the receiver is alive");
     });
     drop(journal);
     release.send(()).expect("the callback waits");
-    let outcome = done.recv_timeout(PATIENCE).expect("an answer");
+    let outcome = done.recv_timeout(TIMEOUT).expect("an answer");
     assert_eq!(committed(outcome), 1);
 }
 
@@ -283,7 +286,7 @@ fn block_on<F: Future>(future: F) -> F::Output {
     loop {
         match future.as_mut().poll(&mut context) {
             Poll::Ready(output) => return output,
-            Poll::Pending => thread::park_timeout(PATIENCE),
+            Poll::Pending => thread::park_timeout(TIMEOUT),
         }
     }
 }

@@ -1,14 +1,15 @@
-//! Runs the `owners` example as its documentation describes.
+//! The `owners` example appends the names in its arguments to a journal. Each new process must rebuild the whole list by
+//! replaying that file.
 
 use std::path::Path;
 use std::process::Command;
 
 use tempfile::tempdir;
 
-use crate::appender::example;
+use crate::appender::example_path;
 
 fn last_line(journal: &Path, names: &[&str]) -> String {
-    let output = Command::new(example("owners"))
+    let output = Command::new(example_path("owners"))
         .arg(journal)
         .args(names)
         .output()

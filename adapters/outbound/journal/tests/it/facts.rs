@@ -1,4 +1,6 @@
-//! Compares against the fact journal's golden file, which `golden/facts_journal.py` generates independently.
+//! The journal's file format for its built-in event types (facts) must not change. Writing and reading them must agree with
+//! a golden file, which `golden/facts_journal.py` generates independently. The times and lengths are boundary values of the
+//! encoding.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +16,9 @@ use uuid::Uuid;
 use crate::numbered::committed;
 
 const GOLDEN: &[u8] = include_bytes!("../../golden/facts.journal");
-const MIN: i64 = -31_557_014_167_219_200;
-const MAX: i64 = 31_556_889_864_403_199;
-const COUNTED: Uuid = Uuid::from_u128(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
+const MIN_SECONDS: i64 = -31_557_014_167_219_200;
+const MAX_SECONDS: i64 = 31_556_889_864_403_199;
+const ASCENDING_UUID: Uuid = Uuid::from_u128(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
 
 fn occurrence(
     seconds: i64,
@@ -59,63 +61,73 @@ fn golden() -> Vec<Box<dyn Event>> {
     vec![
         owner(occurrence(0, 0, None, None), nil, NaturalPerson, ""),
         owner(
-            occurrence(MIN, 0, Some(""), Some(nil)),
+            occurrence(MIN_SECONDS, 0, Some(""), Some(nil)),
             full,
             LegalPerson,
             "A",
         ),
         owner(
-            occurrence(MAX, 999_999_999, Some(&n(15)), Some(full)),
-            COUNTED,
+            occurrence(MAX_SECONDS, 999_999_999, Some(&n(15)), Some(full)),
+            ASCENDING_UUID,
             NaturalPerson,
             &o(15),
         ),
         change(occurrence(0, 0, None, None)),
         owner(
-            occurrence(-1, 999_999_999, Some(&n(16)), Some(COUNTED)),
+            occurrence(-1, 999_999_999, Some(&n(16)), Some(ASCENDING_UUID)),
             nil,
             LegalPerson,
             &o(16),
         ),
         owner(
-            occurrence(-256, 255, None, Some(COUNTED)),
-            COUNTED,
+            occurrence(-256, 255, None, Some(ASCENDING_UUID)),
+            ASCENDING_UUID,
             NaturalPerson,
             "Grüße, 世界 🌍",
         ),
         owner(
             occurrence(-257, 256, Some("zwei Wörter"), None),
-            COUNTED,
+            ASCENDING_UUID,
             LegalPerson,
             &"ß".repeat(127),
         ),
         change(occurrence(
-            MIN,
+            MIN_SECONDS,
             999_999_999,
             Some("from 1 to 1"),
-            Some(COUNTED),
+            Some(ASCENDING_UUID),
         )),
         owner(
             occurrence(255, 65_535, Some("\0\n\x7f"), None),
-            COUNTED,
+            ASCENDING_UUID,
             NaturalPerson,
             &o(255),
         ),
         owner(
             occurrence(256, 65_536, None, None),
-            COUNTED,
+            ASCENDING_UUID,
             NaturalPerson,
             &o(256),
         ),
         owner(
-            occurrence(MIN, 999_999_999, Some(&n(400)), Some(full)),
+            occurrence(MIN_SECONDS, 999_999_999, Some(&n(400)), Some(full)),
             full,
             NaturalPerson,
             &o(454),
         ),
-        change(occurrence(MAX, 0, Some(&n(256)), Some(full))),
-        owner(occurrence(0, 0, None, None), COUNTED, LegalPerson, &o(216)),
-        owner(occurrence(0, 0, None, None), COUNTED, LegalPerson, &o(217)),
+        change(occurrence(MAX_SECONDS, 0, Some(&n(256)), Some(full))),
+        owner(
+            occurrence(0, 0, None, None),
+            ASCENDING_UUID,
+            LegalPerson,
+            &o(216),
+        ),
+        owner(
+            occurrence(0, 0, None, None),
+            ASCENDING_UUID,
+            LegalPerson,
+            &o(217),
+        ),
     ]
 }
 

@@ -1,4 +1,6 @@
-//! Writes and syncs that fail: uncertain, latched, and nothing repaired.
+//! After a failed write or sync, the batch's appends are *uncertain*: they may or may not be in the file. The journal is
+//! then *latched*: this process can neither append to the file nor reopen it, and retries and repairs nothing. Hooks around
+//! the real file inject the failures.
 
 use std::fs;
 use std::io;
@@ -14,14 +16,14 @@ fn no_space() -> io::Error {
     io::Error::from(io::ErrorKind::StorageFull)
 }
 
-fn uncertain(outcome: AppendOutcome) -> String {
+fn expect_uncertain(outcome: AppendOutcome) -> String {
     match outcome {
         AppendOutcome::Uncertain(failure) => failure.to_string(),
         other => panic!("not uncertain: {other:?}"),
     }
 }
 
-fn latched(outcome: AppendOutcome) -> String {
+fn expect_latched(outcome: AppendOutcome) -> String {
     match outcome {
         AppendOutcome::Latched(failure) => failure.to_string(),
         other => panic!("not latched: {other:?}"),
@@ -31,7 +33,7 @@ fn latched(outcome: AppendOutcome) -> String {
 /// Asserts that this process cannot reopen the journal under any name, and that published records stay readable.
 fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     assert!(journal.failure().is_some());
-    latched(journal.append(numbered(99)).wait());
+    expect_latched(journal.append(numbered(99)).wait());
     let mut reader = journal.reader().expect("a reader");
     let mut seen = Vec::new();
     while let Some(record) = reader.next_record().expect("readable up to the head") {
@@ -83,13 +85,13 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
     assert_eq!(committed(first.wait()), 1);
     for append in batch {
         assert_eq!(
-            uncertain(append.wait()),
+            expect_uncertain(append.wait()),
             "cannot sync the journal file to disk"
         );
     }
     for append in behind {
         assert_eq!(
-            latched(append.wait()),
+            expect_latched(append.wait()),
             "cannot sync the journal file to disk"
         );
     }
@@ -121,7 +123,7 @@ fn a_failed_write_is_uncertain_and_not_tried_again() {
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
     let offset = journal.head().end_offset();
-    let failure = uncertain(journal.append(numbered(2)).wait());
+    let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(
         failure,
         format!("cannot write {offset} bytes at offset {offset}")
@@ -150,7 +152,7 @@ fn disk_full_mid_record_leaves_a_truncated_tail() {
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
     let end = journal.head().end_offset();
-    let failure = uncertain(journal.append(numbered(2)).wait());
+    let failure = expect_uncertain(journal.append(numbered(2)).wait());
     assert_eq!(
         failure,
         format!("short write at offset {end}: 40 of {end} bytes; check for a full disk")
@@ -171,7 +173,7 @@ fn write_to_a_full_disk_is_uncertain() {
         ..Hooks::default()
     };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
-    uncertain(journal.append(numbered(1)).wait());
+    expect_uncertain(journal.append(numbered(1)).wait());
     assert_latched(&path, journal, &[]);
 }
 
@@ -184,7 +186,7 @@ fn a_writer_that_panics_latches_and_still_answers() {
         ..Hooks::default()
     };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
-    uncertain(journal.append(numbered(1)).wait());
+    expect_uncertain(journal.append(numbered(1)).wait());
     journal.close();
     assert_latched(&path, journal, &[]);
 }
@@ -200,7 +202,7 @@ fn failure_does_not_affect_other_journals() {
     };
     let one = hooked::open(&broken, Limits::default(), hooks).expect("it opens");
     let other = open(&sound).expect("it opens");
-    uncertain(one.append(numbered(1)).wait());
+    expect_uncertain(one.append(numbered(1)).wait());
     assert_eq!(committed(other.append(numbered(1)).wait()), 1);
     assert_latched(&broken, one, &[]);
 }
@@ -214,7 +216,7 @@ fn a_latched_file_cannot_be_replaced_by_one_that_gets_its_inode() {
         ..Hooks::default()
     };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
-    uncertain(journal.append(numbered(1)).wait());
+    expect_uncertain(journal.append(numbered(1)).wait());
     drop(journal);
     fs::remove_file(&path).expect("removed");
     // The descriptor that the latch keeps pins the old inode, so each new file has another.

@@ -1,10 +1,11 @@
-//! Tests a full file system, using a small tmpfs in a private mount namespace.
+//! A journal opens on a full disk, reports the append that does not fit as uncertain (possibly written), and keeps every
+//! acknowledged record. The disk is a small tmpfs in a private mount namespace.
 
 use std::process::Command;
 
 use tempfile::tempdir;
 
-use crate::appender::{accounted_for, example, run};
+use crate::appender::{assert_acknowledged_records_survive, example_path, run_until_failure};
 use crate::numbered;
 
 /// Copies the journal to the tmpfs, fills the remaining space, appends until that fails, and copies the journal back.
@@ -25,12 +26,14 @@ fn a_journal_opens_on_a_full_disk_and_fails_closed_when_its_last_page_is_full() 
     std::fs::create_dir(dir.path().join("full")).expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, 1..=4);
-    let ended = run(Command::new("unshare")
-        .args(["--user", "--map-root-user", "--mount", "sh", "-c", SCRIPT])
-        .arg(example("append_numbers"))
-        .arg(dir.path()));
+    let ended = run_until_failure(
+        Command::new("unshare")
+            .args(["--user", "--map-root-user", "--mount", "sh", "-c", SCRIPT])
+            .arg(example_path("append_numbers"))
+            .arg(dir.path()),
+    );
     // A few more records fit in the journal's partly used last page.
     assert!(ended.acknowledged > 4, "{}", ended.stderr_text);
     assert!(ended.uncertain > 0, "{}", ended.stderr_text);
-    accounted_for(&path, ended.acknowledged);
+    assert_acknowledged_records_survive(&path, ended.acknowledged);
 }

@@ -1,4 +1,4 @@
-//! Wraps the real file with hooks that tests control.
+//! Wraps a journal's real file with hooks, so that a test can record, block or fail its writes and syncs.
 
 use std::io;
 use std::path::Path;
@@ -15,13 +15,13 @@ type Write = dyn FnMut(&mut FileStorage, &[u8], u64) -> io::Result<usize> + Send
 type Sync = dyn FnMut(&mut FileStorage) -> io::Result<()> + Send;
 
 /// How long a test waits for something that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Polls until the condition holds.
 pub(crate) fn until(expected: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
-        assert!(begun.elapsed() < PATIENCE, "not in time: {expected}");
+        assert!(begun.elapsed() < TIMEOUT, "not in time: {expected}");
         thread::yield_now();
     }
 }
@@ -136,7 +136,7 @@ impl Gate {
             if enter.send(()).is_err() {
                 return file.sync_data();
             }
-            match proceed.recv_timeout(PATIENCE) {
+            match proceed.recv_timeout(TIMEOUT) {
                 Ok(Ok(())) | Err(_) => file.sync_data(),
                 Ok(Err(error)) => Err(error),
             }
@@ -146,7 +146,7 @@ impl Gate {
 
     /// Waits until the writer is blocked in a sync.
     pub(crate) fn await_sync(&self) {
-        self.entered.recv_timeout(PATIENCE).expect("a sync begins");
+        self.entered.recv_timeout(TIMEOUT).expect("a sync begins");
     }
 
     /// Lets the sync run.

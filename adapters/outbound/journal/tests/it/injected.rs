@@ -1,4 +1,6 @@
-//! Injects system call errors into a real process with strace.
+//! The journal never retries a failed write or sync. That batch's appends are uncertain (possibly written), later ones are
+//! rejected (latched), and acknowledged records survive. strace injects the error into the Nth system call (`when=N`) of a
+//! real process.
 //!
 //! The intercepted call never runs, so the page cache keeps the earlier writes.
 
@@ -8,19 +10,24 @@ use std::process::Command;
 
 use tempfile::tempdir;
 
-use crate::appender::{AT_ONCE, Ended, accounted_for, example, run};
+use crate::appender::{
+    AppenderExit, CONCURRENT_APPENDS, assert_acknowledged_records_survive, example_path,
+    run_until_failure,
+};
 use crate::numbered;
 
 /// Runs an appender with the given fault, and returns the system calls that strace logged.
-fn injected(path: &Path, fault: &str) -> (Ended, Vec<String>) {
+fn injected(path: &Path, fault: &str) -> (AppenderExit, Vec<String>) {
     let log = path.with_extension("strace");
-    let ended = run(Command::new("strace")
-        .args(["-f", "-qq", "-e", "trace=pwrite64,fdatasync,fsync"])
-        .args(["-e", &format!("inject={fault}")])
-        .arg("-o")
-        .arg(&log)
-        .arg(example("append_numbers"))
-        .arg(path));
+    let ended = run_until_failure(
+        Command::new("strace")
+            .args(["-f", "-qq", "-e", "trace=pwrite64,fdatasync,fsync"])
+            .args(["-e", &format!("inject={fault}")])
+            .arg("-o")
+            .arg(&log)
+            .arg(example_path("append_numbers"))
+            .arg(path),
+    );
     let calls = fs::read_to_string(&log).expect("strace is installed and wrote its log");
     (ended, calls.lines().map(str::to_owned).collect())
 }
@@ -41,13 +48,17 @@ fn write_or_sync_error_latches_the_journal_without_retry() {
         assert!(ended.uncertain > 0, "{fault}: {}", ended.stderr_text);
         assert!(ended.acknowledged > 0, "{fault}: {}", ended.stderr_text);
         let answered = ended.acknowledged + (ended.uncertain + ended.latched) as u64;
-        assert_eq!(answered % AT_ONCE, 0, "each append of a turn has one end");
+        assert_eq!(
+            answered % CONCURRENT_APPENDS,
+            0,
+            "every append of a round should have exactly one outcome"
+        );
         let last = calls.last().expect("calls");
         assert!(
             last.contains("INJECTED"),
             "{fault}: something follows in {calls:#?}"
         );
-        let count = accounted_for(&path, ended.acknowledged);
+        let count = assert_acknowledged_records_survive(&path, ended.acknowledged);
 
         // The next process can append.
         let journal = numbered::open(&path).expect("it opens");
@@ -66,6 +77,6 @@ fn sync_error_on_open_fails_the_open() {
         assert_eq!((ended.acknowledged, ended.uncertain), (0, 0));
         assert!(ended.stderr_text.contains("Sync"), "{}", ended.stderr_text);
         assert!(calls.last().expect("calls").contains("INJECTED"));
-        assert_eq!(accounted_for(&path, 2), 2);
+        assert_eq!(assert_acknowledged_records_survive(&path, 2), 2);
     }
 }

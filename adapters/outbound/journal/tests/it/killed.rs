@@ -1,4 +1,5 @@
-//! SIGKILL in the middle of appending.
+//! Every record that the journal has acknowledged must survive SIGKILL. A child process appends and prints each committed
+//! sequence number; the test kills it twelve times, and checks the file each time.
 //!
 //! The page cache survives SIGKILL. This test shows that acknowledged records are in the file, and that the file either
 //! opens or has a torn tail after them. It does not show that they reached the disk; `src/crash` simulates power loss.
@@ -10,8 +11,8 @@ use std::time::Instant;
 use outbound_journal::OpenError;
 use tempfile::tempdir;
 
-use crate::appender::{accounted_for, example};
-use crate::hooked::PATIENCE;
+use crate::appender::{assert_acknowledged_records_survive, example_path};
+use crate::hooked::TIMEOUT;
 use crate::numbered::open;
 
 #[test]
@@ -20,8 +21,9 @@ fn acknowledged_records_survive_sigkill() {
     let path = dir.path().join("j");
     let mut last_acknowledged = 0;
     for round in 1..=12_u64 {
+        // Varies the point of the kill.
         let target = last_acknowledged + 7 * round;
-        let mut child = Command::new(example("append_numbers"))
+        let mut child = Command::new(example_path("append_numbers"))
             .arg(&path)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
@@ -29,24 +31,29 @@ fn acknowledged_records_survive_sigkill() {
             .expect("a child");
         let begun = Instant::now();
         let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let mut acknowledge = |line: Option<std::io::Result<String>>| {
+        let mut read_acknowledgement = |line: Option<std::io::Result<String>>| {
             last_acknowledged = line?.expect("text").parse().expect("a sequence");
             Some(last_acknowledged)
         };
         loop {
-            assert!(begun.elapsed() < PATIENCE, "the child keeps appending");
-            let reached = acknowledge(lines.next()).expect("the child lives");
+            assert!(
+                begun.elapsed() < TIMEOUT,
+                "timed out before record {target}"
+            );
+            let reached =
+                read_acknowledgement(lines.next()).expect("the child exited before it was killed");
             if reached >= target {
                 break;
             }
         }
         assert!(
             matches!(open(&path), Err(OpenError::Locked { .. })),
-            "the child's lock keeps this process out"
+            "the running child should hold the file's lock"
         );
         child.kill().expect("killed");
         child.wait().expect("gone");
-        while acknowledge(lines.next()).is_some() {}
-        last_acknowledged = accounted_for(&path, last_acknowledged);
+        // Reads the acknowledgements that are still in the pipe.
+        while read_acknowledgement(lines.next()).is_some() {}
+        last_acknowledged = assert_acknowledged_records_survive(&path, last_acknowledged);
     }
 }

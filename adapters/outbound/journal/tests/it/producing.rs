@@ -1,4 +1,5 @@
-//! Concurrent producers and readers.
+//! Concurrent appends to a journal get contiguous sequence numbers, in each producer's order. A concurrent reader and the
+//! closed file both show exactly the acknowledged records.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +7,7 @@ use std::thread;
 
 use tempfile::tempdir;
 
-use crate::hooked::PATIENCE;
+use crate::hooked::TIMEOUT;
 use crate::numbered::{committed, contents, number_of, numbered, open};
 
 const PRODUCERS: i64 = 8;
@@ -30,8 +31,11 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
                         seen.push((record.sequence.value(), number_of(record.payload)));
                     }
                     None => {
-                        let head = journal.wait_beyond(seen.len() as u64, PATIENCE);
-                        assert!(head.records() > seen.len() as u64, "records keep coming");
+                        let head = journal.wait_beyond(seen.len() as u64, TIMEOUT);
+                        assert!(
+                            head.records() > seen.len() as u64,
+                            "timed out waiting for the next record"
+                        );
                     }
                 }
             }

@@ -1,4 +1,5 @@
-//! Compares the public API with a snapshot, and checks that forbidden items do not exist.
+//! The journal's public API must match the checked-in snapshot. It must also lack the features that its design excludes,
+//! such as unsubscribing or recovering a failed subscription.
 
 use std::fs;
 use std::path::Path;

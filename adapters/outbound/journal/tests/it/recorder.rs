@@ -1,4 +1,5 @@
-//! A consumer that records its calls and runs a test-defined reaction.
+//! A journal consumer for tests, which records its calls and runs a test-defined reaction. It gets one call per event, and
+//! one `Online` call when it has caught up with the journal.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex};
@@ -8,7 +9,7 @@ use domain_core::journal::Sequence;
 use outbound_journal::subscription::{BarrierError, ConsumerError, SubscriptionState};
 use outbound_journal::{Consumer, Event, Journal, SubscribeOptions, Subscription};
 
-use crate::hooked::{PATIENCE, until};
+use crate::hooked::{TIMEOUT, until};
 use crate::numbered::Numbered;
 
 /// One call that a consumer received.
@@ -52,15 +53,15 @@ impl Recorder {
         let calls = self.calls.lock().expect("unpoisoned");
         let (calls, waited) = self
             .more
-            .wait_timeout_while(calls, PATIENCE, |calls| calls.len() < count)
+            .wait_timeout_while(calls, TIMEOUT, |calls| calls.len() < count)
             .expect("unpoisoned");
         assert!(!waited.timed_out(), "received only {calls:?}");
         calls.clone()
     }
 
-    fn note(&self, calls: Call) -> Result<(), ConsumerError> {
-        (self.reaction)(calls)?;
-        self.calls.lock().expect("unpoisoned").push(calls);
+    fn note(&self, call: Call) -> Result<(), ConsumerError> {
+        (self.reaction)(call)?;
+        self.calls.lock().expect("unpoisoned").push(call);
         self.more.notify_all();
         Ok(())
     }
@@ -102,12 +103,17 @@ pub(crate) fn sequence(value: u64) -> Sequence {
     Sequence::new(value).expect("in range")
 }
 
-/// Calls the barrier with a timeout.
-pub(crate) fn barrier(subscription: &Subscription, minimum: u64) -> Result<(), BarrierError> {
+/// Waits until the subscription has processed record `minimum`, or can no longer reach it.
+pub(crate) fn wait_until_processed(
+    subscription: &Subscription,
+    minimum: u64,
+) -> Result<(), BarrierError> {
     let (answer, answered) = channel();
     let subscription = subscription.clone();
     thread::spawn(move || answer.send(subscription.barrier(sequence(minimum))));
-    answered.recv_timeout(PATIENCE).expect("it ends")
+    answered
+        .recv_timeout(TIMEOUT)
+        .expect("the barrier timed out")
 }
 
 /// The calls expected for these sequence numbers, where each event's number equals its sequence.
@@ -140,7 +146,7 @@ impl Hold {
     }
 
     pub(crate) fn await_entry(&self) {
-        self.entered.recv_timeout(PATIENCE).expect("it is called");
+        self.entered.recv_timeout(TIMEOUT).expect("it is called");
     }
 
     pub(crate) fn release(&self) {

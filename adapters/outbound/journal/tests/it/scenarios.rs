@@ -1,4 +1,5 @@
-//! The scenarios of the journal's requirements, named as they are there.
+//! The acceptance scenarios of the journal's requirements, under their original names. A subscription replays the file,
+//! gets one `Online` call when it has caught up, and then follows new records.
 
 use std::fs;
 use std::io;
@@ -22,8 +23,11 @@ use uuid::Uuid;
 use crate::hooked::{self, Hooks};
 use crate::lenient::{self, Counted};
 use crate::numbered::{Numbered, NumberedV1, committed, numbered, open, rejection, write};
-use crate::recorder::{Call, Hold, Recorder, await_online, barrier, events, subscribe};
+use crate::recorder::{
+    Call, Hold, Recorder, await_online, events, subscribe, wait_until_processed,
+};
 
+/// After a failed sync, the append is uncertain, later ones are rejected (latched), and subscribers see none of them.
 #[test]
 fn failed_force() {
     let dir = tempdir().expect("a directory");
@@ -46,11 +50,11 @@ fn failed_force() {
     }
     assert_eq!(journal.head().records(), 1);
     // Records published before the failure are still delivered, and no later ones.
-    assert_eq!(barrier(&subscription, 1), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 1), Ok(()));
     let late = subscribe(&journal, &Recorder::new());
     for subscription in [&subscription, &late] {
         let ended = Err(BarrierError::Latched { head: 1 });
-        assert_eq!(barrier(subscription, 2), ended);
+        assert_eq!(wait_until_processed(subscription, 2), ended);
     }
     journal.close();
     let calls = recorder.calls();
@@ -58,6 +62,7 @@ fn failed_force() {
     assert!(!calls.contains(&Call::Event(2, 2)), "{calls:?}");
 }
 
+/// A damaged file does not open. The error names the record and the validation layer; `Pde` is the value encoding.
 #[test]
 fn corrupt_history() {
     let dir = tempdir().expect("a directory");
@@ -91,6 +96,7 @@ fn corrupt_history() {
     assert_eq!(open(&path).expect("intact").head().records(), 3);
 }
 
+/// A record of an older event version is read with that version's codec.
 #[test]
 fn historical_codec() {
     let dir = tempdir().expect("a directory");
@@ -117,11 +123,12 @@ fn historical_codec() {
     assert_eq!(committed(journal.append_event(&eight).wait()), 2);
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
-    assert_eq!(barrier(&subscription, 2), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 2), Ok(()));
     let calls = recorder.calls();
     assert_eq!(calls[..2], [Call::Event(1, 700), Call::Event(2, 8)]);
 }
 
+/// A payload with eight values for a schema of seven is rejected, both on append and on open.
 #[test]
 fn extra_payload_value() {
     let with_eight = || NewRecord {
@@ -160,6 +167,7 @@ fn extra_payload_value() {
     assert_eq!((refused.layer(), refused.sequence), (Layer::Schema, 1));
 }
 
+/// A format change is an ordinary record if this build supports its target format, and is rejected otherwise.
 #[test]
 fn chained_format_event() {
     let dir = tempdir().expect("a directory");
@@ -182,7 +190,11 @@ fn chained_format_event() {
     assert_eq!(committed(journal.append_event(&to(1)).wait()), 2);
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
-    assert_eq!(barrier(&subscription, 2), Ok(()), "replayed normally");
+    assert_eq!(
+        wait_until_processed(&subscription, 2),
+        Ok(()),
+        "replayed normally"
+    );
     drop(journal);
     let reopened = Journal::open(&path, facts::registry(), Limits::default());
     assert_eq!(reopened.expect("chained").head().records(), 2);
@@ -202,6 +214,7 @@ fn chained_format_event() {
     );
 }
 
+/// A new subscriber gets every record in order, even while an earlier one is blocked.
 #[test]
 fn late_subscriber() {
     let dir = tempdir().expect("a directory");
@@ -210,8 +223,8 @@ fn late_subscriber() {
         committed(journal.append(numbered(number)).wait());
     }
     let (hold, held) = Hold::new();
-    let early = Recorder::reacting(move |calls| {
-        if calls == Call::Event(4, 4) {
+    let early = Recorder::reacting(move |call| {
+        if call == Call::Event(4, 4) {
             held();
         }
         Ok(())
@@ -224,15 +237,15 @@ fn late_subscriber() {
     let late = Recorder::new();
     let late_subscription = subscribe(&journal, &late);
     committed(journal.append(numbered(5)).wait());
-    assert_eq!(barrier(&late_subscription, 5), Ok(()));
+    assert_eq!(wait_until_processed(&late_subscription, 5), Ok(()));
     assert_eq!(early_subscription.processed_through(), 3);
     hold.release();
-    assert_eq!(barrier(&early_subscription, 5), Ok(()));
+    assert_eq!(wait_until_processed(&early_subscription, 5), Ok(()));
 
     let without_online = |calls: Vec<Call>| -> Vec<Call> {
         calls
             .into_iter()
-            .filter(|calls| *calls != Call::Online)
+            .filter(|call| *call != Call::Online)
             .collect()
     };
     assert_eq!(early.calls()[3], Call::Online);
@@ -240,6 +253,7 @@ fn late_subscriber() {
     assert_eq!(without_online(late.calls()), events(1..=5));
 }
 
+/// Records that a filter skips still count as processed.
 #[test]
 fn filtered_progress() {
     let dir = tempdir().expect("a directory");
@@ -283,19 +297,20 @@ fn filtered_progress() {
     for _ in 1_050..1_100 {
         append(&owner);
     }
-    assert_eq!(barrier(&subscription, 1_100), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 1_100), Ok(()));
     assert_eq!(subscription.processed_through(), 1_100);
     assert_eq!(recorder.calls().len(), 2);
 }
 
+/// Records that are appended during the `Online` call are delivered after it.
 #[test]
 fn append_during_readiness_callback() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     committed(journal.append(numbered(1)).wait());
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |calls| {
-        if calls == Call::Online {
+    let recorder = Recorder::reacting(move |call| {
+        if call == Call::Online {
             held();
         }
         Ok(())
@@ -307,7 +322,7 @@ fn append_during_readiness_callback() {
     assert_eq!(subscription.state(), SubscriptionState::CatchingUp);
     assert_eq!(subscription.processed_through(), 1);
     hold.release();
-    assert_eq!(barrier(&subscription, 3), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
     assert_eq!(subscription.state(), SubscriptionState::Online);
     let expected = [
         Call::Event(1, 1),
@@ -318,11 +333,12 @@ fn append_during_readiness_callback() {
     assert_eq!(recorder.calls(), expected);
 }
 
+/// A consumer's error stops (degrades) only its own subscription, at the last record that it processed.
 #[test]
 fn consumer_throws() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
-    let failing = Recorder::reacting(|calls| match calls {
+    let failing = Recorder::reacting(|call| match call {
         Call::Event(3, _) => Err("the model does not take it".into()),
         _ => Ok(()),
     });
@@ -331,13 +347,17 @@ fn consumer_throws() {
     for number in 1..=5 {
         committed(journal.append(numbered(number)).wait());
     }
-    assert_eq!(barrier(&unharmed, 5), Ok(()));
+    assert_eq!(wait_until_processed(&unharmed, 5), Ok(()));
     let degraded = Err(BarrierError::Degraded {
         processed_through: 2,
     });
-    assert_eq!(barrier(&failed, 3), degraded);
-    assert_eq!(barrier(&failed, 5), degraded);
-    assert_eq!(barrier(&failed, 2), Ok(()), "the safe cursor is kept");
+    assert_eq!(wait_until_processed(&failed, 3), degraded);
+    assert_eq!(wait_until_processed(&failed, 5), degraded);
+    assert_eq!(
+        wait_until_processed(&failed, 2),
+        Ok(()),
+        "the safe cursor is kept"
+    );
     assert_eq!(failed.state(), SubscriptionState::Degraded);
     await_online(&unharmed);
     assert!(!failing.calls().contains(&Call::Event(4, 4)));

@@ -1,4 +1,6 @@
-//! Blocked, slow, failing and rejected consumers, which `scenarios.rs` does not cover.
+//! A blocked, slow or failing consumer of a journal must not affect the writer or other consumers. A subscription replays
+//! the file, gets one `Online` call when it has caught up, and stops as `Degraded` if it fails. A `Hold` blocks a callback
+//! until the test releases it.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +17,9 @@ use tempfile::tempdir;
 
 use crate::hooked::{self, Hooks, until};
 use crate::numbered::{committed, numbered, open};
-use crate::recorder::{Call, Hold, Recorder, await_release, barrier, events, sequence, subscribe};
+use crate::recorder::{
+    Call, Hold, Recorder, await_release, events, sequence, subscribe, wait_until_processed,
+};
 
 fn append(journal: &Journal, numbers: impl IntoIterator<Item = i64>) {
     for number in numbers {
@@ -37,8 +41,8 @@ fn blocked_callbacks_do_not_stall_the_writer_or_other_subscriptions() {
     let journal = open(&dir.path().join("j")).expect("it opens");
     let blocked = [(); 2].map(|()| {
         let (hold, held) = Hold::new();
-        let recorder = Recorder::reacting(move |calls| {
-            if calls == Call::Event(2, 2) {
+        let recorder = Recorder::reacting(move |call| {
+            if call == Call::Event(2, 2) {
                 held();
             }
             Ok(())
@@ -56,12 +60,12 @@ fn blocked_callbacks_do_not_stall_the_writer_or_other_subscriptions() {
     let free = Recorder::new();
     let subscription = subscribe(&journal, &free);
     append(&journal, 3..=50);
-    assert_eq!(barrier(&subscription, 50), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 50), Ok(()));
     for (hold, recorder, subscription) in &blocked {
         assert_eq!(subscription.processed_through(), 1);
         assert_eq!(subscription.state(), SubscriptionState::Online);
         hold.release();
-        assert_eq!(barrier(subscription, 50), Ok(()));
+        assert_eq!(wait_until_processed(subscription, 50), Ok(()));
         assert_eq!(recorder.calls(), online_before(1, 50));
     }
 }
@@ -73,8 +77,8 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
     let journal =
         hooked::open_with(&path, crate::numbered::registry(), Hooks::unsynced()).expect("it opens");
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |calls| {
-        if matches!(calls, Call::Event(1 | 500, _)) {
+    let recorder = Recorder::reacting(move |call| {
+        if matches!(call, Call::Event(1 | 500, _)) {
             held();
         }
         Ok(())
@@ -102,7 +106,7 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
             hold.release();
         }
     }
-    assert_eq!(barrier(&subscription, 1_005), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 1_005), Ok(()));
     assert_eq!(recorder.calls(), online_before(1, 1_005));
 }
 
@@ -128,7 +132,7 @@ fn identifies_consumers_by_arc_and_rejects_duplicates() {
         let subscription = subscribe().expect("another consumer");
         assert!(matches!(subscribe(), Err(SubscribeError::Duplicate)));
         assert_eq!(
-            barrier(&subscription, 1),
+            wait_until_processed(&subscription, 1),
             Err(BarrierError::Degraded {
                 processed_through: 0
             })
@@ -163,7 +167,7 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
     }
     append(&journal, 4..=5);
     for (first, (recorder, subscription)) in &begun {
-        assert_eq!(barrier(subscription, 5), Ok(()));
+        assert_eq!(wait_until_processed(subscription, 5), Ok(()));
         let expected = &online_before(4, 5)[*first as usize - 1..];
         assert_eq!(recorder.calls(), expected);
     }
@@ -206,7 +210,7 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
         .subscribe(echo.clone(), SubscribeOptions::default())
         .expect("subscribed");
     assert!(echo.own.set(subscription.clone()).is_ok());
-    assert_eq!(barrier(&subscription, 3), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
     let (reached, own) = (Ok(()), Err(BarrierError::OwnCallback));
     assert_eq!(
         *echo.seen.lock().expect("unpoisoned"),
@@ -221,8 +225,8 @@ fn closing_ends_delivery_and_wakes_waiters() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     let (hold, held) = Hold::new();
-    let recorder = Recorder::reacting(move |calls| {
-        if calls == Call::Event(2, 2) {
+    let recorder = Recorder::reacting(move |call| {
+        if call == Call::Event(2, 2) {
             held();
         }
         Ok(())
@@ -235,8 +239,8 @@ fn closing_ends_delivery_and_wakes_waiters() {
     let closed = Err(BarrierError::Closed {
         processed_through: 1,
     });
-    assert_eq!(barrier(&subscription, 3), closed);
-    assert_eq!(barrier(&subscription, 1), Ok(()));
+    assert_eq!(wait_until_processed(&subscription, 3), closed);
+    assert_eq!(wait_until_processed(&subscription, 1), Ok(()));
     hold.release();
     await_release(&recorder);
     assert_eq!(recorder.calls(), online_before(1, 2));
@@ -251,8 +255,8 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let (hold, held) = Hold::new();
     let recorder = Recorder::reacting({
         let journal = Arc::downgrade(&journal);
-        move |calls| {
-            if calls == Call::Event(1, 1) {
+        move |call| {
+            if call == Call::Event(1, 1) {
                 held();
                 let journal = journal.upgrade().ok_or("it is gone")?;
                 return match journal.append(numbered(3)).wait() {
@@ -283,7 +287,7 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     let closed = Err(BarrierError::Closed {
         processed_through: 0,
     });
-    assert_eq!(barrier(&subscription, 1), closed);
+    assert_eq!(wait_until_processed(&subscription, 1), closed);
 }
 
 #[test]
@@ -293,15 +297,15 @@ fn a_callback_may_close_the_journal() {
     append(&journal, 1..=2);
     let recorder = Recorder::reacting({
         let journal = Arc::clone(&journal);
-        move |calls| {
-            if calls == Call::Event(1, 1) {
+        move |call| {
+            if call == Call::Event(1, 1) {
                 journal.close();
             }
             Ok(())
         }
     });
     let subscription = subscribe(&journal, &recorder);
-    let closed = barrier(&subscription, 2);
+    let closed = wait_until_processed(&subscription, 2);
     assert!(
         matches!(closed, Err(BarrierError::Closed { .. })),
         "{closed:?}"
@@ -318,11 +322,12 @@ fn a_file_that_changed_under_a_subscription_degrades_it_alone() {
     append(&journal, 1..=3);
     let second = journal.head().end_offset() / 3;
     let file = File::options().write(true).open(&path).expect("it opens");
+    // Damages the last byte of the second record.
     file.write_all_at(&[0xff], 2 * second - 1).expect("written");
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(
-        barrier(&subscription, 2),
+        wait_until_processed(&subscription, 2),
         Err(BarrierError::Degraded {
             processed_through: 1
         })
@@ -414,7 +419,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
         failures.into_iter().zip(subscribed)
     {
         let degraded = Err(BarrierError::Degraded { processed_through });
-        assert_eq!(barrier(&subscription, 2), degraded, "{name}");
+        assert_eq!(wait_until_processed(&subscription, 2), degraded, "{name}");
         let line = logged(name);
         let fields = [
             format!("consumer=\"{name}\""),
@@ -427,7 +432,7 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
             assert!(line.contains(&field), "{field} is missing: {line}");
         }
     }
-    assert_eq!(barrier(&witness, 2), Ok(()));
+    assert_eq!(wait_until_processed(&witness, 2), Ok(()));
 }
 
 /// Waits for the one log line that names this consumer, which is written after it degrades.
@@ -443,7 +448,7 @@ fn logged(consumer: &str) -> String {
             return line.to_owned();
         }
         assert!(
-            begun.elapsed() < hooked::PATIENCE,
+            begun.elapsed() < hooked::TIMEOUT,
             "{consumer} is not in {log}"
         );
         thread::yield_now();

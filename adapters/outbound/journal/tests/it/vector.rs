@@ -14,7 +14,7 @@ use tempfile::tempdir;
 
 use crate::hooked::{self, Hooks};
 use crate::numbered::{contents, filled, numbered, registry};
-use crate::recorder::{Call, Recorder, barrier};
+use crate::recorder::{Call, Recorder, wait_until_processed};
 
 #[derive(Clone, Debug)]
 enum Operation {
@@ -30,14 +30,14 @@ enum Operation {
 enum Append {
     Number(i64),
     Oversize,
-    Stranger,
+    UnknownType,
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
     let append = prop_oneof![
         8 => any::<i32>().prop_map(|number| Append::Number(i64::from(number))),
         1 => Just(Append::Oversize),
-        1 => Just(Append::Stranger),
+        1 => Just(Append::UnknownType),
     ];
     prop_oneof![
         6 => vec(append, 1..12).prop_map(Operation::Append),
@@ -65,12 +65,12 @@ fn hooks(mut syncs: u32) -> Hooks {
     }
 }
 
-/// Appends to both the journal and the model. Returns `false` if the journal latched.
+/// Appends to both the journal and the model. Returns `false` if a failed sync has stopped (latched) the journal.
 fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool {
     let record = |append| match append {
         Append::Number(number) => numbered(number),
         Append::Oversize => filled(0, 1_000),
-        Append::Stranger => NewRecord {
+        Append::UnknownType => NewRecord {
             event_type: EventType::literal("Stranger"),
             ..numbered(0)
         },
@@ -88,7 +88,7 @@ fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool 
                 assert_eq!(sequence.value(), vector.len() as u64);
             }
             (Append::Oversize, AppendOutcome::Refused(Refusal::Oversize { .. }))
-            | (Append::Stranger, AppendOutcome::Refused(Refusal::Schema(_))) => {}
+            | (Append::UnknownType, AppendOutcome::Refused(Refusal::Schema(_))) => {}
             (_, AppendOutcome::Uncertain(_) | AppendOutcome::Latched(_)) => latched = true,
             (append, other) => panic!("{append:?} ended as {other:?}"),
         }
@@ -127,14 +127,17 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
 fn check(followers: &[Follower], vector: &[i64]) {
     for follower in followers {
         if let Ok(last) = Sequence::new(vector.len() as u64) {
-            assert_eq!(barrier(&follower.subscription, last.value()), Ok(()));
+            assert_eq!(
+                wait_until_processed(&follower.subscription, last.value()),
+                Ok(())
+            );
         }
         let expected: Vec<Call> = (follower.from..=vector.len())
             .map(|place| Call::Event(place as u64, vector[place - 1]))
             .collect();
         let calls = follower.recorder.await_calls(expected.len() + 1);
         let (online, events): (Vec<Call>, Vec<Call>) =
-            calls.into_iter().partition(|calls| *calls == Call::Online);
+            calls.into_iter().partition(|call| *call == Call::Online);
         assert_eq!((online.len(), events), (1, expected));
     }
 }

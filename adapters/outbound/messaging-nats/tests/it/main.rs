@@ -13,7 +13,7 @@ use server::Nats;
 use std::time::{Duration, Instant};
 use testkit::nats as server;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates stream `S` for `s.*` with room for `limit` messages, and a consumer for each of `s.ask` and `s.answer`.
 async fn prepare(nats: &Nats, replicas: usize, limit: u64) -> Connection {
@@ -54,7 +54,7 @@ fn message(subject: &str, payload: &str) -> Outgoing {
 }
 
 async fn receive_one(subscription: &mut dyn Subscription) -> Incoming {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(message) = subscription.next(1).await.unwrap_or_default().pop() {
             return message;

@@ -1,7 +1,11 @@
-//! Publishing, receiving and request/reply.
+//! The transport of NATS operations must report each publish and request accurately, as successful, refused or unknown. A
+//! consumer is drained up to a time once every message stored by then is acknowledged.
+//!
+//! JetStream's error codes: 10077 is a message that was not stored, here by a full stream; 10060 another stream than the
+//! expected one; 10158 a message id that is still in progress.
 
 use crate::server::{Message, Nats, VERSIONS};
-use crate::{PATIENCE, consumer, eventually, message, prepare, receive_one};
+use crate::{TIMEOUT, consumer, eventually, message, prepare, receive_one};
 use application_core::nats::ports::{
     Disposition, Outgoing, Published, Response, Source, Transport as _,
 };
@@ -159,8 +163,8 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
         let nats = Nats::start(version, 1);
         let connection = prepare(&nats, 1, 100).await;
         let ask = async |subject, limit| connection.request(subject, b"1", limit).await;
-        assert!(matches!(ask("rpc", PATIENCE).await, Response::Refused(_)));
-        let captured = ask("s.rpc", PATIENCE).await;
+        assert!(matches!(ask("rpc", TIMEOUT).await, Response::Refused(_)));
+        let captured = ask("s.rpc", TIMEOUT).await;
         assert!(
             matches!(&captured, Response::Unknown(text) if text.starts_with("stream S captures s.rpc")),
             "{captured:?}"
@@ -191,7 +195,7 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
             Message::read(&mut responder)
         });
         eventually("the responder replies", async || {
-            ask("rpc", PATIENCE).await == Response::Received(reply.into())
+            ask("rpc", TIMEOUT).await == Response::Received(reply.into())
         })
         .await;
     }

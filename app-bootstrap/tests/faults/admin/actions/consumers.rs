@@ -1,4 +1,9 @@
-//! Changes to subscriptions and to their receivers.
+//! Actions that add, rename or remove a webhook subscription, or make its receiver fail. `webhooks[0]` holds failed
+//! records, `webhooks[1]` dead-letters them, and `webhooks[2]` is the added one. A subscription need not receive its
+//! `excused` events, and may receive its `late` ones out of order.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use crate::admin::application::{Ids, PAID, PLACED, aggregate};
 use crate::admin::operator::retire;

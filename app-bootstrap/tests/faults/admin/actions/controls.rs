@@ -1,4 +1,7 @@
 //! An operator pauses a subscription, or holds or skips a record that is retrying.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use super::processes::kill_process;
 use crate::admin::application::aggregate;
@@ -22,19 +25,23 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         None => system.effects().await.len(),
     };
     system.operate(&format!("subscriptions pause {name}"));
-    let unread = paused_with(system, &name, 0).await;
+    let unread = wait_until_paused(system, &name, 0).await;
     let before = delivered(system).await;
     if pick % 2 == 1 {
         kill_process(system, pick / 2).await;
     }
-    paused_with(system, &name, unread + 20).await;
-    assert_eq!(delivered(system).await, before, "{name} is paused");
+    wait_until_paused(system, &name, unread + 20).await;
+    assert_eq!(
+        delivered(system).await,
+        before,
+        "{name} delivered while paused"
+    );
     system.operate(&format!("subscriptions unpause {name}"));
     system.await_delivery().await;
 }
 
 /// Waits until the subscription is paused with at least this many unread records, and returns their number.
-async fn paused_with(system: &SystemUnderTest, name: &str, least: u64) -> u64 {
+async fn wait_until_paused(system: &SystemUnderTest, name: &str, least: u64) -> u64 {
     eventually(&format!("{name} is paused"), async || {
         let mut lines = system.query("subscriptions list").into_iter();
         let line = lines.find(|line| line["name"] == name && line["state"] == "PAUSED")?;

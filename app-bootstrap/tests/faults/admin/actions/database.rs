@@ -1,4 +1,7 @@
-//! Backups, restores, failover and the database's clock.
+//! Actions that back up, restore or fail over the database, or change its clock.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use crate::admin::database::Sql;
 use crate::admin::oracle::{assert_no_page, settle};
@@ -22,6 +25,7 @@ pub(super) async fn dump_in_parallel(system: &mut SystemUnderTest, _: usize) {
     let mut reader = system.sql.0.begin().await.unwrap();
     let pin = sqlx::raw_sql("LOCK countersign.outbox_waiting IN ACCESS SHARE MODE");
     pin.execute(&mut *reader).await.unwrap();
+    // Uses up positions, so that the queue moves on to its next partition.
     let next_partition =
         "SELECT count(nextval('countersign.outbox_position')) FROM generate_series(1, 65536)";
     for _ in 0..3 {

@@ -1,4 +1,7 @@
 //! A deploy whose events fail validation, and their bulk compensation by two running processes.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use crate::admin::application::{Ids, PAYLOAD, PLACED};
 use crate::admin::system::SystemUnderTest;
@@ -29,6 +32,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
     ));
     approve_bulk(&system.app, &name).await;
     system.operate(&format!("bulk apply {name}"));
+    // From now on the test expects each compensating event instead of the invalid one that it replaced.
     let replace = format!(
         "UPDATE written SET event_id = s.event_id FROM countersign.outbox_status s
           WHERE written.aggregate = '{name}' AND s.head::json ->> 'causationId' = written.event_id"

@@ -1,6 +1,9 @@
 //! Credentials and addresses that stop working before the profile gets their replacements. No process restarts.
 //!
 //! Invariant: each action ends with the original values, which backups and later profiles assume.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use crate::admin::system::SystemUnderTest;
 use crate::app::{eventually, seen_by};

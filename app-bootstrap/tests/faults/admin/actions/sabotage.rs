@@ -1,4 +1,8 @@
-//! Disables one identity rule, or deletes a row by hand, so that only reconciliation can notice the loss.
+//! Actions that lose events on purpose, to prove that reconciliation alone reports the loss. Each replaces the SQL function
+//! of a safeguard with a stub, or deletes a row by hand.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use super::neighbours::{Staging, start_stray_relay};
 use super::{database, processes, topics};

@@ -1,4 +1,8 @@
-//! Changes to the topic and to consumer groups.
+//! Actions that recreate, purge, grow or replace the topic, or change a consumer group's offsets. `expect_loss` allows the
+//! product to report the events so far as missing.
+//!
+//! The randomized administration test runs these actions under load, and then checks that every event is accounted for. The
+//! `usize` argument is a random number with which an action picks its target.
 
 use crate::admin::kafka::positions;
 use crate::admin::system::{PROFILE, SystemUnderTest};

@@ -1,4 +1,5 @@
-//! The invariants that are checked at the end of a history.
+//! The final check of a simulated relay run (a history). It compares the fake broker's log and the store with the events
+//! that the writers committed.
 
 use super::history::{Committed, History, order_key, scopes};
 use application_core::operator::ports::OperatorView as _;
@@ -33,6 +34,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
     let keys: Vec<_> = scopes().iter().map(|scope| order_key(scope)).collect();
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
+    // The fixture's two destinations have 7 and 12 lanes.
     for lane in 0..19 {
         for record in history.cluster.log(lane) {
             let Some(event) = known.get(record.event_id.as_str()) else {

@@ -1,8 +1,10 @@
-//! The actors in a history, and the faults injected into it.
+//! One seeded run (a history) of three relays, three writers and an operator on the fake store and broker. For five virtual
+//! seconds, relays crash or freeze and their calls fail. Afterwards every event must be resolved, and `check.rs` verifies
+//! the broker's log.
 
 use super::check;
 use super::executor::{Executor, SimEnv};
-use super::ports::{ContractsLink, Findings, INVALID, Notebook, StoreLink, WatchedBroker};
+use super::ports::{ContractsLink, Findings, INVALID, StoreLink, TraceObserver, WatchedBroker};
 use application_core::clock::Timer as _;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore as _,
@@ -51,19 +53,19 @@ pub(crate) struct Plan {
     /// The maximum number of events in a batch.
     pub(crate) records: u32,
     /// Disables faults and operator actions.
-    pub(crate) fair: bool,
+    pub(crate) fault_free: bool,
     /// Whether the steps are kept for the report.
     pub(crate) traced: bool,
 }
 
 impl Plan {
     /// A history with every kind of fault.
-    pub(crate) fn storm(seed: u64) -> Self {
+    pub(crate) fn with_faults(seed: u64) -> Self {
         Self {
             seed,
             bug: None,
             records: 8,
-            fair: false,
+            fault_free: false,
             traced: false,
         }
     }
@@ -107,7 +109,7 @@ pub(crate) struct History {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) findings: Arc<Findings>,
     pub(crate) business: Mutex<Business>,
-    stormy: Arc<AtomicBool>,
+    faults_enabled: Arc<AtomicBool>,
     bug: Option<Bug>,
     records: u32,
     /// The number of writer, fault and operator tasks still running.
@@ -127,10 +129,10 @@ pub(crate) fn play(plan: Plan) -> Report {
         cluster: Cluster::new(env.clone(), plan.seed),
         findings: Arc::default(),
         business: Mutex::default(),
-        stormy: Arc::new(AtomicBool::new(!plan.fair)),
+        faults_enabled: Arc::new(AtomicBool::new(!plan.fault_free)),
         bug: plan.bug,
         records: plan.records,
-        active: AtomicUsize::new(WRITERS + if plan.fair { 0 } else { 2 }),
+        active: AtomicUsize::new(WRITERS + if plan.fault_free { 0 } else { 2 }),
         commands: AtomicUsize::new(0),
         env: env.clone(),
     });
@@ -151,13 +153,13 @@ impl History {
         for writer in 0..WRITERS {
             executor.spawn(Box::pin(self.clone().write(writer == 0)));
         }
-        if self.storm() {
+        if self.has_faults() {
             executor.spawn(Box::pin(self.clone().inject_broker_faults()));
             executor.spawn(Box::pin(self.clone().operate()));
         }
-        let calm = Arc::new(AtomicBool::new(false));
-        executor.spawn(Box::pin(self.clone().settle(calm.clone())));
-        while !calm.load(Ordering::Relaxed) {
+        let is_finished = Arc::new(AtomicBool::new(false));
+        executor.spawn(Box::pin(self.clone().settle(is_finished.clone())));
+        while !is_finished.load(Ordering::Relaxed) {
             let stepped = executor.step()?;
             if let Some(finding) = self.findings.first() {
                 return Err(finding);
@@ -166,11 +168,11 @@ impl History {
                 continue;
             };
             let task = relays[number];
-            if self.storm() && self.env.chance(250) {
+            if self.has_faults() && self.env.chance(250) {
                 self.env.count("crash");
                 self.env.note(|| format!("relay {number} crashes"));
                 executor.kill(task);
-            } else if self.storm() && self.env.chance(250) {
+            } else if self.has_faults() && self.env.chance(250) {
                 self.env.count("stop");
                 self.env.note(|| format!("relay {number} is stopped"));
                 executor.stop(task, Duration::from_millis(self.env.draw(3_000)));
@@ -182,8 +184,8 @@ impl History {
         check::everything(&self)
     }
 
-    fn storm(&self) -> bool {
-        self.stormy.load(Ordering::Relaxed)
+    fn has_faults(&self) -> bool {
+        self.faults_enabled.load(Ordering::Relaxed)
     }
 
     /// One relay process, from startup to graceful shutdown.
@@ -203,7 +205,7 @@ impl History {
                 env: env.clone(),
                 store: store.clone(),
                 findings: findings.clone(),
-                stormy: self.stormy.clone(),
+                faults_enabled: self.faults_enabled.clone(),
                 bug: self.bug,
                 later: Mutex::default(),
                 name: name.clone(),
@@ -218,12 +220,12 @@ impl History {
             }),
             contracts: Arc::new(ContractsLink {
                 env: env.clone(),
-                stormy: self.stormy.clone(),
+                faults_enabled: self.faults_enabled.clone(),
                 read: AtomicBool::new(false),
             }),
             clock: env.clone(),
             timer: env.clone(),
-            observer: Arc::new(Notebook {
+            observer: Arc::new(TraceObserver {
                 env: env.clone(),
                 name: name.clone(),
             }),
@@ -240,7 +242,7 @@ impl History {
                 lease: Duration::from_secs(1),
             },
         };
-        let life = match self.storm() {
+        let life = match self.has_faults() {
             true => Duration::from_millis(1_000 + env.draw(8_000)),
             false => Duration::from_secs(3_600),
         };
@@ -319,8 +321,8 @@ impl History {
             event_id: format!("s{scope}.{sequence}-{}", self.env.draw(1_000_000)),
             scope,
             sequence,
-            unacceptable: self.storm() && self.env.chance(40),
-            invalid: self.storm() && self.env.chance(60),
+            unacceptable: self.has_faults() && self.env.chance(40),
+            invalid: self.has_faults() && self.env.chance(60),
         }
     }
 
@@ -456,12 +458,12 @@ impl History {
     }
 
     /// After the faults end, resolves failed events until none remain.
-    async fn settle(self: Arc<Self>, calm: Arc<AtomicBool>) {
+    async fn settle(self: Arc<Self>, is_finished: Arc<AtomicBool>) {
         let env = &self.env;
         while self.active.load(Ordering::Relaxed) > 0 {
             env.sleep(Duration::from_millis(200)).await;
         }
-        self.stormy.store(false, Ordering::Relaxed);
+        self.faults_enabled.store(false, Ordering::Relaxed);
         env.note(|| "faults have ended".to_owned());
         let mut unresolved = self.business.lock().expect("one thread").committed.clone();
         while env.micros() < RECOVERY_DEADLINE {
@@ -496,7 +498,7 @@ impl History {
             }
             unresolved = left;
         }
-        calm.store(true, Ordering::Relaxed);
+        is_finished.store(true, Ordering::Relaxed);
     }
 }
 

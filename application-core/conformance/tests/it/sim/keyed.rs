@@ -1,4 +1,6 @@
-//! The shipped keyed consumer in virtual time, against a simulated topic, receiver and database.
+//! Runs the consumer's delivery by key in virtual time, against a simulated topic, receiver and database. [`play`] records
+//! a violation if an event overtakes another of its key, a concurrency limit is exceeded, or an offset is committed past an
+//! event that is neither accepted nor stored.
 
 use super::executor::{Executor, SimEnv};
 use application_core::clock::Timer as _;
@@ -75,6 +77,7 @@ struct Simulation {
     history: Mutex<History>,
 }
 
+/// The simulation, the partition's number and the next offset to fetch.
 struct Partition(Arc<Simulation>, usize, AtomicUsize);
 
 pub(crate) fn play(seed: u64, plan: Plan) -> History {

@@ -1,4 +1,5 @@
-//! Wrappers around the relay's ports that inject faults and check invariants.
+//! The relay simulation's wrappers around the store, broker and contracts. They inject delays and failures, and record a
+//! violation if a relay writes without its lease, fails a valid event, or sends a blocked event or an unopened batch.
 
 use super::executor::SimEnv;
 use super::history::Bug;
@@ -38,7 +39,7 @@ pub(crate) struct StoreLink {
     pub(crate) env: Arc<SimEnv>,
     pub(crate) store: Arc<FakeStore>,
     pub(crate) findings: Arc<Findings>,
-    pub(crate) stormy: Arc<AtomicBool>,
+    pub(crate) faults_enabled: Arc<AtomicBool>,
     pub(crate) bug: Option<Bug>,
     /// For [`Bug::SendsBeforeOpened`]: the entries deferred to the next call.
     pub(crate) later: Mutex<Vec<LaneWrite>>,
@@ -56,7 +57,7 @@ impl StoreLink {
     }
 
     fn fault(&self, one_in: u64) -> bool {
-        self.stormy.load(Ordering::Relaxed) && self.env.chance(one_in)
+        self.faults_enabled.load(Ordering::Relaxed) && self.env.chance(one_in)
     }
 
     /// The injected bug: reports batches as opened, but writes them only with the next call.
@@ -180,6 +181,7 @@ impl RelayStore for StoreLink {
     }
 }
 
+/// A line for the trace. The last byte of a batch's id (`window`) serves as its short name.
 fn describe(entry: &LaneWrite) -> String {
     match entry {
         LaneWrite::Open {
@@ -270,7 +272,7 @@ pub(crate) const INVALID: &str = "invalid";
 /// Contracts that a new process does not know until it has loaded them.
 pub(crate) struct ContractsLink {
     pub(crate) env: Arc<SimEnv>,
-    pub(crate) stormy: Arc<AtomicBool>,
+    pub(crate) faults_enabled: Arc<AtomicBool>,
     pub(crate) read: AtomicBool,
 }
 
@@ -291,7 +293,7 @@ impl Contracts for ContractsLink {
 
     async fn refresh(&self) -> Result<(), StoreError> {
         self.env.random_delay(Duration::from_millis(4)).await;
-        if self.stormy.load(Ordering::Relaxed) && self.env.chance(3) {
+        if self.faults_enabled.load(Ordering::Relaxed) && self.env.chance(3) {
             self.env.count("unread contracts");
             return Err(StoreError::Unavailable("cut".into()));
         }
@@ -301,12 +303,12 @@ impl Contracts for ContractsLink {
 }
 
 /// Records the relay's observations in the trace.
-pub(crate) struct Notebook {
+pub(crate) struct TraceObserver {
     pub(crate) env: Arc<SimEnv>,
     pub(crate) name: String,
 }
 
-impl Observer for Notebook {
+impl Observer for TraceObserver {
     fn observe(&self, observation: Observation) {
         if !matches!(observation, Observation::Looked | Observation::Lanes(_)) {
             self.env

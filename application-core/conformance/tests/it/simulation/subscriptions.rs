@@ -1,4 +1,7 @@
 //! A subscription never strands an event that its receiver would accept, and pages exactly while it is stuck.
+//!
+//! The tests run in virtual time. Five failing keys open the circuit breaker, which then sends only probes. It gives up a
+//! probe, by dead-lettering it, only if the answer is 422 and a later event of its key is waiting.
 
 use super::{SEEDS_FOR_A_BUG, seeds};
 use crate::sim::liveness::plan::{Bug, Event, Failure, Incident, Plan};
@@ -8,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The situations that a long run must include.
-const MET: [&str; 11] = [
+const REQUIRED_COVERAGE: [&str; 11] = [
     "dead-lettered probe",
     "early retry",
     "failed leftover",
@@ -22,7 +25,7 @@ const MET: [&str; 11] = [
     "widespread retries",
 ];
 
-fn checked(plan: Plan) -> History {
+fn run_without_violation(plan: Plan) -> History {
     let history = play(plan, true);
     assert_eq!(history.violation, None);
     history
@@ -49,7 +52,11 @@ fn makes_progress_and_pages_only_while_stuck() {
         met.extend(history.met);
     }
     assert!(violations.is_empty(), "{violations:#?}");
-    let missing = Vec::from_iter(MET.iter().filter(|situation| !met.contains(*situation)));
+    let missing = Vec::from_iter(
+        REQUIRED_COVERAGE
+            .iter()
+            .filter(|situation| !met.contains(*situation)),
+    );
     assert!(
         count < SEEDS_FOR_A_BUG || missing.is_empty(),
         "never met: {missing:?}"
@@ -83,7 +90,7 @@ fn notices_each_missing_rule() {
 
 #[test]
 fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
-    let history = checked(Plan::of(backlog(8, 5, 3, 422), HOUR));
+    let history = run_without_violation(Plan::of(backlog(8, 5, 3, 422), HOUR));
     let (key, mut previous) = (history.dead_letters[0].0, Duration::ZERO);
     for (&(event, at), wait) in history.dead_letters.iter().zip([30, 60, 120]) {
         assert_eq!(event % 8, key);
@@ -93,6 +100,7 @@ fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
         );
         previous = at;
     }
+    // Each of the eight keys has three rejected events and two accepted ones.
     assert_eq!(
         (history.dead_letters.len(), history.accepted.len()),
         (24, 16)
@@ -107,7 +115,7 @@ fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
         (422, 1, true),
         (422, 2, false),
     ] {
-        let history = checked(Plan {
+        let history = run_without_violation(Plan {
             has_dead_letters,
             ..Plan::of(backlog(5, rounds, 1, status), MINUTE * 10)
         });
@@ -124,7 +132,7 @@ fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
 
 #[test]
 fn twelve_hours_of_rejections_cost_about_150_dead_letters() {
-    let count = checked(Plan::of(backlog(20, 10, 10, 422), HOUR * 12))
+    let count = run_without_violation(Plan::of(backlog(20, 10, 10, 422), HOUR * 12))
         .dead_letters
         .len();
     assert!((120..=150).contains(&count), "{count}");
@@ -136,7 +144,7 @@ fn withdraws_the_page_for_a_database_outage_although_every_request_hangs() {
         (Duration::ZERO, Incident::Outage(Some(Failure::Hang))),
         (Duration::ZERO, Incident::DatabaseOutage),
     ];
-    checked(Plan {
+    run_without_violation(Plan {
         incidents,
         timeout: MINUTE * 15,
         ..Plan::of(backlog(3, 1, 0, 200), MINUTE * 5)
@@ -150,7 +158,7 @@ fn keeps_probing_while_earlier_probes_time_out() {
         (MINUTE, Incident::Outage(Some(Failure::Hang))),
         (MINUTE * 8, Incident::Outage(None)),
     ];
-    let history = checked(Plan {
+    let history = run_without_violation(Plan {
         incidents,
         timeout: MINUTE * 5,
         ..Plan::of(backlog(60, 1, 0, 200), HOUR)
@@ -161,5 +169,6 @@ fn keeps_probing_while_earlier_probes_time_out() {
         .requests
         .iter()
         .filter(|(_, at)| (MINUTE * 2..MINUTE * 8).contains(at));
+    // At most one probe every ten seconds, for six minutes.
     assert!(probes.count() <= 37);
 }

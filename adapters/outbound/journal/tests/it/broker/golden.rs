@@ -1,4 +1,5 @@
-//! Compares against the golden file, which `golden/broker_journal.py` generates independently.
+//! The journal's file format for published envelopes must not change. Appending these records must give exactly the bytes
+//! of a golden file, which `golden/broker_journal.py` generates independently.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +15,10 @@ use crate::numbered::committed;
 
 const GOLDEN: &[u8] = include_bytes!("../../../golden/broker.journal");
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-const MIN: i64 = -31_557_014_167_219_200;
-const MAX: i64 = 31_556_889_864_403_199;
+const MIN_SECONDS: i64 = -31_557_014_167_219_200;
+const MAX_SECONDS: i64 = 31_556_889_864_403_199;
 
+/// Boundary values of the encoding. Each row has seconds, nanoseconds, the key, whether it is traced, and the envelope.
 fn published() -> Vec<EnvelopePublished> {
     let key = |number: u8| *Sha256Digest::of(format!("golden-key-{number}").as_bytes()).as_bytes();
     let patterned = |number: usize, length: usize| -> Vec<u8> {
@@ -27,8 +29,8 @@ fn published() -> Vec<EnvelopePublished> {
     let greeting = r#"{"eventId":"e-10","title":"Grüße, 世界"}"#.as_bytes().to_vec();
     [
         (0, 0, [0; 32], false, vec![]),
-        (MIN, 0, [0xff; 32], true, patterned(2, 1)),
-        (MAX, 999_999_999, key(3), true, patterned(3, 15)),
+        (MIN_SECONDS, 0, [0xff; 32], true, patterned(2, 1)),
+        (MAX_SECONDS, 999_999_999, key(3), true, patterned(3, 15)),
         (-1, 999_999_999, key(4), false, patterned(4, 16)),
         (1, 1, key(5), false, patterned(5, 255)),
         (255, 255, key(6), true, patterned(6, 256)),
@@ -36,7 +38,7 @@ fn published() -> Vec<EnvelopePublished> {
         (-256, 65_535, key(8), false, vec![]),
         (-257, 65_536, key(9), true, patterned(9, 100)),
         (1_700_000_000, 123_000_000, key(10), true, greeting),
-        (MIN, 999_999_999, key(11), true, patterned(11, 818)),
+        (MIN_SECONDS, 999_999_999, key(11), true, patterned(11, 818)),
         (
             4_294_967_295,
             16_777_215,

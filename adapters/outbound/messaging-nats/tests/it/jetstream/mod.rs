@@ -1,4 +1,4 @@
-//! JetStream as the outbox's broker.
+//! Fixtures for the tests of the relay's JetStream adapter, which publish batches of outbox events to real NATS servers.
 
 mod sending;
 mod streams;

@@ -1,4 +1,5 @@
-//! Stream checks, identity and reading.
+//! The JetStream adapter rejects a stream whose settings can lose events, notices a recreated stream, and reads one subject
+//! back as if it were a topic. `S0/s0` names stream `S0` and subject `s0`.
 
 use super::{binding, connect, event, lane, publish, settings, start};
 use application_core::history::ports::topic_reader::{
@@ -119,6 +120,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         let stream = Stream(&nats, "S0");
         stream.create("s0", json!({"subjects": ["s0", "other"]}));
         let (broker, mut sequences) = (start(&nats, Arc::default()).await, Vec::new());
+        // Another subject's messages and one deleted message leave gaps in the sequences.
         for (round, count) in [1, 1_100, 3].into_iter().enumerate() {
             let events: Vec<_> = (0..count)
                 .map(|n| event(&format!("{}-{round}-{n}", n % 10), 0))

@@ -1,4 +1,5 @@
-//! The broker port's conformance suite.
+//! The JetStream adapter must pass the conformance suite that every broker of the relay passes, on real NATS servers.
+//! `conformance::broker!` generates one test per case.
 
 use super::{lane, start};
 use application_core::relay::ports::Broker;

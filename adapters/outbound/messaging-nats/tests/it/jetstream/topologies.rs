@@ -1,4 +1,5 @@
-//! Leaf nodes, and streams that copy another stream.
+//! Through a leaf node, only an acknowledgement from the configured JetStream domain counts as a delivery. Streams that
+//! mirror or republish the destination's stream must get every event.
 
 use super::{Generations, binding, event, lane, publish, settings, start};
 use application_core::relay::ports::BatchOutcome;
@@ -24,6 +25,7 @@ async fn only_the_configured_domain_acknowledges() {
             ),
         );
         Stream(&hub, "S0").create("s0", json!({}));
+        // The same name and subject, but its sequences reveal which stream has acknowledged.
         Stream(&leaf, "S0").create("s0", json!({"first_seq": 1000}));
         until("the leaf reaches the hub", || {
             leaf.request("$JS.hub.API.STREAM.INFO.S0", "")

@@ -1,4 +1,6 @@
-//! The liveness rules. Each names a situation that may last only so long, and none reads the scheduler's state.
+//! The liveness rules of the subscription simulation. Each names a situation that may last only so long, and none reads the
+//! scheduler's state. A slot is one of a process's concurrent requests, a probe is a request sent while the circuit breaker
+//! is open, and a partition pages (alerts) by reporting a stall.
 
 use super::plan::{Bug, Failure, Plan};
 use super::state::State;
@@ -161,7 +163,7 @@ impl Simulation {
             .database_returns_at
             .is_some_and(|at| now < at + SECOND * 10)
         {
-            state.change(now);
+            state.note_change(now);
             return state.pending.clear();
         }
         let processes = 0..state.processes.len();
@@ -245,8 +247,8 @@ impl Simulation {
             stuck().count() >= 10 && recent.count() * 3 >= store.applied.len().max(1)
         });
         let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
-        state.meet("widespread holds", is_widespread && are_held);
-        state.meet("widespread retries", is_widespread && !are_held);
+        state.note_coverage("widespread holds", is_widespread && are_held);
+        state.note_coverage("widespread retries", is_widespread && !are_held);
         let is_right = match &page {
             Some(page) => keys >= 10 && (!are_held || page.text.contains("inbox retry --all")),
             None => !is_widespread,

@@ -1,4 +1,5 @@
-//! The model of the store as the consumer's retry store.
+//! The subscription simulation's in-memory `RetryStore`, in which the consumer keeps failed records and the later records
+//! of their keys. It models the PostgreSQL adapter, with latency and outages.
 
 use super::plan::Bug;
 use super::store::{RecordState, Row};
@@ -89,9 +90,9 @@ impl RetryStore for Simulation {
         self.database_latency().await;
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         state.free_slot(plan, event);
-        state.change(now);
+        state.note_change(now);
         if state.store.applied.contains_key(&event) {
-            state.meet("skip in flight", true);
+            state.note_coverage("skip in flight", true);
             return Ok(HoldOutcome::Stored);
         }
         let Some(row) = state.insert(plan, event, now) else {
@@ -110,7 +111,7 @@ impl RetryStore for Simulation {
             }
         }
         let is_early = row.state == RecordState::Released;
-        state.meet("early retry", is_early);
+        state.note_coverage("early retry", is_early);
         Ok(HoldOutcome::Stored)
     }
 
@@ -136,7 +137,7 @@ impl RetryStore for Simulation {
         let (plan, now, mut state) = self.parts();
         state.finish(plan, record.offset as usize);
         state.free_slot(plan, record.offset as usize);
-        state.change(now);
+        state.note_change(now);
         Ok(())
     }
 
@@ -151,7 +152,7 @@ impl RetryStore for Simulation {
                 (row.state, row.retry_at, any) = (RecordState::Retrying, Some(now), true);
             }
         }
-        state.meet("reopened hold", any);
+        state.note_coverage("reopened hold", any);
         Ok(())
     }
 

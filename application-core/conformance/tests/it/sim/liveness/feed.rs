@@ -1,4 +1,5 @@
-//! A partition of the simulated topic, with a memory budget that is divided as the Kafka adapter's is.
+//! A partition of the subscription simulation's topic. It checks that the consumer stays within its buffer, and commits no
+//! offset past an event that is neither finished nor stored. The memory budget is divided as the Kafka adapter's is.
 
 use super::plan::Bug;
 use super::{BUFFER, Simulation};
@@ -15,6 +16,7 @@ pub(super) struct PartitionFeed {
 }
 
 impl PartitionFeed {
+    /// The records that this partition may fetch without reading ahead: an equal share of half the budget.
     fn even_part(&self) -> usize {
         let plan = &self.simulation.plan;
         plan.memory / 2 / plan.partitions
@@ -80,7 +82,7 @@ impl Feed for PartitionFeed {
         let records = self.take(room.min(limit));
         self.simulation
             .state()
-            .meet("reading ahead", !records.is_empty());
+            .note_coverage("reading ahead", !records.is_empty());
         records
     }
 

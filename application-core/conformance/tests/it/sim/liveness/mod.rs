@@ -166,7 +166,7 @@ impl Simulation {
     fn apply(&self, incident: Incident) {
         let (plan, now, mut state) = self.parts();
         self.env.note(|| format!("{incident:?}"));
-        state.change(now);
+        state.note_change(now);
         match incident {
             Incident::Outage(failure) => state.outage = failure,
             Incident::DatabaseOutage => state.database_returns_at = Some(now + SECOND * 20),
@@ -290,7 +290,7 @@ impl Driver {
             let (plan, now, mut state) = simulation.parts();
             let arrived = |by: Duration| plan.events.partition_point(|event| event.at <= by);
             if arrived(before) < arrived(now) {
-                state.change(now);
+                state.note_change(now);
             }
             if state.history.violation.is_some() {
                 return None;
@@ -353,7 +353,7 @@ impl Driver {
             .partitions
             .iter()
             .any(|one| one.process != state.partitions[0].process);
-        state.meet("two processes", is_shared);
+        state.note_coverage("two processes", is_shared);
     }
 
     /// Asks the processes to stop, and kills them after this time.

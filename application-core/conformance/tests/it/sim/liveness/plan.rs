@@ -1,4 +1,5 @@
-//! The traffic, the settings and the incidents of one history.
+//! The input of one run of the subscription simulation: its events, the consumer's settings and the incidents.
+//! [`Plan::random`] draws them from a seed; a value that is repeated in a list of choices is more likely.
 
 use super::{HOUR, MINUTE, SECOND, SimEnv};
 use std::time::Duration;
@@ -16,6 +17,7 @@ pub(crate) enum Failure {
 pub(crate) struct Event {
     pub(crate) key: usize,
     pub(crate) at: Duration,
+    /// How the receiver fails this event, until it is fixed.
     pub(crate) poison: Option<Failure>,
 }
 

@@ -1,4 +1,6 @@
-//! The simulated receiver behind the inbox, the dead-letter topic, and the consumer's reports.
+//! The subscription simulation's webhook receiver, dead-letter topic and observer. They check key order and the concurrency
+//! limit (one slot per request), that the circuit breaker opens only with a cause, and that few of its probes are
+//! dead-lettered.
 
 use super::checks::Rule;
 use super::plan::{Bug, Failure};
@@ -53,7 +55,7 @@ impl Simulation {
             false => state.insert(plan, event, now).map(|_| Answer::Stored),
         };
         if answer.is_some() {
-            state.change(now);
+            state.note_change(now);
         }
         Some(answer.ok_or(ApplyError::Full))
     }
@@ -68,7 +70,7 @@ impl Simulation {
         let own = &state.processes[process];
         let is_parallel = own.streak.open_since.is_some()
             && own.slots.values().filter(|slot| slot.is_retry).count() > 2;
-        state.meet("parallel probes", is_parallel);
+        state.note_coverage("parallel probes", is_parallel);
         state.history.requests.push((event, now));
         state.pending.remove(&Rule::Recovery { process });
         let failure = state
@@ -87,7 +89,7 @@ impl Simulation {
         state.store.applied.entry(event).or_insert(now);
         state.finish(plan, event);
         state.free_slot(plan, event);
-        state.change(now);
+        state.note_change(now);
         state.pending.remove(&Rule::Completion { process });
         let own = &mut state.processes[process];
         own.succeeded_at = Some(now);
@@ -121,7 +123,7 @@ impl Simulation {
         if own.succeeded_at.is_none_or(|at| at + trusted_for < started) {
             own.streak.suspicious_keys.insert(key);
         }
-        state.meet("failed leftover", is_leftover);
+        state.note_coverage("failed leftover", is_leftover);
     }
 
     fn response(&self, failure: Failure) -> Option<Response> {
@@ -212,7 +214,7 @@ impl DeadLetters for Simulation {
             state.require(is_restrained, || {
                 format!("Restraint: dead letter {count} of an outage, after {failure:?}")
             });
-            state.meet("dead-lettered probe", true);
+            state.note_coverage("dead-lettered probe", true);
         }
         Ok(())
     }

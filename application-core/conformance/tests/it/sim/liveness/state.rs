@@ -1,4 +1,5 @@
-//! The simulated topic, database and receiver, and the receiver's own account of each process.
+//! The mutable state of the subscription simulation: the topic, the stored records, and each consumer process as the
+//! receiver sees it. The rules in `checks.rs` judge the consumer by this state alone.
 
 use super::checks::Rule;
 use super::plan::{Failure, Plan};
@@ -101,13 +102,13 @@ impl State {
         }
     }
 
-    pub(super) fn meet(&mut self, situation: &'static str, occurs: bool) {
+    pub(super) fn note_coverage(&mut self, situation: &'static str, occurs: bool) {
         if occurs {
             self.history.met.insert(situation);
         }
     }
 
-    pub(super) fn change(&mut self, now: Duration) {
+    pub(super) fn note_change(&mut self, now: Duration) {
         self.changed_at = now;
         std::mem::take(&mut self.idle_polls)
             .into_values()
@@ -136,7 +137,7 @@ impl State {
                 >= plan.storage
             {
                 self.partitions[partition].overflow.insert(event);
-                self.meet("full storage", true);
+                self.note_coverage("full storage", true);
                 return None;
             }
             let row = Row {

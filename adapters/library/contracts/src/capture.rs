@@ -1,4 +1,6 @@
-//! Recognizes a record's wire format and packs it into a self-contained [`Record`].
+//! Recognizes a consumed record's wire format, and *packs* its headers, original value and content into the value of a
+//! [`Record`], so that a held record can be read again without the broker. The content is a rebuilt envelope, or the
+//! payload of a *foreign* record, which no Countersign outbox wrote. A plain envelope normally stays unpacked.
 //!
 //! Invariant: the result depends only on the record, and its hash on nothing that differs between two deliveries of
 //! one event, such as the offset, the timestamp or the trace context.

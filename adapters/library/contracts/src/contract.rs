@@ -1,4 +1,4 @@
-//! One version of a contract, as read from its two files.
+//! Parses and validates one contract version: its JSON Schema, and its *terms*, the settings in its `.toml` file.
 //!
 //! Invariant: a value of this type has passed every check that needs no other file.
 

@@ -1,4 +1,4 @@
-//! The folder of contracts: two files for each version.
+//! Loads a folder of contracts. Each version has its settings in `NAME.vN.toml` and a `NAME.vN.schema.json`.
 
 use crate::contract::read_format;
 use crate::{Contract, Findings};

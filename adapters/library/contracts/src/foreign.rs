@@ -1,4 +1,4 @@
-//! Reads records that name no contract, such as those of Debezium's outbox event router.
+//! Assigns a contract and an event id to other producers' records, such as those of Debezium's outbox event router.
 //!
 //! Invariant: such a record is skipped only if its type is known and not mapped. Otherwise it is applied or held.
 
@@ -224,7 +224,8 @@ impl Mapping {
         (id.flatten(), false)
     }
 
-    /// The [`Record::twin_hash`] of a record that the id rule has identified. It does not depend on the mapped types.
+    /// The [`Record::twin_hash`], which distinguishes records that get the same id from the id rule but differ in key
+    /// or type. It does not depend on the mapped types.
     pub(crate) fn twin_hash(&self, record: &Record, captured: &Captured<'_>) -> Option<Vec<u8>> {
         // Offsets are unique, and a record without an origin may have been stored without its headers.
         if self.id_rule == Some(IdRule::Offset) || captured.header(ORIGIN_HEADER).is_none() {

@@ -1,4 +1,4 @@
-//! The record headers that may be passed on to a receiver, and the record's trace context.
+//! Checks which record headers may be forwarded to a handler or webhook, and extracts a record's trace context.
 
 use application_core::inbox::ports::Record;
 use application_core::wire::key_text;

@@ -1,4 +1,4 @@
-//! `contracts.lock`, which records the terms and schema hashes of every locked version.
+//! Reads, checks and writes `contracts.lock`, which fixes the settings (*terms*) and schema hashes of each version.
 //!
 //! Invariant: the lock is append-only. A version's files may be deleted, but its entry is never removed or changed.
 

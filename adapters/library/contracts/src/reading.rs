@@ -1,4 +1,6 @@
-//! Reads a record in one pass: classify it, filter it, decode it, identify it, and route it to a contract.
+//! Turns a consumed record into an event: filters it, decodes it, finds its id and contract, and validates its payload.
+//! Results are saved in the record's *captured* form, which packs them with the original headers and value. *Foreign*
+//! content is another producer's payload, which has no envelope.
 //!
 //! Invariant: the record's original bytes and its hash never change, and a prepared record needs no registry again.
 

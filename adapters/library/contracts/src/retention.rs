@@ -1,4 +1,4 @@
-//! The terms of a contract file that are not locked and may change: its retention period and its sequence rule.
+//! Reads the two settings that may change after a contract is locked: its retention, and whether it needs a sequence.
 
 use crate::contract::{read_requires_sequence, read_retention};
 use crate::folder::{TERMS, read};

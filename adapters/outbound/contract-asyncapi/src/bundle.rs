@@ -1,4 +1,5 @@
-//! Reads, locks and checks a directory of contracts.
+//! Reads, locks and checks a bundle: a directory of AsyncAPI contracts, with a lock file of their SHA-256 digests.
+//! The checks run in phases: READ, LOCK and then `rules`. "Profile" means a contract's `x-nats-contract` extension.
 
 use crate::code::{READ_ASYNCAPI, READ_PROFILE};
 use crate::documents::{Documents, is_application};
@@ -280,7 +281,7 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
     counts: Vec<(usize, &'static str)>,
-    /// Each obligation, with its server binding.
+    /// Pairs of a deployment binding's name and a permission rule that its NATS server must enforce.
     left: Vec<(String, String)>,
 }
 

@@ -1,4 +1,4 @@
-//! Parsed files and the references between them.
+//! Parses a bundle's YAML and JSON files, and follows the `$ref` references between them.
 //!
 //! Invariant: a reference is followed only to a file that the bundle has.
 

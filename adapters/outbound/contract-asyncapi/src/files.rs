@@ -1,4 +1,4 @@
-//! The files of a bundle, read once.
+//! Reads all files of a bundle into memory, once.
 //!
 //! Invariant: no file outside the directory is opened, no symbolic link is followed, and memory is bounded by the
 //! limits here. Digests and documents come from the same bytes, so a concurrently modified file cannot pass as the

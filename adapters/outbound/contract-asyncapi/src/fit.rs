@@ -1,4 +1,5 @@
-//! Checks whether a binding's source is compatible with its destination.
+//! Checks whether every value from a source (an input, a literal or the executor's context) satisfies the schema of
+//! the message field that it is bound to.
 //!
 //! Invariant: `Yes` means compatible for every possible value. If that cannot be proved, the result is `Unproved`.
 
@@ -24,7 +25,7 @@ pub(crate) enum Source<'a> {
     Schema(Node<'a>),
     /// ASCII text with a minimum and a maximum length.
     Text(usize, usize),
-    /// An integer up to 2^53-1.
+    /// An integer from this minimum up to 2^53-1.
     Integer(u64),
     /// One value.
     Literal(&'a Value),

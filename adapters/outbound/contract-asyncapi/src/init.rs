@@ -1,4 +1,4 @@
-//! `bundle init`: writes a starter bundle, or adds a starter profile to existing AsyncAPI documents.
+//! `bundle init`: writes a starter bundle, or adds a profile (the `x-nats-contract` extension) to AsyncAPI documents.
 
 use crate::bundle::{Bundle, Refused};
 use crate::code::{READ_PROFILE, READ_SYNTAX};

@@ -1,4 +1,4 @@
-//! LOCK: the bundle matches its lock file and contains no credentials.
+//! The LOCK phase of `bundle check`: the files must match the lock file's digests and contain no credentials.
 
 use crate::bundle::Bundle;
 use crate::code::{

@@ -1,4 +1,4 @@
-//! The `x-nats-contract` profile as Rust types.
+//! The Rust types of the profile: the `x-nats-contract` extension, in which an AsyncAPI document says how it uses NATS.
 //!
 //! Invariant: a document is validated against `schemas/contract.schema.json` before it is deserialized. The rules check
 //! whether an optional field may be absent.

@@ -1,4 +1,4 @@
-//! The streams and consumers that a server must have.
+//! Lists the JetStream streams and consumers to provision for a binding, the contracts' name for one NATS deployment.
 
 use crate::bundle::{Bundle, Options, Refused};
 use crate::model::{Contract, Model};
@@ -78,7 +78,7 @@ impl Bundle {
                 return Err(ResourcesError::Binding(bindings));
             }
         };
-        // Several contracts may describe one resource. The owner's description wins.
+        // Several contracts may describe one resource, all identically. It is owned if any of them owns it.
         let mut resources: BTreeMap<(bool, String, Option<String>), Resource> = BTreeMap::new();
         let here = model.contracts.iter();
         for contract in here.filter(|contract| contract.profile.deployment.binding == binding) {

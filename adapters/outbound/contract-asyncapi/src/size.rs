@@ -5,7 +5,7 @@ use crate::documents::{Documents, Node, is_application};
 use crate::finding::Findings;
 use serde_json::Value;
 
-/// Subject tokens, parameters and messages of all channels, operations, token types and streams together.
+/// The limit on parts in a bundle. Each channel, operation, subject token, parameter and message is a part.
 const MAX_PARTS: usize = 400_000;
 
 /// A token type can be expanded to 256 values, which take as much memory as this many parts.

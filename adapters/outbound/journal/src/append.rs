@@ -72,7 +72,7 @@ pub enum Refusal {
     Exhausted,
 }
 
-/// The failure that latched a journal.
+/// The failure that *latched* a journal: after it, this process appends no more records to the file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitFailure {

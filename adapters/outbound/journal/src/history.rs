@@ -3,7 +3,7 @@
 //! A record that is only in the page cache could be validated, read and then lost in a power failure, and its sequence
 //! number reused. The file and its directory are therefore synced first. That is not enough after an *earlier* failed
 //! sync: the kernel may have marked unwritten pages clean, so the next sync succeeds without writing them. Only the
-//! file's last batch can be affected, because its writer latched. So the last [`MAX_BATCH_BYTES`] are read directly
+//! file's last batch can be affected, because its writer stopped. So the last [`MAX_BATCH_BYTES`] are read directly
 //! from the disk and compared with the page cache.
 //!
 //! Invariant: a head is returned only after all three checks have passed, in this order.

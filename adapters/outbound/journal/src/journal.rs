@@ -1,4 +1,4 @@
-//! One journal file, open for appending.
+//! Opens a journal file, starts its writer thread and queues appends for it. The *head* is the last synced record.
 //!
 //! Invariant: readers see only records that are on disk. Opening syncs the file and then its directory, validates every
 //! record, and compares the end of the file with the disk.

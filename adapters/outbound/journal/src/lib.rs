@@ -1,9 +1,8 @@
 //! A hash-chained, append-only journal in one file. Appends are synced before they are acknowledged, and the whole file
 //! is validated on open. With the `broker` feature it is the relay's embedded broker.
 //!
-//! A journal is a file of records
-//! (at most [`MAX_RECORD_BYTES`] each, canonical PDE, chained by SHA-256) with one writer and any
-//! number of readers:
+//! A journal is a file of records with one writer and any number of readers. Each record has at most
+//! [`MAX_RECORD_BYTES`], uses the binary Polymorph Data Encoding (PDE), and is chained to the previous one by SHA-256:
 //!
 //! - [`Journal`] locks the file exclusively and appends with group commit. An append ends in exactly one
 //!   [`AppendOutcome`]: committed, refused, uncertain or latched.

@@ -1,4 +1,5 @@
-//! The head that is visible to readers, and each subscription's progress.
+//! Shares the journal's *head*, its last synced record, between the writer and readers, and tracks each subscription's
+//! queue and progress. A *seat* is a subscription's index, and a *barrier* waits until it has processed a given record.
 //!
 //! Invariant: the head (sequence, end offset, checksum) is replaced atomically, and only after its bytes are synced.
 //! One lock covers both adding a commit to every subscription's queue and registering a subscription. Each commit is

@@ -1,4 +1,4 @@
-//! Whole journals in memory: every mutation is refused, by a named layer.
+//! Corrupts in-memory journals, and checks that the scanner rejects each and names the validation layer that failed.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! The send buffer's budget, which the shared producers have in common. librdkafka limits only each client's own buffer.
+//! Limits the total bytes in flight across the producers of healthy lanes. librdkafka limits only each client's own.
 
 use application_core::relay::ports::OutboxEvent;
 use application_core::wire::WireRecords;

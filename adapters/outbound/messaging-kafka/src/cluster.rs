@@ -126,7 +126,7 @@ impl ClusterStatus {
             .map_or(Ok(()), |failure| Err(failure.clone()))
     }
 
-    /// The access that the current credentials have and those behind `next` lack.
+    /// The first access error in `next`, a probe with new credentials. Topics that are already unusable are ignored.
     pub(crate) fn would_lose(&self, next: &View) -> Option<Failure> {
         let now = self.view();
         let refused = |one: &&Failure| {

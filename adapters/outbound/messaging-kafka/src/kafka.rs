@@ -1,4 +1,5 @@
-//! The broker port on Kafka.
+//! Implements the relay's `Broker` port on Kafka. Healthy lanes use *shared* producers. A lane that has failed uses the
+//! *isolated* producer, which sends one record at a time, so that a rejection identifies its record.
 //!
 //! Invariant: a batch completes within its deadline, even if the caller stops polling its future. A producer on which a
 //! batch ends as [`BatchOutcome::Failed`] receives no further batches.

@@ -1,4 +1,4 @@
-//! The [`TopicReader`] port on Kafka.
+//! Implements [`TopicReader`] on Kafka: reads a topic up to its current end offsets, without joining a consumer group.
 //!
 //! Invariant: each read has its own client on a blocking thread, which holds at most two batches and ends when its
 //! cursor is dropped.

@@ -1,4 +1,4 @@
-//! The [`WriteAccess`] port on Kafka.
+//! Implements [`WriteAccess`] by asking Kafka which of the given topics a principal may write to.
 
 use application_core::debezium::cutover::StepError;
 use application_core::debezium::cutover::publisher::WriteAccess;

@@ -1,4 +1,4 @@
-//! The server side of `countersign bundle provision`.
+//! Runs `countersign bundle provision`: compares a bundle's streams and consumers with NATS, and creates missing ones.
 
 use crate::{Connection, Error, Provisioner, Settings, State, Wanted, connection};
 use clap::Args;

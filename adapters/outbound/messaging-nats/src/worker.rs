@@ -1,7 +1,7 @@
-//! A peer that handles the requests of its JetStream consumer.
+//! Runs a peer of a NATS operation: pulls requests from its JetStream consumer, handles them and publishes the results.
 //!
 //! Invariant: a request is acknowledged only after the stream has stored its result, and a pull request is open at all
-//! times, so `pulling.v1` renews the peer's claims while a handler runs.
+//! times. The executor's `pulling.v1` adapter takes that as proof that the peer is alive, and renews its leases.
 
 use crate::Connection;
 use async_nats::{Message, StatusCode};

@@ -1,4 +1,5 @@
-//! The development mark, and the replacement of contract versions that only a marked database allows.
+//! Marks a database for use by `countersign dev`, which may then replace published contract versions. Because `dev`
+//! delivers to a local journal, it must not take over events that are meant for Kafka.
 //!
 //! Invariant: a database is marked only while it has no events, no append is in flight and no relay is running.
 

@@ -1,6 +1,7 @@
-//! The result of the one query a second that a store's consumers share, instead of polling one by one.
+//! Lets idle consumers skip their polls for retries, released records and replays. One shared query a second, the
+//! *heartbeat*, returns a version for each partition. A partition that had no work is read again when that changes.
 //!
-//! Invariant: it only saves polls that would find nothing. Without a recent result, every poll runs.
+//! Invariant: only polls that would find nothing are skipped. Without a recent heartbeat, every poll runs.
 
 use crate::columns::from_row;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use tokio::task::JoinHandle;
 
 /// An older result is not used.
 const MAX_AGE: Duration = Duration::from_secs(3);
-/// A consumer that has not asked for this long is left out.
+/// A consumer that has not called `digest` for this long is dropped from the query.
 const INTEREST: Duration = Duration::from_secs(5);
 /// How many partitions of one consumer read at once. All of them read when the result is late, and without a limit they
 /// would fill the pool's queue and keep every further result late.

@@ -1,4 +1,4 @@
-//! The status of the deployment. `R__5_status.sql` decides which relays are live.
+//! Saves each process's health findings, and reads the data for `countersign status`. See `R__5_status.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Fault;

@@ -1,4 +1,4 @@
-//! NATS operations in a SQLite file, which processes on one machine can share.
+//! Stores each NATS operation as a summary row and a log of entries, in a SQLite file that local processes can share.
 
 use crate::errors::{Fault, Result};
 use crate::store::{SqliteStore, commit};
@@ -11,7 +11,7 @@ use sqlx::sqlite::SqliteRow;
 use std::path::Path;
 use std::sync::Arc;
 
-/// These tables have a history of their own, so the file needs no outbox.
+/// These tables have their own migration history, so the file needs no outbox.
 const HISTORY: &str = "interaction_migration";
 const MIGRATIONS: [(&str, &str); 1] = [(
     "operations",

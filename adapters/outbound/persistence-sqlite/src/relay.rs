@@ -1,4 +1,5 @@
-//! The relay's operations: leases, fetches and writes.
+//! Implements the relay's store on SQLite's single lane: leases it, fetches pending events and records batches.
+//! Operator actions increment the lane's *revision* (`Revision::acts`), which invalidates earlier fetches.
 //!
 //! Invariant: repeating a stored write succeeds. Any other write needs the lease, and a write that is based on a fetch
 //! needs that fetch's revision (L2, L6).

@@ -1,4 +1,4 @@
-//! The registry's REST API.
+//! Looks up, registers and fetches schemas and their references through Confluent's schema registry REST API.
 //!
 //! Invariant: only a registry's own answer means that a schema is absent. A 404 from a wrong URL is an outage.
 
@@ -259,7 +259,7 @@ impl Registry {
         Ok(self.by_id_with_rules(id, None).await?.0)
     }
 
-    /// Whether a version is this reference. Its number may have come from another registry.
+    /// Whether `version` of `subject` has this reference's content. The number may have come from another registry.
     async fn is_version(
         &self,
         subject: &str,

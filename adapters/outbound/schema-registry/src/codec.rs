@@ -1,4 +1,4 @@
-//! A compiled schema of any of the three formats.
+//! Compiles an Avro, Protobuf or JSON schema into a codec that converts between JSON payloads and record bodies.
 
 use crate::error::{BodyError, SchemaError};
 use crate::integers::with_plain_integers;

@@ -1,4 +1,4 @@
-//! Building blocks of derived contracts, and their example payloads.
+//! Builds the parts of a JSON Schema that is derived from Avro or Protobuf, and generates an example payload for it.
 //!
 //! Invariant: patterns use only syntax that the validators of all client libraries share.
 

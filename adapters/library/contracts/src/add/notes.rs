@@ -1,4 +1,4 @@
-//! The changes and warnings that a draft reports, one line for each kind.
+//! Collects the changes and warnings that `contracts add` reports about a schema, merging equal ones into one line.
 
 use std::collections::BTreeMap;
 

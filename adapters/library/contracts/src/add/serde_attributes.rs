@@ -1,4 +1,4 @@
-//! The `#[serde(…)]` attributes that affect serialization.
+//! Parses the `#[serde(…)]` attributes that change a Rust type's JSON, so that `contracts add` can derive its schema.
 
 use syn::{Attribute, LitStr, Token};
 

@@ -1,6 +1,6 @@
-//! The destination and the aggregate type in the `.toml` file of an added contract.
+//! Writes the destination and aggregate type into a contract's `.toml` file for `contracts add`.
 //!
-//! Invariant: a given value is written, or a warning names the one that stays. The rest of the file is kept.
+//! Invariant: a locked version keeps its values, and requesting others gives a warning. Other keys are left unchanged.
 
 use super::{Draft, WARNING};
 use crate::Findings;

@@ -1,4 +1,4 @@
-//! JSON that keeps the order of its members, so that generated schemas are readable.
+//! Builds the schemas that `contracts add` generates, as JSON that keeps its members in a readable order.
 
 use serde::{Serialize, Serializer};
 

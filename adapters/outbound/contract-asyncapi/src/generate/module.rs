@@ -1,4 +1,4 @@
-//! The language-neutral description of the code for one contract.
+//! Collects one contract's token types, subjects, filters and interactions for the Rust and TypeScript generators.
 
 use super::names::{module, type_name};
 use crate::model::Contract;

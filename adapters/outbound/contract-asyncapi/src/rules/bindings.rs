@@ -1,4 +1,5 @@
-//! BINDING: every field of a constructed message has a compatible source.
+//! The BINDING phase of `bundle check`. A binding fills a subject parameter or payload field of an outgoing message
+//! from a source, such as an input or a literal. Every parameter and required field needs one of a compatible type.
 
 use crate::code::{
     BINDING_COMPOSED, BINDING_CORRELATION, BINDING_MISSING, BINDING_OVERLAP, BINDING_TYPE,
@@ -273,7 +274,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
         InteractionSource::Context(field) => Source::context(field),
         InteractionSource::Branch(field) => match field.as_str() {
             "attempt" | "fence" => Source::Integer(1),
-            // The manifest has one input for each branch.
+            // `branchesInput` is an array with one item per branch, which holds that branch's `input`.
             "input" => {
                 let manifest = schema(parts.interaction.dispatch.branches_input.as_ref()?)?;
                 Source::Schema(destination(&manifest.get("items")?, "/input")?)
@@ -293,7 +294,7 @@ fn source_of<'a>(parts: &Parts<'_, 'a>, source: &'a InteractionSource) -> Option
     })
 }
 
-/// Checks the adapters' schemas. Adapters receive the application's values unchanged.
+/// Checks that each adapter's `inputSchema` equals the schema of the message that is passed to it.
 fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
     let interaction = parts.interaction;
     let message = |of: &Option<OperationRef<'_, '_>>| -> Option<crate::schema::Identity> {

@@ -1,4 +1,5 @@
-//! INTERACTION: the audience, dispatch and delivery settings are consistent, and can provide their guarantees.
+//! The INTERACTION phase of `bundle check`. An interaction's audience (the eligible peers), dispatch (which of them get
+//! a request), delivery (durability and retries) and correlation (how results match requests) must be consistent.
 
 use crate::code::{
     Code, INTERACTION_AUDIENCE, INTERACTION_CORRELATION, INTERACTION_DELIVERY,

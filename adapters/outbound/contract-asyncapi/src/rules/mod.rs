@@ -1,4 +1,4 @@
-//! The rules, phase by phase.
+//! Lists the phases of `bundle check` in the order in which they run.
 //!
 //! Invariant: a phase reports all its findings, and runs only if the earlier phases had none.
 
@@ -20,7 +20,7 @@ use crate::model::Model;
 /// Checks the codes that share one prefix.
 pub(crate) type Phase = fn(&Model<'_>, &mut Findings);
 
-/// The phases after READ and LOCK, which need no model.
+/// The phases that check the model. READ and LOCK run before it is built.
 pub(crate) const PHASES: [Phase; 12] = [
     resolve::check,
     subjects::tokens,
@@ -36,5 +36,5 @@ pub(crate) const PHASES: [Phase; 12] = [
     crate::generate::check,
 ];
 
-/// The number of phases that a draft must pass.
+/// How many of the first phases an unfinished bundle must pass for reports such as `bundle diff`.
 pub(crate) const DRAFT: usize = 2;

@@ -1,4 +1,5 @@
-//! NATIVE: a server accepts every stream and consumer as written.
+//! The NATIVE phase of `bundle check`: validates the JetStream configuration of each stream and consumer, and finds
+//! conflicts between the contracts of one binding, which share a NATS deployment.
 //!
 //! Invariant: nats-server 2.11 and 2.15 accept a configuration that passes unchanged, given enough storage and
 //! replicas.

@@ -1,4 +1,5 @@
-//! PIPELINE: each step accepts the previous step's output.
+//! The PIPELINE phase of `bundle check`. A pipeline is a sequence of steps, each of which runs an interaction or sends
+//! a message. Each step must accept the previous step's output, which an `inputAdapter` may convert first.
 
 use crate::code::{Code, PIPELINE_OUTPUT_UNSUPPORTED, PIPELINE_STEP, PIPELINE_TYPE};
 use crate::documents::Node;

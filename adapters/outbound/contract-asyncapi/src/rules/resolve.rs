@@ -1,4 +1,4 @@
-//! RESOLVE: every name, reference and import resolves.
+//! The RESOLVE phase of `bundle check`: reports undeclared names, broken `$ref`s, and stale or cyclic imports.
 
 use crate::code::{RESOLVE_CYCLE, RESOLVE_IMPORT, RESOLVE_NAME, RESOLVE_REFERENCE};
 use crate::documents::{CYCLE_MESSAGE, Node, reference};

@@ -1,4 +1,4 @@
-//! Warnings about interactions that the profile allows, but that the executor cannot run, or not reliably.
+//! Warns about interactions that pass `bundle check`, but that the executor cannot run, or cannot run reliably.
 
 use super::{interactions, native};
 use crate::code::{BINDING_CORRELATION, BINDING_TYPE, INTERACTION_RETENTION};
@@ -65,7 +65,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     }
 }
 
-/// Why no output of a shipped aggregation adapter has the type that its `outputSchema` requires.
+/// Explains the mismatch if a built-in aggregation adapter returns a type that its `outputSchema` forbids.
 pub(crate) fn aggregation_mismatch(
     contract: &Contract<'_>,
     interaction: &Interaction,

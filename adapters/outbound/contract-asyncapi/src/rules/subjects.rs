@@ -1,4 +1,5 @@
-//! TOKEN and CHANNEL: token types and addresses are valid, and unlinked channels share no subjects.
+//! The TOKEN and CHANNEL phases of `bundle check`. Channel addresses and token types (the values that a `{parameter}`
+//! may take) must be valid. Two channels may share subjects only if a declared link connects their operations.
 
 use crate::code::{
     CHANNEL_ADDRESS, CHANNEL_FILTER, CHANNEL_FOREIGN, CHANNEL_OVERLAP, CHANNEL_PARAMETERS,
@@ -99,7 +100,7 @@ fn filters(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
 }
 
 impl Contract<'_> {
-    /// A subscription to a channel; its placeholders are the channel's.
+    /// Parses a subscription filter, whose placeholders are the channel's parameters.
     pub(crate) fn filter(&self, channel: &str, text: &str) -> Result<Pattern, PatternError> {
         let parameters = self
             .profile

@@ -1,4 +1,4 @@
-//! WORKFLOW: each locked workflow is valid and calls its interactions correctly. Workflows are never run here.
+//! The WORKFLOW phase of `bundle check`: validates Open Workflow documents and their calls, without running them.
 
 use crate::code::{WORKFLOW_CALL, WORKFLOW_DOCUMENT};
 use crate::documents::Node;

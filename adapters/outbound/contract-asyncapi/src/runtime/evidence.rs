@@ -1,4 +1,5 @@
-//! Signed evidence that a NATS account's permissions identify the publisher of every result.
+//! Verifies evidence: a signed list of a NATS account's users and permissions. NATS does not say who published a
+//! result, so the executor may trust the peer named in its subject only if no other user can publish there.
 //!
 //! Invariant: the signature is verified before the document is parsed, and an [`Evidence`] exists only for permissions
 //! without violations.

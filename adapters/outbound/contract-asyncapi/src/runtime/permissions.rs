@@ -1,4 +1,4 @@
-//! NATS permissions, and whether they prove who published a message.
+//! Finds NATS permissions that would let a user forge another peer's result, or answer a request in its place.
 //!
 //! Invariant: a permission that cannot be shown to be harmless is reported.
 

@@ -1,4 +1,4 @@
-//! Converts a payload to positional JSON.
+//! Converts a payload from PDE, the journal's binary encoding, to JSON. Its objects have no keys and become arrays.
 //!
 //! Every PDE type stays distinguishable, except ASCII from UTF-8 strings and one type's null from another's.
 

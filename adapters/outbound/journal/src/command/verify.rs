@@ -1,4 +1,4 @@
-//! `journal verify` and `journal head`.
+//! `journal verify` validates a whole file, and `journal head` prints its last record's sequence and checksum.
 
 use std::io::Write;
 

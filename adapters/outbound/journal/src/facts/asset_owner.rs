@@ -1,4 +1,4 @@
-//! `AssetOwnerRegistered` version 1.
+//! Encodes and decodes `AssetOwnerRegistered` version 1, an example of a domain event in a journal. Its payload:
 //!
 //! ```text
 //! 1–4                    the occurrence

@@ -1,4 +1,4 @@
-//! The events of a fact journal and their codecs.
+//! The events and codecs of a *fact journal*, which stores typed domain events instead of the relay's envelopes.
 //!
 //! | event | version | values |
 //! |---|---|---|

@@ -1,4 +1,4 @@
-//! The metadata common to all facts.
+//! Encodes and decodes the metadata with which each fact (a domain event in a journal) begins.
 //!
 //! ```text
 //! 1 occurredAt seconds   integer, −31557014167219200..=31556889864403199

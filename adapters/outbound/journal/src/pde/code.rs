@@ -1,4 +1,5 @@
-//! The type codes, from the specification's code table (its prose ranges are off by one).
+//! Defines the type byte that starts each value in Polymorph Data Encoding (PDE), the journal's binary format. The
+//! codes follow the specification's table; the ranges in its prose are off by one.
 //!
 //! Invariant: each constant is the first or only code of its kind; a code plus a width or length
 //! stays inside the kind's range.

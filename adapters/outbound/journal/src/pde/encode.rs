@@ -1,4 +1,4 @@
-//! Writes values in the canonical form.
+//! Writes values in Polymorph Data Encoding (PDE), the journal's binary format: a type code, a length if any, a body.
 //!
 //! Invariant: every value is written at its minimal width; there is no way to write another.
 
@@ -152,7 +152,7 @@ impl Encoder {
         self.bytes.extend_from_slice(body);
     }
 
-    /// A code chosen by the number's width, counted from the one-byte code, then the number.
+    /// Writes the type code for the number's width, and then the number. `one_byte` is the code for a width of one.
     fn tagged_number(&mut self, one_byte: u8, number: u64) {
         let width = code::width(number);
         self.bytes.push(one_byte + narrow(width - 1));
@@ -160,7 +160,7 @@ impl Encoder {
     }
 }
 
-/// Distances inside the code table, all below 16.
+/// Converts an offset from a type's first code, which is always below 16, to a byte.
 fn narrow(distance: usize) -> u8 {
     debug_assert!(distance <= code::INLINE_MAX);
     distance as u8

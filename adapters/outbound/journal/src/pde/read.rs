@@ -1,4 +1,4 @@
-//! A strict decoder, which rejects any input that the encoder could not have produced.
+//! Decodes Polymorph Data Encoding (PDE), the journal's binary format. Rejects input that the encoder cannot produce.
 //!
 //! Invariant: no input makes the reader panic, allocate or read outside its slice, and the work is linear in the
 //! slice's length. Errors carry a position, never content.
@@ -192,7 +192,7 @@ impl<'a> Reader<'a> {
         Ok(bytes.iter().rev().fold(0, number))
     }
 
-    /// Bytes or text, by the distance of the code from its kind's null.
+    /// Reads the body of bytes or text. `distance` is the value's type code minus the null code of its type.
     #[inline]
     fn sized(&mut self, distance: u8) -> Result<Option<&'a [u8]>, ErrorKind> {
         match distance {

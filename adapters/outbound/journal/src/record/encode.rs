@@ -1,6 +1,6 @@
-//! Encodes the record that follows a chain head.
+//! Encodes a journal record and chains it to the previous one, the *head*.
 //!
-//! Invariant: fields 2 to 6 are encoded once, in place. Field 1 is then filled with the hash of exactly those bytes.
+//! Invariant: the first field, the checksum, is filled in last, with the hash of the other five exactly as encoded.
 
 use std::mem;
 

@@ -1,4 +1,4 @@
-//! One record: a top-level PDE object of six positional fields in at most 1,024 bytes.
+//! Defines a journal record: six positional fields in Polymorph Data Encoding (PDE), in at most 1,024 bytes.
 //!
 //! ```text
 //! 91 LL LL                     header: object with two length bytes (little-endian), body length

@@ -1,4 +1,4 @@
-//! Parses one record: first its frame, then its PDE encoding, then its six fields.
+//! Parses one journal record: first its frame (the length header), then its binary encoding (PDE), then its six fields.
 //!
 //! Invariant: errors are reported in this order of layers. An oversized or truncated frame is rejected before any field
 //! is decoded, and no part of an invalid record is returned.
@@ -95,8 +95,8 @@ pub(crate) fn framed_len(available: &[u8], at_end: bool) -> Result<Option<usize>
     truncated(declared)
 }
 
-/// The fault of a record that does not frame. An interrupted write never leaves all six fields, so if they are there,
-/// the header's length is corrupt. Such a record may have been acknowledged.
+/// Distinguishes an interrupted write from a corrupt length. If a seemingly truncated record has all six fields, its
+/// length is corrupt, and it may have been acknowledged.
 pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
     let body = available.get(HEADER_BYTES..).unwrap_or_default();
     let mut fields = Reader::nested(body, HEADER_BYTES);

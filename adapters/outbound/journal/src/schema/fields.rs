@@ -1,4 +1,4 @@
-//! The positional values of one payload, typed.
+//! Reads a journal payload's values in order, checking each one's type. Field names are used only in errors.
 //!
 //! Invariant: a value is taken once, in its place, and as the one type that the schema names.
 

@@ -1,4 +1,4 @@
-//! An event that has been written in two versions.
+//! Tests that the codec registry reads every stored version of an event, writes the newest, and rejects conflicts.
 
 use domain_core::instant::OccurredAt;
 

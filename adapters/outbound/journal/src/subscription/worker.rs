@@ -1,4 +1,5 @@
-//! The thread of one subscription.
+//! Runs one journal subscription: replays records from the file, calls the consumer's `online`, and then delivers new
+//! commits from an in-memory queue. A subscription that fails is *degraded*, and receives no more records.
 //!
 //! Invariant: consumer errors, panics and unreadable records all take one failure path. The cursor stays at the last
 //! processed record, the subscription is degraded, its queue is dropped, and the cause is logged once. A failure while

@@ -1,4 +1,4 @@
-//! The writer's input queue.
+//! Queues appends for the journal's writer thread, which takes them in batches. A failed commit *latches* the queue.
 //!
 //! Invariant: the queue is bounded in both records and memory. An oversized payload is dropped immediately, and only
 //! its size is queued. A latched or closed queue accepts no more records.

@@ -1,5 +1,5 @@
-//! The best-effort port on Kafka. It uses the producer that sends each record in its own batch, so that a rejected
-//! record does not fail its neighbours.
+//! Sends a best-effort record straight to Kafka, without the outbox. It uses the producer that puts each record in its
+//! own batch, so that a rejected record does not fail its neighbours.
 
 use super::{Kafka, closed};
 use crate::configuration::Role;

@@ -1,4 +1,4 @@
-//! A destination's requirements for its stream.
+//! Checks that a JetStream stream's settings are safe for the destination that is bound to it.
 //!
 //! Invariant: a stream is rejected if it can drop an acknowledged message for any reason but its size and age limits.
 //! A low limit is a warning, unless the profile sets a minimum.
@@ -105,7 +105,7 @@ impl Binding {
         Err(rejected(FailureClass::DestinationChanged, reason))
     }
 
-    /// The settings that risk losing delivered messages, and that no minimum accepts.
+    /// Describes settings that risk losing delivered messages. An explicit minimum in the profile silences its warning.
     pub(super) fn warning(&self, config: &StreamConfig) -> Option<String> {
         let mut warnings = Vec::new();
         if let Some(age) = max_age(config).filter(|age| *age < ADVISED_AGE)

@@ -1,4 +1,4 @@
-//! The broker port on JetStream.
+//! Implements the relay's `Broker` port on JetStream: publishes batches, and reports whether each stream is usable.
 //!
 //! Invariant: a lane's batches run one after another, each in its own task, so a batch ends even if its future is never
 //! polled.

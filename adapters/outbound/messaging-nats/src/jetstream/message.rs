@@ -1,4 +1,4 @@
-//! The message of an event: the envelope, the headers of a Kafka record, and two more. It has no
+//! Builds an event's JetStream headers: those of a Kafka record, `Nats-Msg-Id` and the ordering key. It omits
 //! `Nats-Expected-Stream`, because the server stores that header, and a stream that copies the message would reject it.
 //!
 //! Invariant: every attempt at one delivery of an event has the same `Nats-Msg-Id`, and no other message has it.

@@ -1,4 +1,4 @@
-//! The query parameters of a connection URL.
+//! Tracks which query parameters of a connection URL were used, and warns about the others.
 //!
 //! Invariant: a parameter is either taken by the code that honours it or reported. Warnings never contain a value.
 

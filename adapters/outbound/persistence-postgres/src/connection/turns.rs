@@ -35,8 +35,8 @@ impl Turns {
         }
     }
 
-    /// Without a turn, the caller uses another connection. A poll passes 0 for `transactions`, and is counted only if it
-    /// finds work.
+    /// Waits briefly for a turn. With `None`, the caller proceeds anyway and may open another connection. A poll
+    /// passes 0 for `transactions`, and is counted later if it finds work.
     pub(super) async fn take(&self, transactions: u8, now: Instant) -> Turn {
         if self.count(transactions, now) > QUIET_BURST {
             return None;

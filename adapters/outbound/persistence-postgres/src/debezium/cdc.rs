@@ -1,6 +1,7 @@
-//! Managed connectors: their rows, publications, replication slots and unconfirmed events.
+//! Stores the state of the Debezium connectors that Countersign manages, and creates and drops their slots. An event is
+//! *unconfirmed* until it is seen in its topic. After a *gap*, when the connector may have skipped WAL, it is resent.
 //!
-//! Invariant: a slot is created only for a connector that has never had one.
+//! Invariant: a slot is created only for a connector that has never had one, because a replacement would skip WAL.
 
 use crate::PostgresStore;
 use crate::columns::Columns;

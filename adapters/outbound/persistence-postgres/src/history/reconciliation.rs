@@ -1,4 +1,5 @@
-//! Calls of the functions in `R__5_reconciliation_job.sql` and `R__5_reconciliation_results.sql`.
+//! Runs reconciliation, which checks that each event reached its topic and subscriptions, and lists, repairs or
+//! acknowledges its discrepancies. The logic is in `R__5_reconciliation_job.sql` and `R__5_reconciliation_results.sql`.
 
 use super::cleanup_rules;
 use crate::PostgresStore;
@@ -101,7 +102,7 @@ impl ReconciliationStore for PostgresStore {
     }
 }
 
-/// Returns the end offsets if they are still current.
+/// Saves the topic's identity, start offsets and retention. Returns its end offsets if they are still current.
 async fn observe_log<'t>(
     tx: &mut Tx,
     destination: &str,

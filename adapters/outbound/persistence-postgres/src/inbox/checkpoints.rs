@@ -1,4 +1,5 @@
-//! A consumer's checkpoints and topic moves. The decisions are made by the functions in `R__5_checkpoints.sql`.
+//! Stores a consumer's checkpoints (the next offset of each partition), where it starts, and its moves between topics.
+//! Here an *epoch* changes with each database restart, failover or restore. The rules are in `R__5_checkpoints.sql`.
 
 use super::handle::PostgresInbox;
 use crate::errors::Fault;

@@ -1,5 +1,5 @@
-//! Ownership of consumer groups, and subscriptions that no process serves. The rules are in `R__5_copies.sql` and
-//! `R__5_retirement.sql`.
+//! Keeps a copy of the database, such as a restored backup, out of the original's Kafka consumer groups, where it would
+//! take the original's records (`R__5_copies.sql`). Also lists unserved subscriptions (`R__5_retirement.sql`).
 
 use crate::PostgresStore;
 use crate::errors::Fault;

@@ -1,4 +1,5 @@
-//! Runs the store's heartbeat while any consumer asks for it.
+//! Runs the heartbeat: one query a second that tells all of a store's consumers whether they have stored records or
+//! replays to process, so that idle ones need not poll. The task starts on demand and ends when no consumer uses it.
 
 use super::handle::PostgresInbox;
 use crate::PostgresStore;

@@ -1,4 +1,5 @@
-//! The consumer's side of replays: finds requested ones and reports their progress.
+//! The consumer's side of replays. It first counts a requested replay's records for the operator's preview, and then
+//! reports its progress once an operator has started it.
 
 use super::handle::PostgresInbox;
 use crate::columns::Columns;

@@ -1,4 +1,5 @@
-//! The relay's record of topic incarnations, and handovers to added partitions.
+//! Records each destination's cluster and topic id, and tracks partition handovers. Adding partitions moves keys, so a
+//! *handover* keeps the new lanes closed until consumers have read the old partitions to their end offsets.
 //!
 //! Invariant: a handover is created in the transaction that creates its lanes, so they are never open before it.
 

@@ -177,8 +177,8 @@ async fn step(
     }
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";
     let history: Vec<(i64, String)> = all(connection, history).await?;
-    // A receipts-only schema loses its guard row in this transaction, which must therefore also record the migration
-    // of its tables. An earlier release would take them for proof that the migration was applied.
+    // When a schema with only the deduplication tables (`receipts`) is extended, all migrations up to theirs share one
+    // transaction. Otherwise an earlier release would take those tables as proof that their migration was applied.
     let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
     let extends_receipts = history.is_empty() && !run(connection, has_receipts).await?.is_empty();
     let mut changes = Vec::new();

@@ -1,4 +1,4 @@
-//! The part of the schema that a receiving service deduplicates with.
+//! Installs only the *receipts*: the tables and functions with which a service that has no outbox deduplicates events.
 //!
 //! Invariant: its tables and functions are cut from the migration files, so that a full migration can keep them.
 

@@ -1,4 +1,4 @@
-//! NATS operations in PostgreSQL, which executors on several machines can share.
+//! Stores each NATS operation as a summary row and a log of entries, which executors on several machines can share.
 //!
 //! Invariant: the operation's row is written first. Its lock orders the entries, and its revision
 //! decides which of two concurrent commits is saved.

@@ -1,4 +1,4 @@
-//! Bulk decisions about held records. Approval, pacing and progress are shared with those about events.
+//! Selects the held records for a bulk retry or skip. Approval, pacing and progress are in `bulk.rs`.
 //!
 //! Invariant: only previewed records are touched, and only in their previewed version.
 
@@ -14,7 +14,7 @@ use domain_core::inbox::Resume;
 use domain_core::trouble::Disposition;
 use serde_json::{Value, json};
 
-/// Freezes a selection, or only its `listed` records, and adds its counts to `outcome`.
+/// Saves the matching records, or only those `listed`, as the bulk action's items, and adds the counts to `outcome`.
 pub(super) async fn select(
     tx: &mut Tx,
     id: &CommandId,
@@ -31,7 +31,7 @@ pub(super) async fn select(
         .bind(i64::from(selection.canary))
         .bind(i64::from(selection.rate));
     if tx.execute(create).await? == 0 {
-        // A concurrent command has this id; admission reports it.
+        // A concurrent request has this command id. The caller's duplicate check reports that.
         return Ok(Ok(None));
     }
     let mut wanted = selection.filter();

@@ -1,4 +1,4 @@
-//! Statements that change one event.
+//! Locks and updates one event for an operator action, such as a requeue, skip, compensation or legal hold.
 
 use super::view;
 use crate::errors::Result;

@@ -1,4 +1,4 @@
-//! Records and compares the identities behind operators' names.
+//! Records the token identities behind operators' names, so that nobody can approve their own request under an alias.
 
 use crate::errors::Result;
 use crate::store::Tx;
@@ -27,7 +27,7 @@ pub(super) async fn compare(tx: &mut Tx, one: &str, other: &str) -> Result<Optio
     tx.scalar(compare.bind(one).bind(other)).await
 }
 
-/// The name under which an earlier step counts for the two-person rule: `operator`, if both may be one person.
+/// Returns `operator` if it and `earlier` may be one person, so that the two-person rule rejects them; else `earlier`.
 pub(crate) async fn resolve<'n>(
     tx: &mut Tx,
     earlier: &'n str,

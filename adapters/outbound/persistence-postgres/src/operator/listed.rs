@@ -1,4 +1,4 @@
-//! The preview of a bulk action on listed events or held records.
+//! Previews a bulk action on an explicit list of events or held records. It is rejected unless every item matches.
 
 use super::view::texts;
 use super::{bulk, bulk_holds};
@@ -42,7 +42,7 @@ impl Effect<Tx> for ListedSelection {
                 bulk_holds::select(tx, id, &ALL_HELD_RECORDS, listed, self.arguments()).await?
             }
         };
-        // Without an outcome, another request has the id, and admission reports that instead.
+        // `Ok(None)` means that another request has this command id, which the caller's duplicate check reports.
         let outcome = selected.ok().flatten();
         let complete = outcome.filter(|outcome| outcome["matched"] == targets.len());
         Ok(complete.ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! Retires contract versions. The rules are in `R__2_retired_contracts.sql`.
+//! Retires a contract version, so that appends of it fail, or reinstates it. See `R__2_retired_contracts.sql`.
 
 use crate::PostgresStore;
 use crate::errors::Result;
@@ -20,7 +20,7 @@ impl PostgresStore {
     }
 }
 
-/// Retires the action's subject with a reason for its writers, or without one accepts it again.
+/// Retires the version if there is a `reason` to show to its writers, and otherwise reinstates it.
 pub(super) async fn set(
     tx: &mut Tx,
     action: &Invocation,

@@ -1,4 +1,4 @@
-//! Retires a subscription. The change itself is in `R__5_retirement.sql`.
+//! Retires a subscription that no process serves, optionally transferring its stored records (`R__5_retirement.sql`).
 
 use crate::errors::Result;
 use crate::store::Tx;

@@ -1,4 +1,4 @@
-//! Operator actions on records in backoff. Each key keeps its order.
+//! Lets an operator retry consumed records that are in backoff at once, or hold one. Each key keeps its order.
 
 use super::holds::named;
 use crate::errors::Result;

@@ -1,4 +1,4 @@
-//! Scheduled events. `R__5_scheduling.sql` stores and moves them.
+//! Lists, cancels and releases scheduled events, which enter the outbox when they are due. See `R__5_scheduling.sql`.
 
 use super::audit;
 use crate::PostgresStore;

@@ -1,4 +1,5 @@
-//! The cluster that each destination is served on, as operators see and change it.
+//! Lists, refuses and accepts a destination's Kafka clusters. A destination is served on one cluster, so that relays
+//! with different broker addresses cannot split its events.
 
 use crate::PostgresStore;
 use crate::columns::from_row;
@@ -92,7 +93,7 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
             known.cluster_id
         ))));
     };
-    // Confirming the active cluster records the change that it acknowledges.
+    // If the cluster was active already, report the one that it replaced as the previous cluster.
     let confirmed = known
         .previous_cluster_id
         .as_ref()

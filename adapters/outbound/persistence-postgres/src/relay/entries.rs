@@ -1,4 +1,5 @@
-//! Decides the outcome of each write from the state of its locked lane.
+//! Decides whether each of the relay's writes is accepted (`Done`), has lost its lane's lease (`Fenced`), or is based
+//! on an outdated fetch (`Stale`). Operator actions increment a lane's *revision* to invalidate earlier fetches.
 //!
 //! Invariant: a write that has already committed is done, whichever worker owns the lane now. Any other write needs the
 //! lease and, if it is based on a fetch, that fetch's revision (L2, L6, L8).

@@ -1,4 +1,5 @@
-//! Decodes the wire format of a stored event, for the relay and for verification.
+//! Decodes the wire format of a stored event, for the relay and for verification. A *layout* is a format combined with
+//! custom headers or a registry schema. Each is loaded once and cached for the life of the process.
 //!
 //! Invariant: a layout's name is a hash of its content, so a cached layout is valid in every database and after a restore.
 

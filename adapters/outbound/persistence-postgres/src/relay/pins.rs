@@ -1,4 +1,4 @@
-//! The schema ids that `contracts publish` has pinned.
+//! Stores *pins*: the registry schema and id that `contracts publish` fixed for encoding each contract version.
 //!
 //! Invariant: a pin never changes, so the first of two concurrent publications decides.
 

@@ -1,4 +1,4 @@
-//! Stores idempotent commands and their updates.
+//! Stores idempotent commands as *updates*: the numbered entries of a session, from acceptance to outcome.
 //!
 //! Invariant: a unique key decides which of several identical submissions is admitted. The others read its saved
 //! result.

@@ -1,4 +1,4 @@
-//! Statements for bulk actions.
+//! Stores bulk actions, which apply one operator decision to a previewed set of events, at up to `rate` a second.
 
 use super::{Tx, view};
 use crate::columns::{Columns, fetch};

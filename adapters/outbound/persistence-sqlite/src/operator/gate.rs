@@ -1,4 +1,4 @@
-//! Statements for pauses, the append freeze and the epoch.
+//! Pauses delivery, and updates the *gate*: the row with the epoch, its authority and whether appends are frozen.
 //!
 //! Invariant: the gate changes only while no open transaction has appended (A6), because such a transaction holds
 //! SQLite's only write lock.
@@ -64,7 +64,7 @@ impl ControlTransaction for Tx<'_> {
 }
 
 impl Tx<'_> {
-    /// Invalidates what the relay has fetched (L6) after a change. Returns `changed`.
+    /// If `changed`, increments the lane's revision, so that the relay must fetch again (L6). Returns `changed`.
     async fn invalidate_fetches_if(&mut self, changed: bool) -> Result<bool> {
         if changed {
             let invalidate = sqlx::query("UPDATE outbox_lane SET revision = revision + 1");

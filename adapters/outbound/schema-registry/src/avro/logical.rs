@@ -1,4 +1,4 @@
-//! Avro's logical types, which are strings in JSON.
+//! Converts Avro's logical types, such as decimals and timestamps, to and from JSON strings, and derives their schemas.
 //!
 //! Invariant: a value that the type cannot hold exactly is rejected.
 
@@ -11,7 +11,7 @@ use time::format_description::well_known::Rfc3339;
 
 /// A decimal with more digits is treated as bytes. Go's patterns allow no longer repetition.
 const MAX_PRECISION: usize = 1_000;
-/// Any year, and those that are entirely within 64 bits of nanoseconds. Each comes with its leap years.
+/// Patterns for a year and for a leap year. `NANOSECOND_YEARS` has only the years that fit in 64 bits of nanoseconds.
 const YEARS: [&str; 2] = [
     "[0-9]{4}",
     "[0-9]{2}(?:0[48]|[2468][048]|[13579][26])|(?:[02468][048]|[13579][26])00",
@@ -23,7 +23,7 @@ const NANOSECOND_YEARS: [&str; 2] = [
 const EPOCH_DATE: &str = "1970-01-01T";
 const MIDNIGHT: &str = "T00:00:00Z";
 
-/// The number in a variant is that of the fractional digits of a second.
+/// A variant's `u32` is its precision, in fractional digits of a second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Logical {
     Decimal(Decimal),

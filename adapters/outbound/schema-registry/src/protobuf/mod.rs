@@ -1,6 +1,6 @@
-//! Protobuf messages in their standard JSON mapping, with the message indexes of Confluent's framing.
+//! Converts between JSON and Protobuf. Confluent's *message indexes* precede each body and select its type in the file.
 //!
-//! Invariant: fields are written by number, and map entries in the order of their bytes.
+//! Invariant: fields and map entries are sorted, so that verification gets the same bytes when it encodes again.
 
 mod built_in;
 mod contract;

@@ -1,4 +1,6 @@
-//! Installs and removes the trigger, and manages the connector's replication slot.
+//! Moves an application's outbox table from Debezium to the relay and back, by installing or removing the trigger that
+//! captures its rows. The *barrier* is the WAL position of that change. A table is `HOLDING` until the connector's
+//! unpublished rows are recovered from its slot, then `ACTIVE`, and `RETURNING` once the trigger is removed.
 //!
 //! Invariant: the table is locked only to create or drop the trigger, and writers queue behind a lock request for at
 //! most [`LOCK_WAIT`] at a time.
@@ -74,7 +76,7 @@ impl Capture for PostgresStore {
             .bind(barrier);
             tx.execute(adopt).await?;
             if plan.source.is_none() {
-                // Its earlier rows are still unpublished.
+                // There is no slot from which to recover the rows that were written without a trigger.
                 let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
                               WHERE name = $1 AND $2";
                 tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported))

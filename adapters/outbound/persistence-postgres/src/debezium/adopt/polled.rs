@@ -1,4 +1,5 @@
-//! Imports a polled table through its view. The rows never leave the server.
+//! Takes over an outbox table from the application's own poller, importing its rows through a view inside the server.
+//! Here the *fence* stops the old poller, and a *ticket* identifies the process that currently runs the cutover.
 //!
 //! Invariant: every change holds one lock and the runner's ticket, so a killed runner's last transaction cannot overlap
 //! its successor's.
@@ -161,7 +162,7 @@ impl PolledRows for PostgresStore {
     }
 }
 
-/// Installs or repairs the fence and the trigger, and returns the barrier.
+/// Installs or repairs the fence and the trigger, and returns the WAL position of the change.
 pub(super) fn install(plan: &Plan) -> Statement<'static> {
     of_plan(
         "SELECT countersign.install_polled_capture($1::jsonb)::text",

@@ -1,6 +1,7 @@
-//! The queue of rows that are waiting, quarantined or blocked.
+//! Manages the rows captured from an adopted table (an application's own outbox table) until `release` appends them as
+//! events. A row that cannot be appended is quarantined, and blocks later rows of its key until an operator acts.
 //!
-//! Invariant: an operator's change holds the lock that releases hold, so a key's rows keep their order.
+//! Invariant: retrying and discarding take the same lock as `release`, so a key's rows keep their order.
 
 use super::undecodable;
 use crate::PostgresStore;

@@ -1,4 +1,5 @@
-//! Inspects what a connector reads, and keeps a copy of its slot during a handover.
+//! Finds the tables and logical messages that a Debezium connector reads, and copies its replication slot while the
+//! relay takes over from it.
 
 use super::handover::CREATE_DEADLINE;
 use super::undecodable;

@@ -1,4 +1,5 @@
-//! Stores cutovers, and freezes appends on their behalf.
+//! Stores the progress of cutovers (changes of publisher), and freezes appends for them. One process, the *runner*,
+//! executes a cutover. Its *ticket* holds a run number that each takeover increments, which fences earlier runners.
 //!
 //! Invariant: the runner lock is an advisory lock of an idle transaction, so it ends with its process and works through
 //! a pooler. That transaction has no id and no snapshot, so it delays neither vacuum nor a new replication slot.
@@ -170,7 +171,7 @@ impl CutoverGate for PostgresStore {
     }
 }
 
-/// Lets this transaction change the gate during the cutover. Fails if another runner has taken over.
+/// Lets this transaction change the epoch and the freeze (`outbox_gate`). Fails if another runner has taken over.
 pub(crate) async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {
     let enter = sqlx::query("SELECT countersign.enter_cutover($1, $2)");
     tx.execute(enter.bind(ticket.id).bind(ticket.run)).await?;

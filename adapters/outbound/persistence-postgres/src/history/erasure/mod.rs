@@ -1,4 +1,5 @@
-//! Erasure requests and their steps. `R__5_erasure.sql` does the counting and deleting.
+//! Stores and advances erasures, which delete an aggregate's or tenant's events after a preview and an approval.
+//! `R__5_erasure.sql` does the counting and deleting.
 //!
 //! Invariant: an erasure's row is locked before the lanes and the audit log.
 

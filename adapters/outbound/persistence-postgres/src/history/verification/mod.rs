@@ -1,4 +1,4 @@
-//! Verification requests and reports.
+//! Queues verifications, which compare delivered events with the records in their topic, and reads their reports.
 
 mod run;
 

@@ -1,4 +1,5 @@
-//! One attempt at a verification. Its expected set is a table, so the process needs memory for one page only.
+//! Stores the working state of a verification, which checks that delivered events are in their topic. Their hashes go
+//! into a table, each record read removes its match, and the rest are classified. Memory use is one page at a time.
 //!
 //! Invariant: every transaction first renews the lease, which locks the report and fences a run that was replaced.
 

@@ -1,6 +1,6 @@
-//! The states and pacing of a bulk action, which applies one disposition to a fixed selection in batches.
+//! The states and pacing of a bulk action, which requeues, skips or otherwise acts on a fixed selection in batches.
 //!
-//! Invariant: a preview changes no event, and a bulk action with a canary pauses after it for an operator's review.
+//! Invariant: a preview changes no event. With a canary of N, the action pauses after N events for review.
 
 use crate::failure::named;
 use std::time::Duration;

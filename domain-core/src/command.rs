@@ -1,4 +1,4 @@
-//! Commands, their sessions, and the updates that record their progress.
+//! Commands, their sessions, and the updates that record their progress. A profile here is a session's set of commands.
 //!
 //! Invariant: a session's updates are numbered from 1 without a gap and never change. A command has one admission
 //! and at most one outcome, which is its last update.

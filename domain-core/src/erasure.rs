@@ -1,4 +1,4 @@
-//! The states of an erasure, and its two-person rule.
+//! The states of an erasure, which permanently deletes selected events, and its two-person rule.
 //!
 //! Invariant: an erasure runs only if the operator who approved it is neither the one who requested it nor the one who
 //! applies it.

@@ -101,7 +101,7 @@ pub const SEVERITIES: &[(&str, Severity)] = &[
 ];
 
 impl Severity {
-    /// The severity of a code. One of a later release is a ticket.
+    /// The severity of a code. An unknown code, which a later release may report, is a ticket.
     pub fn of(code: &str) -> Self {
         let known = SEVERITIES.iter().find(|(known, _)| *known == code);
         known.map_or(Ticket, |(_, severity)| *severity)

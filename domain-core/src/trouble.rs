@@ -48,7 +48,7 @@ named!(
 );
 
 impl State {
-    /// Whether the event needs an operator. Later events of its ordering key are blocked meanwhile.
+    /// Whether the event needs an operator: it has failed, or its publication is unverified.
     pub fn is_trouble(self) -> bool {
         matches!(
             self,

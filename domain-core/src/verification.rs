@@ -1,7 +1,7 @@
 //! Explains why an event that was recorded as delivered is not in its topic.
 //!
-//! Invariant: an explanation needs evidence. Age and a later record of the key are evidence in any incarnation of a topic,
-//! and offsets only in the one that acknowledged them.
+//! Invariant: an event is missing unless evidence explains it. Its age and a later record of its key always count as
+//! evidence. Offsets count only in the same incarnation, which means that the topic has not been recreated since.
 
 use crate::failure::named;
 use crate::topic::{StreamSubject, TopicChange, TopicIdentity};
@@ -180,7 +180,7 @@ impl TopicRead<'_> {
         if verdict != Some(Absence::Missing) {
             return verdict;
         }
-        // A size limit's offsets are from when the partition had records, whether or not it has any now.
+        // A former rule's start offsets were saved while the partition had records, so treat it as non-empty.
         let filled = (event.partition.zip(event.offset)).map(|(own, _)| BTreeMap::from([(own, 0)]));
         for rule in rules.iter().filter(|rule| event.timestamp <= rule.until) {
             let then = TopicRead {

@@ -27,7 +27,7 @@ pub struct FakeInboxes {
 #[derive(Default, Clone)]
 struct Tables {
     applied: BTreeMap<(Consumer, String, String), ([u8; 32], DatabaseInstant)>,
-    /// Each consumer's purge horizon.
+    /// By consumer: the time up to which inbox rows were purged. An unknown event older than that may be a duplicate.
     purge_horizon: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
     /// The number of records stored so far.

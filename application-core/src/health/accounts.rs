@@ -1,4 +1,5 @@
-//! How far reconciliation has accounted for the events.
+//! The results of reconciliation, which checks that each event reached its topic and subscriptions. An account holds
+//! the counts for one destination or subscription, and its watermark is the point up to which events were examined.
 
 use domain_core::identity::LogicalDestinationId;
 use domain_core::instant::DatabaseInstant;

@@ -1,6 +1,6 @@
-//! The rule that a job or a lane with work is healthy only while it has succeeded recently. Pure.
+//! Reports a background job, or a lane with pending events, as stalled when it has not succeeded recently.
 //!
-//! Invariant: these findings never affect readiness, and the time that another finding explains does not count.
+//! Invariant: these findings never affect readiness. Time during an outage that is already reported does not count.
 
 use super::{About, Finding, Level, Line, Role};
 use domain_core::failure::FailureClass;

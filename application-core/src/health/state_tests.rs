@@ -124,7 +124,7 @@ fn logs_a_broker_outage_once_across_lane_changes() {
     assert_eq!(logged(&mut state, 31), []);
 }
 
-/// These partitions cannot be sent to.
+/// Makes the broker probe report that these lanes have no leader.
 fn wait(state: &mut HealthState, lanes: std::ops::Range<i32>) {
     state.probe(at(1), Ok(()), |one| match lanes.contains(&one.number) {
         true => Err(failure(FailureClass::BrokerUnavailable, "no leader")),

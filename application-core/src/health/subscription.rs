@@ -1,4 +1,4 @@
-//! The findings about a subscription that follow from the store. `status` and the metrics share them.
+//! Derives a subscription's findings, such as a pause or many failing keys, from the store for `status` and metrics.
 //!
 //! Invariant: none affects readiness, and none depends on the lag, so a slow receiver or a backlog raises none.
 

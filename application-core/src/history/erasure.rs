@@ -1,4 +1,4 @@
-//! Erasure actions and queries.
+//! Authorizes erasures, which permanently delete selected events from the outbox, and the queries about them.
 //!
 //! Invariant: an erasure spans all destinations, and all tenants unless it names one. A typed approval reference is
 //! never recorded with it, because only an authenticated second operator can approve.

@@ -1,4 +1,4 @@
-//! Authorization of republishing.
+//! Authorizes the preview and status of a republish, the bulk action that sends delivered events again.
 //!
 //! Invariant: the filter is narrowed to the principal's destinations and tenants before it is stored.
 

@@ -1,4 +1,4 @@
-//! Authorization of topic verifications.
+//! Authorizes requesting and reading verifications, which compare a topic with the events recorded as delivered to it.
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants neither starts nor sees a verification.
 

@@ -1,4 +1,4 @@
-//! Accessors that hide whether a consumed record is a plain envelope or a [`Captured`] one.
+//! Accessors for consumed records in either form: a plain envelope, or another format packed as a [`Captured`] value.
 
 use crate::inbox::ports::{Received, Record};
 use crate::wire::{Captured, Content, ORIGIN_HEADER, TWIN_HASH_HEADER, metadata};
@@ -19,8 +19,8 @@ impl Record {
         Captured::unpack(&self.value)
     }
 
-    /// Tells twins apart: records with the same value and the same id from a rule, but another key or event type. Two hashes
-    /// are comparable only if their first four bytes, which stand for the configured type header, are equal.
+    /// A hash that distinguishes twins: records with the same value and derived id, but another key or event type.
+    /// Two hashes are comparable only if their first four bytes, which stand for the configured type header, are equal.
     #[doc(hidden)]
     pub fn twin_hash(&self) -> Option<&[u8]> {
         self.captured()?.header(TWIN_HASH_HEADER)

@@ -1,4 +1,5 @@
-//! Releases the queued rows of adopted tables, and reports what keeps their rows from being published.
+//! Jobs for adopted tables, which are applications' own outbox tables whose inserts a trigger queues for the relay.
+//! One appends (releases) the queued rows as events. The other reports what keeps rows from being published.
 
 use super::BackgroundJobs;
 use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
@@ -52,7 +53,7 @@ impl BackgroundJobs {
             let check = async {
                 let (statuses, findings) = inspect_adoptions(queue).await?;
                 self.health.set_findings("adoption", findings);
-                // The finding must also outlast a manual repair.
+                // Store that rows may have been missed, so that the finding stays if the trigger is restored by hand.
                 for status in statuses.iter().filter(|status| trigger(status).is_some()) {
                     queue.note_missed_rows(&status.table).await?;
                 }

@@ -1,4 +1,4 @@
-//! Counts and runs the erasures that operators have requested.
+//! The job that advances erasures, which permanently delete the events that an operator selected.
 
 use super::{BULK_REFUSED_INTERVAL, BULK_STEP_PAUSE, BackgroundJobs};
 use crate::health::Job;

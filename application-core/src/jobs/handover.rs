@@ -1,4 +1,5 @@
-//! Records the incarnations of the relay's topics and completes handovers to added partitions.
+//! Records the ids of the relay's topics, and completes handovers. Adding partitions moves keys, so a handover keeps
+//! new events pending until the consumer groups have finished the old partitions.
 //!
 //! Invariant: a handover completes only when every group is seen at the old end offsets. Any error keeps it waiting.
 

@@ -1,4 +1,5 @@
 //! Ports for the background jobs: queue maintenance, topic tracking and handovers to added partitions.
+//! An incarnation is one topic id in one cluster, so a recreated topic is a new incarnation.
 
 pub use crate::health::jobs::{Depth, Waiting};
 

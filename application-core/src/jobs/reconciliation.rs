@@ -1,4 +1,5 @@
-//! Advances reconciliation for this process's destinations, and reports its discrepancies.
+//! The job that checks that each event reached its topic and subscriptions, and reports discrepancies as findings.
+//! An account holds the counts for one destination or subscription.
 //!
 //! Invariant: a discrepancy never affects readiness. Restarting the process or taking it out of service repairs nothing.
 
@@ -27,7 +28,7 @@ impl BackgroundJobs {
         topics: &dyn TopicInspector,
     ) {
         let mut sizes = BTreeMap::new();
-        // The pauses since the brokers were last asked for offsets, which catching up must not make more frequent.
+        // The time slept since the brokers were asked for offsets. Ask once per `INTERVAL`, even while catching up.
         let mut paused = INTERVAL;
         loop {
             let (served, mut pause) = (topics.topics(), INTERVAL);

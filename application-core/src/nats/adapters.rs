@@ -1,4 +1,5 @@
-//! The adapters that a contract names by version, and the shipped implementations.
+//! The extension points of NATS operations, such as choosing peers or verifying results, and their shipped
+//! implementations. A contract calls them adapters, and selects each by a version string such as `count.v1`.
 
 use super::definition::{Adapter, AudienceKind, Consumer};
 use super::{Directory, Error};
@@ -40,7 +41,7 @@ pub struct Adapters {
     pub state_stores: BTreeSet<String>,
     /// The time limit of each call of an asynchronous adapter; 30 seconds if unset.
     pub timeout: Option<Duration>,
-    /// Has the revoked principals, also for sending operations, which declare no authorization adapter.
+    /// Used to reject revoked principals even in sending operations, which declare no authorization adapter.
     pub(super) directory: Option<Arc<Directory>>,
 }
 
@@ -147,7 +148,7 @@ pub trait LeaseRenewer: Send + Sync {
     async fn are_held(&self, context: &Context, claims: &[Claim<'_>]) -> Result<Vec<bool>, Cause>;
 }
 
-/// One attempt of a branch.
+/// One attempt of a branch, which is the part of an operation that is assigned to one peer.
 #[derive(Debug, Clone)]
 pub struct Claim<'a> {
     /// The branch.

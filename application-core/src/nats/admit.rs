@@ -1,4 +1,5 @@
-//! Admission: validates an invocation, and stores it with its first requests.
+//! Starts (admits) a NATS operation: validates the caller's input, stores the operation, then publishes its first
+//! requests. The operation id is derived from the caller's idempotency key, so a repeated call finds the same record.
 
 use super::adapters::{PULLING, find, unsupported};
 use super::cache::{Home, Key, Transaction};
@@ -278,7 +279,7 @@ impl Executor {
         let key = self.check_arguments(interaction, &mut draft)?;
         self.await_subscriptions(interaction).await?;
         self.check_key_elsewhere(&key, &draft).await?;
-        // A step of a pipeline is admitted work, which retries while its stream is full.
+        // A pipeline's step skips the capacity check: the pipeline is already admitted, so it retries instead.
         let action = Action::Interaction(draft.name.clone());
         let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
         let mut rejection = self
@@ -312,7 +313,7 @@ impl Executor {
         }
     }
 
-    /// Refuses a key that names an operation in the other store.
+    /// Rejects an idempotency key that the other store (in-memory or durable) already has.
     pub(super) async fn check_key_elsewhere(
         &self,
         key: &Key,

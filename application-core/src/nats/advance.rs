@@ -1,4 +1,7 @@
-//! Advances an interaction: timeouts, revocation and the decision.
+//! Advances a NATS interaction: enforces time limits, revokes peers, sends requests and decides the outcome.
+//!
+//! A branch is one peer's part of the work. Branches can stay open after the decision; the operation is settled once
+//! all have ended. Each change is a compare-and-set, which its loop repeats after a conflict.
 
 use super::adapters::{Accepted, Access, Claim, Context, find};
 use super::bind::MessageError;

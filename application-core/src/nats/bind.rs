@@ -1,4 +1,5 @@
-//! Builds a message from its bindings, and validates it before it is stored.
+//! Builds and validates a NATS message. The contract's bindings say where each subject parameter and payload field
+//! comes from: a constant, the input, the operation's context, or the branch (one peer's part of the operation).
 
 use super::Error;
 use super::adapters::Context;

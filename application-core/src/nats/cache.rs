@@ -1,4 +1,4 @@
-//! Transactions on operations, over a cache of their records.
+//! Loads and commits NATS operations. Each is stored as a log of entries, and its replayed state is cached here.
 //!
 //! Invariant: the cache is never trusted. A transaction first reads the entries that it lacks, and
 //! commits only if the revision is still the same.

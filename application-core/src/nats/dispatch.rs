@@ -1,4 +1,5 @@
-//! Builds an interaction's requests and cancel requests, and publishes them once they are committed.
+//! Builds a NATS interaction's requests and cancel requests, and publishes them once they are committed.
+//! A branch (one peer's part of the work) is `Claimed`, and its request resent, until the publication is confirmed.
 
 use super::adapters::{Access, find};
 use super::advance::Run;
@@ -80,7 +81,7 @@ impl Executor {
         else {
             return Ok(batch);
         };
-        // In this order: a publication adds its confirmations before it stops counting as in flight.
+        // Check `publishing` first: a publisher adds its confirmations before it drops that count, so none is missed.
         let idle = Arc::strong_count(&transaction.slot.publishing) == 1
             && lock(&transaction.slot.confirmations).len() == transaction.confirmed;
         let resend = idle && record.progress.resend_ms <= now;

@@ -1,4 +1,4 @@
-//! Why a call to the executor failed.
+//! The errors of starting, reading or cancelling a NATS operation, with their codes.
 
 use crate::store::StoreError;
 

@@ -1,4 +1,5 @@
-//! Renews and expires the leases of attempts in flight.
+//! Renews the lease under which a NATS peer works on a request, and retries the request when the lease expires.
+//! The executor renews it for the peer, as long as the contract's ownership adapter says that the peer still holds it.
 //!
 //! Invariant: an outage says nothing about the peers, so they get a whole lease after it. A new or reconnected
 //! executor only refrains from expiring leases. If it extended them, frequent short-lived executors would keep a dead

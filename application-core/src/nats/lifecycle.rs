@@ -1,14 +1,14 @@
-//! Whether an executor is stopping, and which pipelines its process waits for.
+//! Tracks whether a NATS executor's process will live long enough to finish a pipeline step. A draining process is
+//! shutting down, and a short-lived one exits as soon as the pipelines that it started have ended.
 
 use super::signal::lock;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-/// Which steps this executor may begin.
 #[derive(Default)]
 pub(super) struct Lifecycle {
     state: Mutex<State>,
-    /// Cloned by each call that may begin a step.
+    /// Cloned by each call that may begin a step, so that shutdown can wait for the reference count to drop.
     pub(super) calls: Arc<()>,
 }
 

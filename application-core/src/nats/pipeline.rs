@@ -1,4 +1,4 @@
-//! Runs a pipeline step by step. A sending operation that is started directly is a pipeline of one step.
+//! Runs a NATS pipeline, in which each step's output is the next one's input. A single send is a pipeline of one step.
 //!
 //! Invariant: a step is committed before it starts. A durable interaction or a JetStream publication
 //! can then be repeated safely by any executor. Any other step is run only by the call that committed
@@ -128,7 +128,7 @@ impl Executor {
         })
     }
 
-    /// Refuses a pipeline that is known not to run, before it takes its key.
+    /// Rejects a pipeline that cannot run before it is stored, so that its idempotency key stays unused.
     async fn check_steps(&self, draft: &Admission, steps: &[Step]) -> Result<(), Error> {
         for (index, step) in steps.iter().enumerate() {
             if let Some(adapter) = &step.input_adapter {
@@ -180,7 +180,7 @@ impl Executor {
         Ok(())
     }
 
-    /// The admission of an interaction step, whose key is `run.step`.
+    /// Drafts the child operation of an interaction step. Its key is `PIPELINE_ID.INDEX`, so a repeated step finds it.
     pub(super) fn child(
         &self,
         parent: &Admission,

@@ -1,4 +1,4 @@
-//! Conditions of the deployment under which new work is rejected, whatever its input is.
+//! Rejects a new NATS operation if its principal is revoked, a stream is full, or an interaction is marked unrunnable.
 
 use super::definition::Action;
 use super::{Error, Executor};

@@ -1,5 +1,5 @@
-//! The state of one operation, and its stored form: a log of JSON entries that each hold what one
-//! commit changed.
+//! The state of one NATS operation, and its stored form: a log of JSON entries that each hold what one commit changed.
+//! A branch is one peer's part of the work. An operation is settled once it is decided and no branch or step is open.
 //!
 //! Invariant: field and state names here are a stored format. Changes are tracked, so that a failed
 //! commit is undone and a successful one costs only what it changed.
@@ -75,7 +75,7 @@ pub(super) struct Progress {
     /// The peer and the field of the latest invalid result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_invalid_result: Option<String>,
-    /// When the results were stored that an executor acknowledged but could not judge.
+    /// The time span to reread from the stream, because an executor acknowledged results that it could not evaluate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reread: Option<(u64, u64)>,
     /// `None` once a version up to 0.1.5, which publishes without counting, has changed the operation.
@@ -213,7 +213,7 @@ pub(super) struct Record {
     saved: Saved,
 }
 
-/// The committed state of whatever has changed since.
+/// The last committed values, for detecting changes and rolling them back.
 #[derive(Default)]
 struct Saved {
     admitted: bool,

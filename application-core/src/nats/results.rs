@@ -1,4 +1,6 @@
-//! Admits a batch of results and cancellation answers, with one commit for each operation.
+//! Applies a batch of NATS peers' results and cancellation answers, with one commit for each operation.
+//! Judging a message means validating it, matching it to the current attempt of a branch (one peer's part of the
+//! operation), and checking the peer's authorization. The message then counts, or is ignored with a reason.
 //!
 //! Invariant: the publishing peer is read from the subject, which NATS permissions protect. The
 //! payload and the record must agree with it.
@@ -239,7 +241,8 @@ impl Executor {
                     if !admission.rereads {
                         self.check_can_judge(route, &transaction)?;
                     }
-                    // Redelivery could return the results here until the consumer drops them.
+                    // Acknowledge the results, and note their times for an executor that can judge them to reread.
+                    // Redelivery could keep returning them here until the consumer drops them.
                     let span = &mut transaction.record.progress.reread;
                     for time in candidates.iter().filter_map(|it| it.stored_ms) {
                         let (first, last) = span.unwrap_or((time, time));
@@ -289,7 +292,7 @@ impl Executor {
         }
     }
 
-    /// Keeps results for a gathering operation that has not started yet.
+    /// Keeps results that precede their operation, which happens when another application publishes the requests.
     fn keep_early(
         &self,
         route: Route<'_>,
@@ -393,7 +396,7 @@ impl Executor {
                 }
             };
             if matched.is_ok() && route.receiver.attested {
-                // Evidence can be renewed, so the message is kept for later.
+                // Without proof that only this peer can use the subject, fail so that the message is redelivered.
                 let attested = self.setup.evidence.publisher_identity(
                     &route.receiver.channel,
                     candidate.peer,

@@ -1,4 +1,4 @@
-//! The executor's background work: receiving results, polling the stores, and advancing operations.
+//! The NATS executor's main loop: receives results, polls the stores for due operations, and advances them.
 
 use super::cache::{Home, Key};
 use super::contain::contain;
@@ -31,7 +31,7 @@ const PAGE: u32 = 500;
 /// The longest time that a settled operation stays in memory.
 const MEMORY_RETENTION: Duration = Duration::from_secs(3600);
 
-/// Lets other operations use an operation's slot until it is dropped.
+/// While it exists, an operation that waits for a reply does not count towards `CONCURRENCY`.
 pub(super) struct ReleasedSlot<'a>(&'a Executor, &'a Key);
 
 impl Drop for ReleasedSlot<'_> {
@@ -59,7 +59,7 @@ impl Executor {
         let mut sources: BTreeMap<Source, Vec<Route<'_>>> = BTreeMap::new();
         for route in self.routes() {
             sources.entry(route.source()).or_default().push(route);
-            // A consumer that only in-memory interactions declare is emptied, so that its stream can be.
+            // Read the consumer even if no route uses it, so that its messages can leave the stream.
             if let Some(consumer) = &route.receiver.consumer {
                 sources
                     .entry(Source::Consumer(consumer.clone()))
@@ -252,7 +252,7 @@ impl Executor {
         }
     }
 
-    /// Whether due operations stay available to other executors, which may be able to do more.
+    /// Whether to poll less often and leave due operations visible to others: a short-lived executor skips some steps.
     fn yields(&self, home: Home) -> bool {
         home == Home::Durable && self.lifecycle.is_short_lived()
     }

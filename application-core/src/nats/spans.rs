@@ -1,4 +1,4 @@
-//! The spans of time for which results have been reread from their stream, or are waiting to be.
+//! Tracks the time spans of a JetStream stream that were reread, or must be, to find results that a consumer lost.
 
 use super::signal::{Signal, lock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ pub(super) const CLOCK_SKEW_MS: u64 = 5_000;
 /// The first and the last millisecond in which messages were stored.
 pub(super) type Span = (u64, u64);
 
-/// Whether the results of a span have been judged.
+/// Whether the results stored during a span have been reread and applied to their operations.
 #[derive(PartialEq, Eq)]
 pub(super) enum Reread {
     Done,

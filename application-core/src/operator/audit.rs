@@ -112,7 +112,7 @@ fn approved_subject(row: &AuditRow) -> Option<&str> {
     if entry.act.starts_with("apply_") {
         return Some(&entry.subject);
     }
-    // An item has its bulk action's id as its command. No other action can reuse that id, but a payload read can.
+    // A bulk item's row has the bulk action's id in `command`. Exclude payload reads, which alone can reuse an id.
     let is_read = entry.permission.as_deref() == Some(Permission::Payload.as_str());
     let command = entry.command.as_deref();
     command.filter(|_| entry.approval.is_some() && !is_read)

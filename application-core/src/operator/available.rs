@@ -1,4 +1,4 @@
-//! The actions to offer for an event.
+//! Decides which operator actions, such as requeue or skip, can succeed on an event and should be offered.
 //!
 //! Invariant: requeue is offered only where the store accepts it and the relay can send the event.
 

@@ -1,5 +1,6 @@
 //! The transactional half of the action pipeline: deduplicate, apply, audit. Stores implement their operator ports with
-//! these functions; callers use [`Operators`](super::Operators).
+//! these functions; callers use [`Operators`](super::Operators). A request is stored (admitted) as a command under its
+//! idempotency key, and the `Receipt` says whether it is new, a duplicate or a conflict.
 //!
 //! Invariant: an action, its audit entry and its saved outcome commit together. A rejected or repeated action leaves
 //! no trace, because the store rolls back unless [`should_commit`] is true.
@@ -128,7 +129,7 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
     applied: Result<Value, R>,
 ) -> Result<Result<ActionOutcome, R>, T::Error> {
     let id = &command.id;
-    // A rejected action is admitted too: the rejection may be the effect of a concurrent duplicate.
+    // Check the key even after a rejection, which a concurrent duplicate that succeeded may have caused.
     let receipt = match receipt {
         Some(receipt) => receipt,
         None => tx.admit(command).await?,

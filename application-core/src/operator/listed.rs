@@ -1,4 +1,4 @@
-//! Previews a destructive bulk action on listed events or held records.
+//! Authorizes the preview of a destructive bulk action on events or held records that the operator lists by id.
 
 use super::access::within_reach;
 use super::action::{Action, Requirements};

@@ -29,7 +29,7 @@ impl FastPolls {
         self.latest = [took, self.latest[0]];
     }
 
-    /// The next database may be farther away.
+    /// Forgets the fastest poll, because after a failover the database may have a higher latency.
     pub(crate) fn record_failure(&mut self) {
         self.fastest = None;
     }

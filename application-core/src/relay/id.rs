@@ -1,4 +1,4 @@
-//! Typed identifiers. The ports carry them as plain integers and bytes.
+//! The relay's types for lane numbers, positions and batch ids. The ports carry them as plain integers and bytes.
 
 use crate::relay::ports::{OutboxEvent, Revision};
 use domain_core::identity::ClaimToken;

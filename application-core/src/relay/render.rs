@@ -1,4 +1,4 @@
-//! Builds the record of an event that is not a plain envelope with the hashed key.
+//! Builds the key, value and headers of an event's record in its destination's wire format, such as Avro.
 
 use crate::relay::ports::OutboxEvent;
 use crate::wire::metadata;

@@ -189,7 +189,7 @@ impl<'r> Worker<'r> {
         if !urgent && self.renew_at.is_some_and(|due| now < due) {
             return;
         }
-        // One failed probe is not an outage: lanes are released after the second in a row (L7).
+        // One failed probe is not an outage: lanes are released after the second in a row.
         let leaving = self.stopping || (unavailable && self.brokers_unavailable);
         self.brokers_unavailable = unavailable;
         let duration = self.relay.settings.lease;

@@ -1,4 +1,5 @@
-//! Actors, whose sessions are created on demand under ids that clients choose.
+//! Opens sessions and admits commands for actors. An actor is the application's access and validation rules for a kind
+//! of session, such as one per order. Its sessions are created on demand, under ids that clients choose.
 //!
 //! Invariant: a caller that the session's actor does not authorize gets `not_found`, before anything saved is compared
 //! or disclosed.

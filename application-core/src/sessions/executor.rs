@@ -1,4 +1,6 @@
-//! Runs the commands of actors' sessions.
+//! Leases queued commands, runs their handlers, and commits each handler's writes together with its outcome.
+//! An *external* handler has effects that a rollback does not undo. After an interruption its command is *in doubt*,
+//! and the application's *reconciliation hook* is asked whether the effect happened.
 //!
 //! Invariant: a handler with external effects runs again only after it, or its reconciliation hook, has established
 //! that the earlier attempt had none. A worker that cannot renew its lease stops the handler before the lease expires.
@@ -102,7 +104,8 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 Decision::Abandon(UpdateKind::Uncertain, "uncertain", STILL_RUNNING.to_owned());
         }
         loop {
-            // An external handler's effects are for its hook to establish, but a failed hook would repeat its writes.
+            // Unless it completes, a transactional handler or a failed hook is assumed to have been rolled back. Check
+            // that it did not commit by itself, or a retry would repeat its writes.
             let assumes_no_writes = match decision {
                 Decision::Complete(..) => false,
                 Decision::Retry { failed: true, .. } if claim.in_doubt => true,

@@ -160,7 +160,7 @@ impl Execution {
     /// Declares that the handler may commit its transaction, so that a failed attempt is not known to be without effect.
     #[doc(hidden)]
     pub fn watch(&self, transaction: Box<dyn OwnedTransaction>) {
-        // A second step is an external handler after its hook, and its failures are in doubt anyway.
+        // Keep the first transaction. A second is an external handler's, whose failure is treated as uncertain anyway.
         drop(self.transaction.set(transaction));
     }
 

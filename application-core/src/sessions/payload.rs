@@ -1,4 +1,4 @@
-//! The JSON that sessions carry: the limits that every DASP client enforces, and the repair of saved data that breaks them.
+//! Checks a session's JSON against the limits of DASP, the clients' protocol, and repairs saved data that breaks them.
 //!
 //! Invariant: the wire form of a saved update depends on the saved text alone, and every client can decode it. Clients
 //! must not skip an update, so one that they cannot decode would block its session for good.

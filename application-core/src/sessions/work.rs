@@ -1,4 +1,4 @@
-//! Runs the admitted commands of declared sessions.
+//! Runs the pending commands of sessions that the host declared at startup. Each session's `Profile` is the handler.
 //!
 //! Invariant: after its worker is lost, a command runs again only if it is idempotent. Otherwise its final outcome is
 //! `uncertain`. Saving an outcome is retried until the store responds.

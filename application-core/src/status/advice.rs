@@ -1,4 +1,4 @@
-//! The sentence and the next commands for each finding.
+//! For each finding in `countersign status`, gives a one-sentence summary and the commands to run next.
 //!
 //! Invariant: a destructive command comes after one that shows what it would affect. Words in capitals are placeholders.
 
@@ -257,7 +257,7 @@ fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     affected.peek().is_some() && affected.all(|one| StreamSubject::parse(&one.topic).is_some())
 }
 
-/// The pause keeps an aggregate's new events behind its restored ones.
+/// The steps to create a missing topic. If it existed, a pause keeps new events behind the republished ones.
 fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<Step>> {
     let mut destinations = snapshot.deployment.inventory.destinations.iter();
     let destination = destinations.find(|one| Some(&one.name) == finding.destination.as_ref())?;

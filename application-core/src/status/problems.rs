@@ -1,4 +1,5 @@
-//! Merges the findings that the store shows with those that the relays report. Pure.
+//! Builds the problem list of `countersign status`: merges the findings derived from the store with those that relays
+//! saved, drops duplicates, and sorts causes first. An account is a destination's or subscription's reconciliation.
 
 use super::advice::{self, Step};
 use super::snapshot::Snapshot;
@@ -117,7 +118,7 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     }
     found.extend(outbox.fences.iter().filter_map(backlog::paused));
     for mut account in snapshot.accounts.iter().cloned() {
-        // Without a relay that reconciles it, an account falls behind for a cause that has its own finding or is intended.
+        // Reconciliation is expected to fall behind if no relay runs it. A missing relay has its own finding.
         let name = account.destination.as_ref().map_or("", |one| one.as_str());
         if account.stall == Some(Stall::Behind(None)) && !is_reconciled(name, snapshot) {
             account.stall = None;

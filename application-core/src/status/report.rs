@@ -1,4 +1,4 @@
-//! Saves this process's findings in the store.
+//! Saves this process's health findings in the store, so that `countersign status` can show them from any host.
 
 use crate::clock::Timer;
 use crate::health::jobs::Observer;
@@ -38,7 +38,7 @@ pub async fn report_findings(
     }
 }
 
-/// A text can quote a broker or a handler, and PostgreSQL rejects NUL.
+/// Truncates the text and replaces NUL, which a quoted broker or handler error may contain and PostgreSQL rejects.
 fn storable(
     Reason {
         finding, seconds, ..

@@ -55,7 +55,7 @@ impl Snapshot {
         if let Some(admin) = store.subscription_admin() {
             snapshot.subscriptions = snapshot.readable("subscriptions", admin.statuses().await)?;
         }
-        // A verification that starts during the read is seen here, if the inventory did not show the replaced topic.
+        // Read last, so that a replaced topic shows either in the inventory above or here as a pending verification.
         if let Some(reconciliation) = store.reconciliation() {
             snapshot.accounts = reconciliation.accounts().await?;
         }

@@ -46,7 +46,7 @@ fn binary(record: &Captured<'_>) -> Attributes {
 }
 
 fn structured(value: &[u8]) -> Option<Attributes> {
-    // The search spares other records a parse.
+    // A substring search avoids parsing records that cannot be CloudEvents.
     let json = std::str::from_utf8(value)
         .ok()
         .filter(|json| json.contains("specversion"))?;

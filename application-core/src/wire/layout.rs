@@ -1,4 +1,4 @@
-//! A format together with the published data that rendering it needs.
+//! A destination's wire format with its declared headers and registry schema, from which the relay renders records.
 
 use super::{Encoder, Format, HeaderSet};
 

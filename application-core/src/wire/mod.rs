@@ -58,7 +58,7 @@ pub enum Format {
     Protobuf,
     /// Like [`Self::Payload`], with a schema id before the value.
     JsonSchema,
-    /// The format of a stored event that needs published data. Carrying it here lets it pass through every store's wrapper.
+    /// A format with its declared headers and registry schema. As a variant, it passes through store wrappers.
     #[doc(hidden)]
     Published(&'static Layout),
 }
@@ -163,7 +163,7 @@ impl Format {
         }
     }
 
-    /// The id and encoder of the pinned schema.
+    /// The id and encoder of the pinned schema: the registry schema under which this contract version is sent.
     pub(crate) fn pin(self) -> Option<&'static (u32, Box<dyn Encoder>)> {
         match self {
             Self::Published(layout) => layout.schema.as_ref(),

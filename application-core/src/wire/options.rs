@@ -1,4 +1,4 @@
-//! The settings of a destination beyond its format and key, as they are published.
+//! A destination's optional settings, and the capability level that keeps older relays from serving newer settings.
 
 use domain_core::lane::Partitioner;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
-//! The partition key, which all events of one aggregate share.
+//! The ordering key: a hash that all events of one aggregate share, and their default Kafka record key.
 //!
-//! Invariant: 64 lower-case hexadecimal characters, derived only from scope, destination and
+//! Invariant: 64 lower-case hexadecimal characters, derived only from tenant, destination and
 //! aggregate, so that polling and change data capture send the same bytes.
 
 use super::{CanonicalHasher, Sha256Digest};
@@ -13,12 +13,12 @@ const DOMAIN: &str = "ca-skeleton.messaging.partition-key.v1";
 #[error("an ordering key must be 64 lower-case hexadecimal characters")]
 pub struct PartitionKeyError;
 
-/// `partitionKeyText`; its US-ASCII bytes are the record key.
+/// An ordering key in hexadecimal. Its US-ASCII bytes are the default record key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionKey(String);
 
 impl PartitionKey {
-    /// The key of an ordering scope: tenant scope, logical destination, aggregate type and id.
+    /// Hashes the tenant (or `system`), the destination, and the aggregate's type and id.
     pub fn derive(
         tenant_scope: &str,
         destination: &str,

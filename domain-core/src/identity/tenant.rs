@@ -1,7 +1,6 @@
-//! Tenants and the non-null scope that keys are derived from.
+//! Tenant ids and tenant scopes. An event's scope is its tenant or else `system`, and is hashed into its ordering key.
 //!
-//! Invariant: a scope is never absent. Without tenants it is the literal `system`, which no
-//! tenant may use in any letter case.
+//! Invariant: no tenant may be named `system` in any letter case, so it cannot share keys with tenantless events.
 
 use super::text::{IdentityError, canonical, text_identity};
 use crate::failure::named;

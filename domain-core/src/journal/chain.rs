@@ -18,13 +18,13 @@ pub struct ChainHead {
 /// A framed record to verify against a head.
 #[derive(Clone, Copy, Debug)]
 pub struct Link<'a> {
-    /// Field 1 as stored.
+    /// The record's stored checksum (field 1).
     pub checksum: Sha256Digest,
-    /// Field 2 as stored.
+    /// The stored checksum of the previous record (field 2).
     pub previous: Sha256Digest,
-    /// Field 3 as stored; any number, since the record may be damaged.
+    /// The stored sequence (field 3); any number, since the record may be damaged.
     pub sequence: u64,
-    /// The encoded bytes of fields 2 to 6, exactly as stored.
+    /// The bytes that the checksum covers: fields 2 to 6, exactly as stored.
     pub covered: &'a [u8],
     /// Bytes the whole record takes in the file, header included.
     pub length: u64,

@@ -1,4 +1,4 @@
-//! Every phase against every step.
+//! Tests a journal subscription's state machine: every step in every phase, where a replay may start, and barriers.
 
 use super::*;
 

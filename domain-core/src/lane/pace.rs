@@ -1,4 +1,5 @@
-//! A lane's batch size, backoff and search for poison messages.
+//! Adjusts a lane's batch size and backoff after each batch, and searches for poison messages. A lane that is `alone`
+//! uses the isolated producer, which sends one record per request and is not shared with healthy lanes.
 //!
 //! Invariant: an event is marked as failed only after the broker has rejected it on its own, through the isolated
 //! producer. A rejection can apply to a whole batch, so the lane bisects the rejected events until it finds the poison

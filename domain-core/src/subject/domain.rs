@@ -1,7 +1,7 @@
-//! The values that one token of a subject may take.
+//! Set operations on domains. A domain is the set of values that one dot-separated token of a NATS subject may take.
 //!
-//! Invariant: equal sets are equal values. A set of at most 256 tokens is kept as the tokens, a
-//! larger one by its rule with the tightest bounds.
+//! Invariant: each set has one representation, so `==` compares sets. A rule that allows at most 256 tokens is stored
+//! as those tokens, and a larger one with its tightest length bounds.
 
 use std::collections::BTreeSet;
 use std::fmt;

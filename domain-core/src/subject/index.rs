@@ -1,4 +1,4 @@
-//! Finds overlapping patterns without comparing every pair.
+//! A trie that finds overlapping NATS subject patterns without comparing every pair.
 //!
 //! Invariant: it finds exactly those for which `Pattern::meets` holds.
 

@@ -1,4 +1,5 @@
-//! Channels, filters and subscriptions as lists of segments.
+//! Parses NATS subject patterns, tests them for overlap and containment, and finds a subject that shows a difference.
+//! A domain is the set of values that a placeholder such as `{peer}` may take.
 //!
 //! Invariant: a pattern has 1 to 16 segments, and only the last can be `>`.
 

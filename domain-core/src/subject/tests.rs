@@ -1,5 +1,5 @@
-//! The algebra against enumeration. A few characters stand for each class that a rule can tell apart,
-//! so that every difference between two small rules shows in a token made of them.
+//! Property tests that compare the set operations on NATS subjects with brute-force enumeration. A few characters stand
+//! for each character class, which is enough to expose any difference between two small token rules.
 
 use super::*;
 use proptest::prelude::*;

@@ -1,7 +1,7 @@
-//! The validator's view of a payload.
+//! Wraps a JSON payload so that each read by the `jsonschema` validator counts towards a step limit.
 //!
-//! Invariant: every read is counted in proportion to its cost, and apart from errors and truncation it returns what the validator's own
-//! view of a `serde_json` value returns.
+//! Invariant: a read is charged in proportion to its cost. It returns what the unwrapped value would, except while an
+//! error is built, and after the limit, when objects and arrays appear empty.
 
 use super::{address_of, meter, size, text_size};
 use jsonschema::JsonType;

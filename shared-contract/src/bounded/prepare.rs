@@ -1,4 +1,4 @@
-//! Prepares a schema for bounded validation.
+//! Prepares a JSON Schema for validation under a step limit, and rejects one that would be too large to compile.
 //!
 //! Invariant: the prepared schema accepts the same payloads.
 

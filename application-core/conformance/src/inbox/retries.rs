@@ -1,4 +1,4 @@
-//! The in-memory inbox as a retry store.
+//! Implements `RetryStore` for the in-memory inbox: stores failed records, and lists those whose backoff has ended.
 
 use super::{FakeInbox, Stored};
 use application_core::inbox::ports::{DueRecord, HoldOutcome, Record, Response, RetryStore};

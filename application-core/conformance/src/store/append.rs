@@ -1,4 +1,4 @@
-//! Appends within the caller's transaction.
+//! The fake store's append. A transaction reserves positions and unique keys at once, and adds its events on commit.
 
 use super::{Event, FakeStore};
 use crate::fixture::{CONTRACTS, DESTINATIONS};

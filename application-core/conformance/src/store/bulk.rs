@@ -1,4 +1,5 @@
-//! Bulk actions.
+//! The fake store's bulk actions, which apply one operator action to a selection of events at a limited rate.
+//! The canary is the number of events after which a bulk action pauses for the operator to check the result.
 
 use super::operator::{Result, Tx};
 use application_core::operator::ports::{

@@ -177,7 +177,7 @@ impl FakeStore {
         })
     }
 
-    /// Publishes everything again, for events with or without tenants.
+    /// Sets whether appends must, may or must not name a tenant, as publishing the destinations does in a real store.
     pub fn publish(&self, tenants: TenantMode) {
         self.tables().tenants = Some(tenants);
     }

@@ -1,4 +1,4 @@
-//! Operator actions and retention.
+//! The fake store's operator actions and retention. The rules are in the core's `execute`; `Tx` supplies the storage.
 
 use super::{FakeStore, StoreBug, Tables};
 use crate::fixture::{DESTINATIONS, HORIZON};

@@ -1,4 +1,4 @@
-//! Operator queries: event details, failed events and the outbox's status.
+//! The fake store's operator queries: event details, failed events, blocked keys, status and the audit log.
 
 use super::bulk::Bulk;
 use super::{Event, FakeStore, Tables};

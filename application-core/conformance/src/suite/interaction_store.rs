@@ -1,4 +1,4 @@
-//! The behaviour that every [`InteractionStore`] must have.
+//! Cases for the [`InteractionStore`] port, which stores each NATS operation as a row and a log of entries.
 
 use application_core::nats::ports::{Commit, Committed, InteractionStore, ListFilter, Summary};
 use futures_util::future::join_all;

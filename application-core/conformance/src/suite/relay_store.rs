@@ -46,8 +46,7 @@ pub async fn does_not_reassign_a_busy_lane(subject: &dyn StoreSubject) {
     assert_eq!(second.lease(&[]).await, &all - &kept);
 }
 
-/// A worker that leaves, for example because it cannot reach the broker, keeps only the lanes with batches in flight
-/// (L7).
+/// A worker that leaves, for example because it cannot reach the broker, keeps only the lanes with batches in flight.
 pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
@@ -61,7 +60,8 @@ pub async fn leaving_worker_keeps_only_busy_lanes(subject: &dyn StoreSubject) {
     assert!(half.contains(&second.lease(&[]).await.len()));
 }
 
-/// Otherwise a slow fetch could resend an event that the other worker has sent, after its successors.
+/// A fetch is stale once another worker has held the lane. That worker may have sent the fetched events and later
+/// ones, so sending them now would break their order.
 pub async fn fetch_is_stale_after_another_worker_held_the_lane(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));

@@ -1,4 +1,5 @@
-//! Events appended while another authority publishes: kept until resolved, and sent by the relay on request (T7, O4).
+//! Cases for unverified events, which were appended while another authority published. The store keeps them until
+//! an operator accepts them as published, or requeues them for the relay.
 
 use super::helpers::{
     Stored, Worker, action_context, command, commit_one, dispose, event_details, perform,
@@ -112,7 +113,7 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
     assert!(read.events[0].age < HORIZON / 4);
 }
 
-/// Requeueing all failed events does not republish what another authority was responsible for.
+/// A bulk requeue includes unverified events only if its filter names their state, since they may be published already.
 pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn StoreSubject) {
     let event = append_under(subject, Authority::Cdc).await;
     append_under(subject, Authority::PollingV2).await;

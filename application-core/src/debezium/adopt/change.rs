@@ -1,4 +1,4 @@
-//! Changes to the mapping of an adopted table.
+//! Checks changes to a mapping, which turns the rows of an application's own (adopted) outbox table into records.
 //!
 //! Invariant: a row's key keeps its bytes, so its events keep their partition and order.
 

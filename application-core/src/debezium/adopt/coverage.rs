@@ -1,4 +1,4 @@
-//! Compares what a connector reads with the table.
+//! Before the relay replaces a Debezium connector, checks that the connector reads the whole table and nothing else.
 //!
 //! Invariant: a handover needs a connector that reads all of the table. One that skips rows still advances its offset,
 //! so those rows would count as published.

@@ -1,4 +1,4 @@
-//! The plan of an adoption: which table, which connector, and how a row becomes a record.
+//! The plan by which the relay takes over (adopts) an existing outbox table, including how a row becomes a record.
 //!
 //! Invariant: the JSON form is stored and read by the trigger's SQL, so a member's name and meaning never change.
 

@@ -1,4 +1,5 @@
-//! Plans an adoption from a table and its connector's settings. It changes nothing.
+//! Plans the takeover (adoption) of an existing outbox table from its connector's settings, and changes nothing.
+//! The plan maps rows to records and lists the topics. Each difference from the connector's output is a remark.
 
 use super::coverage::{Reader, TABLES};
 use super::{Connector, Plan, Remark, Settings, TableInspector, translate};
@@ -100,7 +101,7 @@ impl Planner<'_> {
                                 .await?,
                         );
                     }
-                    // The translation judges the table list by its text alone.
+                    // The translation checked only the text of the table list; use the database's answer instead.
                     let remarks = &mut translation.remarks;
                     remarks.retain(|remark| remark.setting != TABLES);
                     found.retain(|new| remarks.iter().all(|old| old.setting != new.setting));

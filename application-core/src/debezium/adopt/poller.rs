@@ -1,4 +1,5 @@
-//! The steps by which the relay takes a table over from a poller that tracks a status in it.
+//! The steps by which the relay takes an outbox table over from an application's poller, which marks rows as sent.
+//! The fence step makes the table reject the poller's updates and queue new rows, so that the import is complete.
 //!
 //! Invariant: nothing that was imported is sent before the switch, and the table itself is never changed, so until then
 //! an abort leaves the poller exactly where it stopped.

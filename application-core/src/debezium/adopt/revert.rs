@@ -1,4 +1,4 @@
-//! The steps by which an adopted table goes back to its connector.
+//! The steps that return an outbox table to its Debezium connector, and remove the trigger that fed it to the relay.
 //!
 //! Invariant: the connector starts at the WAL position where the trigger was removed, and only after the relay has
 //! delivered every earlier row.
@@ -213,7 +213,7 @@ impl Procedure for Revert {
             Some(status) if !status.trigger_enabled && self.handover.plan.source.is_none() => {
                 return Ok(());
             }
-            // Either would stop the publishing of the whole table once its trigger is gone.
+            // Failed events or a missing relay would block the drain step, and no new row is published until it ends.
             Some(_) if self.ports.capture.undelivered(table).await?.failed => {
                 Some(FAILED_EVENTS.to_owned())
             }

@@ -1,4 +1,4 @@
-//! A connector's properties, and the verdict on those that the translation does not use.
+//! Tracks which Debezium properties the takeover plan has read, and rates the rest as harmless, notable or blocking.
 //!
 //! Invariant: every property is used, known to leave the records alone, or named in a remark. Its value is never
 //! quoted, because it may be a secret.

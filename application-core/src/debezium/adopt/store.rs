@@ -1,4 +1,6 @@
-//! The ports of an adoption. Every method is one transaction and may fail with [`StoreError`].
+//! The database ports for adopting an existing outbox table, whose inserts a trigger then passes to the relay.
+//! A queued row is *released* (appended as an event), or *quarantined* if it cannot be published.
+//! Every method is one transaction and may fail with [`StoreError`].
 
 use super::{Mapping, Plan, Published, Route, Source, Table};
 use crate::audit::ActionContext;

@@ -1,4 +1,5 @@
-//! The steps by which the relay takes a table over from its connector.
+//! The steps by which the relay takes an outbox table over from Debezium: stop the connector, install a trigger for
+//! new rows, and read the rows in between from the connector's replication slot.
 //!
 //! Invariant: until the point of no return a copy of the slot holds every row, so undoing the steps and resuming the
 //! connector loses and repeats nothing.

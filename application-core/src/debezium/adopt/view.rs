@@ -1,4 +1,4 @@
-//! Plans the adoption of a polled table from the view that declares its records and statuses.
+//! Plans the takeover of an outbox table that an application polls. A SQL view gives each row's record and status.
 
 use super::{Draft, PlanError, Planner, Remark, Request, View};
 

@@ -1,4 +1,4 @@
-//! Generates a connector's properties and compares them with a live connector.
+//! Generates the properties of the Debezium connector that publishes the outbox, and compares them with the live ones.
 //!
 //! Invariant: a deployment can add credentials, TLS and batching settings, but cannot change what is published.
 

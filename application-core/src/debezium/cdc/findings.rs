@@ -1,4 +1,5 @@
-//! The findings of managed connectors.
+//! Turns a CDC connector's status into health findings: missed events (a gap), an outage, lag, changed settings (drift)
+//! or retained WAL. An event is unconfirmed until it is found in its topic. A shadow is a trial connector.
 //!
 //! Invariant: only the active connector makes the relay role unready, and an idle outbox is not a finding.
 

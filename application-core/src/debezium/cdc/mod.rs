@@ -1,4 +1,5 @@
-//! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors.
+//! Runs the outbox on Debezium: creates, verifies, monitors and removes managed connectors. A gap means that a
+//! connector may have skipped events. A shadow is a trial connector that publishes to a topic of its own.
 //!
 //! Invariant: nothing here changes the publication authority, recreates a slot or moves an offset. A suspected gap is
 //! stored, and only an audited backfill resolves it. Every operation is idempotent.

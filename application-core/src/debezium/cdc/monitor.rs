@@ -1,4 +1,4 @@
-//! The background job that verifies managed connectors and confirms their events.
+//! The background job that checks CDC connectors, restarts failed tasks, and confirms that events reach their topics.
 //!
 //! Invariant: any number of processes may run it at once. It never switches to polling.
 
@@ -34,7 +34,7 @@ pub struct CdcMonitor {
 }
 
 type Measure = Box<dyn Fn(ConnectorRole, Option<&CdcStatus>) + Send + Sync>;
-/// Why the last comparison failed, unless that may pass by itself.
+/// Why the topics could not be compared with the outbox, unless the error is transient.
 type Unreadable = Mutex<Option<String>>;
 
 impl CdcMonitor {

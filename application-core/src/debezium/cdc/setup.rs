@@ -1,4 +1,4 @@
-//! A connector's life cycle, from its preconditions to its removal.
+//! Checks, creates, starts, updates and removes a CDC connector: the production one, or a shadow for a trial run.
 
 use super::config::{self, CONNECTOR_CLASS, MESSAGE_PREFIX};
 use super::{Cdc, CdcError, blocked};
@@ -215,7 +215,7 @@ impl Cdc {
         Ok(connector)
     }
 
-    /// Debezium would create a missing slot at the current position, and skip everything before it.
+    /// Requires an intact slot: Debezium would create a missing one at the current position, and skip earlier events.
     async fn with_slot(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
         self.status(role).await?;
         let connector = self.usable(role).await?;

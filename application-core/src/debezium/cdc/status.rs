@@ -1,4 +1,4 @@
-//! Verifies a connector against PostgreSQL and Kafka Connect.
+//! Checks a CDC connector in PostgreSQL and Kafka Connect for skipped events (a gap) and changed settings (drift).
 //!
 //! Invariant: the database checks run even while Kafka Connect is unreachable.
 

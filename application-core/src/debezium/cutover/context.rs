@@ -1,4 +1,5 @@
-//! A runner's ports, and the view that a step has of its cutover.
+//! The context through which the steps of a cutover (a change of publisher) save their state and report progress.
+//! Each save carries a ticket, a fencing token that the store rejects once another process has taken over.
 
 use super::{Cutover, CutoverStore, Event, Observer, StepError, Ticket};
 use crate::audit::ActionContext;

@@ -1,4 +1,4 @@
-//! Runs the steps of a procedure forwards or backwards.
+//! Runs or undoes the steps of a cutover (a change of publisher). `committed` means past the point of no return.
 //!
 //! Invariant: a step is recorded as started before it runs and as done after it, so a crash repeats a step and never
 //! skips one. A run that fails before the point of no return does not leave writers blocked.
@@ -68,7 +68,7 @@ impl<'a> Execution<'a> {
         let commit = self.steps.iter().position(|step| step.point_of_no_return);
         match (cutover.committed, commit, self.blocking_step()) {
             (true, Some(commit), _) => cutover.done.max(commit + 1),
-            // A lock died with its process, and a freeze may have been lifted since.
+            // Repeat the step that blocks writers: its lock ended with the last process, or its freeze may have ended.
             (false, _, Some((blocking, _))) => cutover.done.min(blocking),
             _ => cutover.done,
         }
@@ -159,7 +159,7 @@ impl<'a> Execution<'a> {
     /// Releases blocked writers if that is still possible, and records why the run stopped.
     async fn stop(&self, step: &Step, error: &StepError) -> Error {
         let mut reason = error.to_string();
-        // Without a fresh ticket, the point of no return may have passed unnoticed.
+        // Reclaim first, so that a commit still in flight is either seen or fenced before anything is undone.
         if self.cx.reclaim().await.is_ok()
             && !self.cx.cutover().committed
             && let Some((blocking, _)) = self.blocking_step()

@@ -1,4 +1,4 @@
-//! The interface between the runner and one kind of cutover.
+//! Defines a kind of cutover (a change of publisher) as a list of idempotent steps that the runner executes.
 
 use super::Context;
 use crate::store::StoreError;

@@ -1,6 +1,6 @@
-//! The operator's requests: plan, approve, run and abort.
+//! Plans, approves, runs and aborts a cutover (a change of publisher) at an operator's request.
 //!
-//! Invariant: every request holds the runner lock and a fresh ticket, so a run and an abort never overlap.
+//! Invariant: every request holds the runner lock and a new fencing token, so a run and an abort never overlap.
 
 use super::execute::Execution;
 use super::{Context, Cutover, Error, PlannedStep, Procedure, Runner, Step, StepError};

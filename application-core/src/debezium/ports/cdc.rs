@@ -1,4 +1,4 @@
-//! The database side of managed Debezium connectors.
+//! The database port for CDC connectors: their publications, slots, unconfirmed events and suspected data gaps.
 
 use crate::history::ports::topic_reader::Offsets;
 use crate::history::reconcile::{Comparison, ExpectedEvents};

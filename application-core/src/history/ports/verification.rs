@@ -53,7 +53,7 @@ pub trait VerificationRun: Send + Sync {
     /// Counts the absent events by position, and adds the problems to the report.
     async fn record(&mut self, absences: &[(i64, Absence)]) -> Result<(), StoreError>;
 
-    /// Leaves those of the events without a verdict whose key was in no observed record. [`Self::record`] then ignores them.
+    /// Marks these events as undecidable if no observed record had their key. [`Self::record`] then ignores them.
     #[doc(hidden)]
     async fn record_unknown(&mut self, _positions: &[i64]) -> Result<(), StoreError> {
         Ok(())

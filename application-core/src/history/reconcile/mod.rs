@@ -86,7 +86,7 @@ pub enum ReconcileError {
     Topic(#[from] TopicReadError),
 }
 
-/// The use case.
+/// Looks for the expected events in their topics, and resends those that are missing.
 pub struct Reconcile<'a> {
     /// Reads the topics.
     pub reader: &'a dyn TopicReader,

@@ -1,4 +1,5 @@
-//! The unfinished records of one partition, in offset order.
+//! The unfinished records of one partition, in offset order. When the first event's handler reports an outage, a later
+//! event is tried as a probe: if that succeeds, the fault lies with the first event.
 //!
 //! Invariant: a probe is always the first unfinished event of its key, so applying it early keeps each key's order.
 

@@ -1,4 +1,7 @@
 //! Applies a partition's records in batches, and holds or dead-letters those that cannot be applied.
+//!
+//! If a handler reports an outage, an event of another key is tried as a probe. The failure counts against the first
+//! event only if the probe succeeds, so a real outage uses up no attempts.
 
 use super::backlog::Backlog;
 use super::ports::{
@@ -134,7 +137,8 @@ impl Consume {
             _ => source,
         };
         let (mut failures, mut backoffs) = (0, 0);
-        // A store writes an inbox row for every event of a batch, so slow handlers get few more than they can apply.
+        // The store writes an inbox row for the whole batch, even if a slow handler finishes only part of it.
+        // The next batch is then limited to twice that part.
         let mut limit = usize::MAX;
         while let Some(first) = backlog.front().filter(|_| !source.is_stopping()) {
             let first = match first {

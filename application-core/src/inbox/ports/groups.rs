@@ -1,4 +1,4 @@
-//! Which database owns a consumer group: the original, or one of its copies.
+//! The port that decides which database owns a consumer group: the original, or one of its copies.
 //!
 //! A copy, such as a restored backup or a staging clone, would otherwise join the original's groups and take its records.
 //! A database takes a *rank* when it first joins a group: a timestamp, so the earliest database has the lowest. Its

@@ -79,8 +79,8 @@ pub trait RetryStore: Send + Sync {
     /// [`StoreError`].
     async fn discard(&self, record: &Record) -> Result<(), StoreError>;
 
-    /// Called when the receiver recovers from an outage of this length. Schedules new retries for the records that its
-    /// failures put on hold during that time.
+    /// Called when the circuit breaker opens, with how long the receiver has been failing. Schedules new retries for
+    /// the records that its failures put on hold during that time, because they were not at fault.
     ///
     /// # Errors
     /// [`StoreError`].

@@ -160,7 +160,7 @@ impl Replays<'_> {
     }
 }
 
-/// Ties a replay to the observed incarnation of its topic, or cancels it if it was counted in another one.
+/// Ties a replay to the observed topic id and cluster, or cancels it if the topic was replaced after the count.
 ///
 /// # Errors
 /// The replay was cancelled, or the store failed. In both cases the topic must not be read.

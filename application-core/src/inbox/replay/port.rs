@@ -14,7 +14,7 @@ pub type Stop<'a> = BoxFuture<'a, ()>;
 /// The broker that holds a consumer's topics.
 #[async_trait::async_trait]
 pub trait Broker: Send + Sync {
-    /// The topic's current incarnation.
+    /// The topic's current cluster id and topic id.
     async fn identify(&self, topic: &str) -> Result<TopicIdentity, String>;
 
     /// Creates a session without joining the replay's group.

@@ -1,4 +1,4 @@
-//! A request for an action that has a descriptor, and the reasons why a store rejects one.
+//! An operator's request, validated against the action's `Descriptor`, and the reasons why a store rejects one.
 
 use super::{ActionKind, Format, Parameter};
 use crate::operator::ports::{ActionContext, Refusal};

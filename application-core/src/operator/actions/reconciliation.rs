@@ -115,7 +115,7 @@ fn repaired(outcome: &Value) -> String {
         ),
     ] {
         if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
-            // A repair of 5,000 events reads only twice as many discrepancies.
+            // A repair reads a bounded number of discrepancies, so a count this large is a lower bound.
             let more = if count >= 5_000 { " or more" } else { "" };
             lines.push(format!("{text}: {count}{more}"));
         }

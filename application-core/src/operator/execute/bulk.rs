@@ -1,4 +1,4 @@
-//! Bulk actions: preview, approval, and processing in batches.
+//! Previews, approves and runs bulk actions, which apply one operator action to many events or held records.
 //!
 //! Invariant: a batch commits with its progress and one audit entry per changed item, so work resumes after a crash
 //! with the next item.

@@ -1,4 +1,4 @@
-//! Dispositions of failed events, for one event or for a selection, and the rules that allow them.
+//! Requests to requeue, hold, skip, compensate or accept events (dispositions), and the rules that allow them.
 
 use super::{Filter, Refusal};
 use domain_core::failure::Failure;
@@ -104,7 +104,7 @@ impl DispositionRequest {
         let state = current.state.after(self.disposition);
         let state = state.ok_or(Refusal::State(current.state))?;
         if self.disposition == Disposition::Requeue && horizon_passed {
-            // An unverified event may never have been sent, so an approval can override the horizon (T7).
+            // An unverified event may never have been sent, so an approval can override the horizon.
             match self.is_resend(current.state) {
                 true if approved => {}
                 true => return Err(Refusal::NoApproval),
@@ -119,7 +119,7 @@ impl DispositionRequest {
     }
 
     /// Whether this hands the relay an event that another authority was to publish. A store MUST reject that with
-    /// [`Refusal::State`] unless the relay is the publication authority (T7).
+    /// [`Refusal::State`] unless the relay is the publication authority.
     pub fn is_resend(&self, state: State) -> bool {
         (self.disposition, state) == (Disposition::Requeue, State::LegacyRecordedUnverified)
     }

@@ -1,4 +1,4 @@
-//! The identity behind an operator's name.
+//! The token claims behind an operator's name, saved so that nobody can approve their own action under another name.
 
 use domain_core::hashing::Sha256Digest;
 use domain_core::identity::OperatorId;

@@ -1,4 +1,5 @@
-//! The storage of continuous reconciliation, which accounts for every event from its commit to its subscriptions.
+//! The store's port for reconciliation, which checks that each committed event reached its topic and subscriptions.
+//! An account holds the counts for one destination or subscription.
 //!
 //! Invariant: a discrepancy stays open until its event arrives, is resolved or erased, or an operator acknowledges it.
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Each method MAY fail with any [`StoreError`].
 #[async_trait::async_trait]
 pub trait Schedule: Send + Sync {
-    /// Moves or defers a bounded number of due events, and returns it; `None` if no event is due.
+    /// Moves a bounded number of due events to the outbox, or defers them. Returns how many; `None` if none is due.
     async fn release_due(&self) -> Result<Option<u32>, StoreError>;
 
     /// Why due events are not entering the outbox, if that needs an operator.

@@ -100,7 +100,7 @@ unready: false,
     /// rows stay. A bulk action that was not started within the period is cancelled.
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError>;
 
-    /// One step of [`remove_old`](Self::remove_old), which may only pass events that must be kept.
+    /// One step of [`remove_old`](Self::remove_old). It may delete nothing and still have more to examine.
     #[doc(hidden)]
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
         let removed = self.remove_old(retention).await?;

@@ -1,4 +1,4 @@
-//! A lane's state machine.
+//! The relay's state machine for one lane: whether it may fetch, and when a rejected event counts as a poison message.
 //!
 //! Invariant: an event is a poison message only after the broker has rejected it twice on its own, and the topic
 //! matched its binding after each rejection. The topic may have been fixed between the first rejection and its check.

@@ -105,7 +105,7 @@ impl Worker<'_> {
                 self.resume(LaneId(request.lane));
             }
         }
-        // Validation must not outlast the lease. Once its time is spent, each further lane gets a share of as much again.
+        // Validation must not outlast the lease. Once `time` is spent, each remaining lane gets only `share`.
         let time = VALIDATION_TIME.min(relay.settings.lease / 6);
         let spent_at = cycle.fetched_at.plus(time);
         let share = time / u32::try_from(fetched.len().max(1)).unwrap_or(u32::MAX);
@@ -148,7 +148,7 @@ impl Worker<'_> {
                 let again = validate(&pending, format, contracts);
                 verdict = Some(again.unwrap_or_else(|| Err(unknown_contract())));
             }
-            // An event that can never be sent fails now, so that one decision covers all invalid events of a key.
+            // Fail an invalid event even if it is blocked, so that an operator can resolve all of a key's at once.
             let unsendable = matches!(&verdict, Some(Err((_, why))) if why.class.is_permanent());
             if pending.blocked && !unsendable {
                 parked.push(pending.event.position);

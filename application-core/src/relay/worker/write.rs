@@ -1,4 +1,4 @@
-//! Writes the queued entries in one transaction, then sends the batches that it opened.
+//! Commits the relay's queued lane writes (open, settle, fail, park) together, then sends the batches that they opened.
 //!
 //! Invariant: a write is retried unchanged until the store answers, so the outcome of a commit is never guessed.
 
@@ -175,8 +175,8 @@ impl Worker<'_> {
             return;
         };
         let predecessor = lane.start(batch, prepared.prefetched);
-        // After a repeated commit, another owner or an operator may have acted on the lane (S5). After a change of routes,
-        // the broker may be connected to a cluster that the store has not admitted (L11). The batch is settled unsent.
+        // After a repeated commit, another owner or an operator may have acted on the lane. After a change of routes,
+        // the broker may be connected to a cluster that the store has not admitted. The batch is settled unsent.
         let published =
             if commit == Commit::Repeated || self.relay.broker.routes() != prepared.routes {
                 std::future::ready(PublishResult::nothing(BatchOutcome::Short)).boxed()

@@ -1,4 +1,4 @@
-//! `table.expand.json.payload`: infers a Kafka Connect schema from a JSON document and writes the document by it.
+//! Reproduces Debezium's `table.expand.json.payload`: infers a Connect schema from JSON, and writes the JSON with it.
 //!
 //! Invariant: a document on which Debezium's task would fail is sent unchanged.
 

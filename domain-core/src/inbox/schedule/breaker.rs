@@ -1,4 +1,5 @@
-//! The circuit breaker, which tells a failing receiver from failing events (R9).
+//! A subscription's circuit breaker. It opens when several keys fail in a row, which points to the receiver rather
+//! than the events. While it is open, trial requests (probes) are sent, and new events and retries back off separately.
 //!
 //! Invariant: an open circuit always has a next probe, and any success closes it.
 
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 /// This many keys failing without a success in between open the circuit.
 const FAILING_KEYS: usize = 5;
-/// A success shows for this long that repeated failures of an event are that event's own.
+/// For this long after a success, a failed retry is blamed on its event and does not help to open the circuit.
 const HEALTHY_FOR: Duration = Duration::from_secs(60);
 /// The circuit stays closed at least this long, so that a run of poison messages is worked off at full speed. It is
 /// shorter than the quick retries of a rejected event.

@@ -1,9 +1,9 @@
-//! Decides when an open circuit gives up a rejected event, to reach the events behind it (R9).
+//! Decides when an open circuit breaker dead-letters (gives up) a rejected event, to reach the events behind it.
 //!
-//! If every key begins with a poison message, no probe can succeed, and the receiver looks broken. Only a later event of
-//! one of those keys can show that it is not.
+//! If every key begins with a poison message, no trial request (probe) can succeed, and the receiver looks broken.
+//! Only a later event of one of those keys can show that it is not.
 //!
-//! Invariant: the wait doubles with each event that is given up, so a receiver that does reject everything costs few.
+//! Invariant: the wait doubles with each such event, so few are dead-lettered if the receiver really is broken.
 
 use super::task::KeyId;
 use std::time::Duration;

@@ -1,7 +1,9 @@
 //! Schedules a subscription's records by key, after the key ordering mode of Confluent's parallel-consumer. Times are
-//! durations since any fixed origin.
+//! durations since any fixed origin. A record is *fetched* from the broker, or *stored* in the database after its key
+//! failed. A *probe* is a trial request while the circuit is open. A *leftover* is a task that was still in flight when
+//! the circuit closed, so its failure does not count.
 //!
-//! Invariants (R7, R8): a key has at most one task in flight, and its stored records go before its fetched ones. A
+//! Invariants: a key has at most one task in flight, and its stored records go before its fetched ones. A
 //! partition's offset is the end of its finished prefix. Each partition buffers a bounded number of records, unless
 //! its caller reads ahead within a memory limit of its own.
 
@@ -214,7 +216,7 @@ impl<T> Scheduler<T> {
         key.queues[origin as usize].push_back(entry);
         match known {
             None => self.make_ready(id),
-            // Delivering stored records is what makes room.
+            // The key waits for free storage, and delivering its stored records frees some.
             Some(KeyState::Waiting(until)) if origin == Origin::Stored => {
                 self.waiting.remove(&(until, id.clone()));
                 self.make_ready(id);
@@ -369,7 +371,7 @@ impl<T> Scheduler<T> {
             // The failure was not stored, so it does not count against the event.
             entry.attempts = entry.attempts.or(attempted.then_some(0));
             if let Some(key) = self.keys.get_mut(&id) {
-                // Not the event's own delay, which may be hours: the whole partition waits for it.
+                // Retry soon, because the whole partition waits for this record and its own backoff may be hours.
                 let until = now + SHORT_DELAY * if attempted { 5 } else { 1 };
                 key.queues[Origin::Fetched as usize].push_front(entry);
                 key.state = KeyState::Waiting(until);

@@ -1,4 +1,5 @@
-//! The scheduler's rules for an open circuit: when a probe starts, which key it takes, and when it is given up (R9).
+//! Schedules probes, the trial requests of an open circuit breaker: when one starts, which key it takes, and when its
+//! event is given up (dead-lettered) so that the key's next event can be tried.
 //!
 //! Invariant: no probe is cancelled, or a slow receiver could never succeed.
 

@@ -112,7 +112,7 @@ impl AdaptiveRate {
         if let Some(limit) = &mut self.limit {
             limit.per_second += match &mut limit.busy_seconds {
                 None => 1.0,
-                // The reduction did not help.
+                // Only particular keys are throttled, so a lower rate does not help: grow as in slow start.
                 Some(_) if self.keys.is_selective() => 1.0,
                 Some(seconds) => {
                     *seconds += 1.0 / limit.per_second;

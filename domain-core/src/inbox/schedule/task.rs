@@ -1,4 +1,4 @@
-//! The values that the scheduler exchanges with its caller.
+//! The inputs and results of the scheduler that delivers a subscription's keys in parallel.
 
 use super::Retry;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 use super::task::KeyId;
 use std::collections::BTreeMap;
 
-/// A key beyond this many replaces another, which then counts as throttled for the first time again.
+/// Bounds memory. An evicted key's count starts again from zero.
 const TRACKED_KEYS: usize = 10_000;
 /// This many repeats show that the throttling is selective.
 const SELECTIVE_AFTER: u32 = 3;
@@ -15,7 +15,8 @@ const SELECTIVE_AFTER: u32 = 3;
 pub(super) struct ThrottledKeys {
     /// How often each key was throttled since its last success.
     counts: BTreeMap<KeyId, u32>,
-    /// How often a key was throttled again just after a success, since a key was last accepted at its second attempt.
+    /// How often an already throttled key was throttled right after another key's success. It is reset when a key
+    /// succeeds after being throttled only once, which suggests an overload instead.
     repeats: u32,
     /// Whether the last response was a success. A run of throttled requests says little about each of their keys.
     is_accepting: bool,

@@ -1,4 +1,4 @@
-//! Idempotent commands and the audit log.
+//! Store cases: a repeated operator action takes effect once, and actions and payload reads are audited.
 
 use super::event_in;
 use crate::suite::helpers::{action_context, command, commit_one, dispose, event_details, request};

@@ -1,4 +1,4 @@
-//! Bulk actions: previews, canaries and rates.
+//! Store cases for bulk actions: the preview, the approval, the pause after the first (canary) events, and the rate.
 
 use crate::suite::helpers::{
     Worker, action_context, command, commit, dispose, event_details, park,

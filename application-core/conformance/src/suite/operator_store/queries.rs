@@ -1,4 +1,4 @@
-//! Counts and lists of unresolved events.
+//! Store cases for the operator queries that count and list unresolved events.
 
 use super::fence;
 use crate::suite::helpers::{

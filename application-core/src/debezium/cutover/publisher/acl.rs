@@ -1,4 +1,4 @@
-//! The steps in which the platform moves the Write ACLs from one publisher to the other.
+//! The cutover steps that wait for a Kafka administrator to move the Write ACLs from the old publisher to the new one.
 //!
 //! Invariant: the grant is requested only after the revocation is verified, and counts only while the revocation holds.
 //! Both come after the freeze has ended, so a slow change delays events and rejects none.
@@ -7,7 +7,7 @@ use super::{StepResult, Switch, require};
 use crate::debezium::cutover::{Outcome, Step, StepError};
 use std::time::Duration;
 
-/// People make these changes.
+/// Long, because a person changes the ACLs.
 const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// A Kafka principal: the connector's, or `None` for the relay's.

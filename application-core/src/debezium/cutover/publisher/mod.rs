@@ -1,8 +1,8 @@
 //! The cutovers between the relay and the managed CDC connector, and the steps that both directions share.
 //!
 //! Invariant: the epoch changes only while appends are frozen and the old publisher has drained or stopped, so each event
-//! has one publisher. A sentinel then proves that the new one works. Sentinels have their own topic, which no consumer
-//! reads.
+//! has one publisher. A sentinel, which is a test event, then proves that the new one works. Sentinels have their own
+//! topic, which no consumer reads.
 
 mod acl;
 mod ports;

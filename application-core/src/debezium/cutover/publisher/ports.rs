@@ -1,4 +1,4 @@
-//! The ports that only the switch between the relay and CDC needs.
+//! The ports for switching between the relay and CDC. A sentinel is a test event that proves that a publisher works.
 
 use crate::audit::ActionContext;
 use crate::debezium::cutover::{CutoverGate, StepError, Ticket};
@@ -64,7 +64,7 @@ pub trait SwitchStore: CutoverGate {
 /// Reads the brokers' write permissions. It never changes them.
 #[async_trait::async_trait]
 pub trait WriteAccess: Send + Sync {
-    /// The `topics` that `principal` may write to, or else the relay.
+    /// The `topics` that `principal` may write to. `None` stands for the relay's principal.
     async fn writable(
         &self,
         principal: Option<&str>,

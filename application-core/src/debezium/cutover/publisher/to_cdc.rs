@@ -1,4 +1,4 @@
-//! The cutover from the relay to the managed connector.
+//! The steps that move publishing from the relay to the CDC connector. A sentinel is a test event for a publisher.
 //!
 //! Invariant: the connector's publication matches only events of the epoch that this cutover starts. The slot and the
 //! connector can therefore be ready before the freeze without publishing anything.
@@ -144,7 +144,7 @@ impl ToCdc {
         if facts.pending {
             return Ok(wait_for(false, "the relay to drain"));
         }
-        // The last chance to stay with the relay: a resumed run may be much later than the connector's start.
+        // Check the connector again while an abort is still possible: a resumed run may come long after its start.
         let status = self.0.intact_connector().await?;
         let held = self.0.options.connector_principal.is_some();
         Ok(match held || status.is_streaming() {

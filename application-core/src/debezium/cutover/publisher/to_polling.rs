@@ -1,4 +1,5 @@
-//! The cutover from the managed connector back to the relay, which is also the rollback of a cutover to CDC.
+//! The steps that move publishing from the CDC connector back to the relay. A sentinel is a test event for a publisher.
+//! Normally the connector drains first. With `recover`, it is stopped at once and the events that it missed are resent.
 //!
 //! Invariant: the connector is stopped before the relay's epoch starts. Its events are either all confirmed in their
 //! topics by then, or the missing ones are queued for the relay before appends resume, so that they are sent first.
@@ -158,7 +159,7 @@ impl Procedure for ToPolling {
 }
 
 impl ToPolling {
-    /// An earlier run may have stopped the connector, or the connector may have been started since it was fenced.
+    /// Freezes appends once the connector is streaming, or for a recovery stopped. That may have changed between runs.
     async fn freeze(&self, cx: &Context<'_>) -> StepResult {
         let ready = match self.0.options.recover {
             true => self.fence(cx).await?,

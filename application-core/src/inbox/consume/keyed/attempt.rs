@@ -1,6 +1,6 @@
-//! One attempt to deliver a record, and the durable write that follows it.
+//! Makes one attempt to deliver a record. If it fails, stores the record for a retry, holds it or dead-letters it.
 //!
-//! Invariant: a task finishes only after its record is applied, stored or acknowledged by the dead-letter topic (R3).
+//! Invariant: a task finishes only after its record is applied, stored or acknowledged by the dead-letter topic.
 
 use super::{BUSY_POLL, Ended, IDLE_POLL, Item, Keyed};
 use crate::inbox::consume::ports::{Observation, Reading, chain, unsubscribed};
@@ -76,7 +76,7 @@ impl Keyed {
                 let mut shared = self.shared();
                 let verdict = shared.scheduler.failed(task, kind, &failure, self.now());
                 let is_current = !shared.scheduler.is_leftover(task);
-                // A leftover's request for a pause is obeyed, so it must be explained too.
+                // A leftover started before the last outage ended, so its failure is reported only if it throttles.
                 if is_current || matches!(kind, FailureKind::Throttled(_)) {
                     shared.last_failure.clone_from(&failure.reason);
                     shared.is_rejecting = kind == FailureKind::Rejected;
@@ -168,7 +168,8 @@ impl Keyed {
         Ok(is_sent)
     }
 
-    /// Decides whether a failed probe makes way for its successor (R9).
+    /// Whether to dead-letter a probe (a trial request while the circuit breaker is open) that got a 422. The next
+    /// record of its key can then be tried, so that a poison message does not keep the circuit open.
     async fn gives_up_probe(
         &self,
         task: &Task<Item>,
@@ -209,7 +210,7 @@ impl Keyed {
         Ok(Outcome::Stored)
     }
 
-    /// Repeats a store call until the store answers. An outage of the store counts against no event (R6).
+    /// Repeats a store call until the store answers. An outage of the store counts against no event.
     async fn persist<T, F>(&self, partition: i32, call: impl Fn() -> F) -> Result<T, StoreError>
     where
         F: Future<Output = Result<T, StoreError>>,

@@ -1,4 +1,5 @@
-//! Drives the scheduler: feeds it each partition's fetched and stored records, and runs the tasks that it starts.
+//! Delivers a subscription's keys in parallel, each in order. The domain's `Scheduler` decides what to send; this file
+//! feeds it records, fetched from the broker or stored in the database for a retry, and runs the tasks that it starts.
 //!
 //! Invariant: a partition's tasks run inside that partition's future, so dropping the future cancels exactly those.
 
@@ -118,7 +119,7 @@ struct Run<'a> {
 }
 
 impl Keyed {
-    /// `seed` drives jitter.
+    /// Creates the scheduler, with no partitions yet. `seed` drives the jitter of its delays.
     pub fn new(
         consume: Arc<Consume>,
         retries: Arc<dyn RetryStore>,
@@ -205,7 +206,7 @@ impl Run<'_> {
             if ended.will_retry {
                 self.stall.retry_scheduled();
             }
-            // A task may have reported a stall after its outcome, and no later one is left to clear it.
+            // The last task may have reported a stall of its own, so make `report_stall` clear it.
             self.stall.is_reported |= self.tasks.is_empty();
         }
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);

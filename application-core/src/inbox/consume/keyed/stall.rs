@@ -1,4 +1,4 @@
-//! Reports why a partition is stalled.
+//! Reports why a partition is stalled, such as an open circuit breaker or full storage, and clears the report later.
 //!
 //! Invariant: a receiver's stall is reported only while the partition has a record to send. The store is asked about that
 //! only during a stall, and the report stays if it does not answer.
@@ -15,8 +15,8 @@ use std::time::Duration;
 
 /// The shortest time between two queries. The polls for stored records wake the partition often enough.
 const QUERY_INTERVAL: Duration = Duration::from_secs(2);
-/// A repeated attempt does not show whether it waits for the store or, perhaps for minutes, for the receiver. A store that
-/// still fails does so within this time.
+/// A store failure counts as over if it has not recurred for this long. The retried attempt cannot show that,
+/// because it may wait minutes for the receiver.
 const STORE_FAILS_WITHIN: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl Run<'_> {
         };
         drop(shared);
 
-        // An operator may hold or skip the stored records that the report rests on.
+        // Ask the store whether records are still waiting, because an operator may have held or skipped them.
         if (reason.is_some() && !has_records || store_check.is_some_and(|at| at <= now))
             && self.stall.query.is_none()
             && self.stall.next_query <= now

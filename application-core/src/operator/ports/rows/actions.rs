@@ -1,4 +1,4 @@
-//! Rows that describe commands, bulk actions, held records and the audit log.
+//! Decodes the SQL stores' rows for commands, bulk actions, held records and the audit log.
 
 use super::{Decoded, Row, unknown};
 use crate::inbox::ports::Consumer;

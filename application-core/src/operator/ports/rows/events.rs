@@ -1,4 +1,4 @@
-//! Rows that describe events and the outbox.
+//! Decodes the SQL stores' rows for events, their delivery attempts and the outbox's status.
 
 use super::{Decoded, Row, unknown};
 use crate::operator::ports::{

@@ -216,26 +216,26 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and return rows only if they find
     /// work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        self.poll_with(&settings(self.deadline), statements).await
-    }
-
-    /// Whether any event is pending. It needs no planner settings, which makes it cheaper than an empty fetch.
-    pub(crate) async fn any_pending(&self) -> Result<bool, StoreError> {
-        let probe = "SELECT WHERE countersign.any_pending()";
-        Ok(!self
-            .poll_with(&limits(self.deadline), probe)
-            .await?
-            .is_empty())
-    }
-
-    async fn poll_with(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        let mut retries = 0;
+        let (settings, mut retries) = (settings(self.deadline), 0);
         loop {
-            match self.pool.poll(settings, statements).await {
+            match self.pool.poll(&settings, statements).await {
                 Ok(rows) => return Ok(rows),
                 Err(Fault::Again(_)) if retries < REPEATS => retries += 1,
                 Err(fault) => return Err(Box::pin(self.explain(fault)).await),
             }
+        }
+    }
+
+    /// Whether an event may be pending. This is cheaper than an empty fetch. The timeouts are in the same message, so
+    /// that a pooler cannot separate them from the query.
+    pub(crate) async fn any_pending(&self) -> Result<bool, StoreError> {
+        let limits = limits(self.deadline);
+        let probe = format!("{limits}; SELECT WHERE countersign.any_pending()");
+        match self.pool.probe(probe).await {
+            Ok(found) => Ok(found),
+            // The fetch that follows retries by itself.
+            Err(Fault::Again(_)) => Ok(true),
+            Err(fault) => Err(Box::pin(self.explain(fault)).await),
         }
     }
 

@@ -199,6 +199,23 @@ impl Pool {
         Ok(rows)
     }
 
+    /// Whether `sql` returns a row. It skips the checks of [`Self::begin`], so a standby may answer.
+    pub(crate) async fn probe(&self, sql: String) -> Result<bool, Fault> {
+        let (hosts, index, mut tx) = self.acquire(Purpose::Poll, self.deadline).await?;
+        let row = tx.connection().fetch_optional(AssertSqlSafe(sql));
+        let row = timeout(self.deadline, row).await;
+        match row.unwrap_or_else(|_| Err(late())) {
+            Ok(row) => {
+                tx.release();
+                Ok(row.is_some())
+            }
+            Err(error) => {
+                drop(tx);
+                Err(self.fail_over(&hosts, index, Fault::of_begin(error)).await)
+            }
+        }
+    }
+
     async fn start(
         &self,
         purpose: Purpose,

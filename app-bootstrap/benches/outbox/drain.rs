@@ -61,11 +61,11 @@ pub(crate) async fn compare(
         scopes: 4_000,
     };
     let mut rates = [Vec::new(), Vec::new()];
-    for _ in 0..5 {
-        for (binary, rates) in binaries.iter().zip(&mut rates) {
-            let bench = BenchOutbox::with_binary(binary, topology).await;
+    for turn in 0..5 {
+        for index in [turn % 2, 1 - turn % 2] {
+            let bench = BenchOutbox::with_binary(binaries[index], topology).await;
             bench.fill(load).await;
-            rates.push(measure(&bench, load).await.rate);
+            rates[index].push(measure(&bench, load).await.rate);
             bench.remove().await;
         }
     }

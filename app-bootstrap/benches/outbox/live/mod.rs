@@ -1,4 +1,4 @@
-//! What Countersign and Debezium cost under live load, with default settings for Countersign.
+//! Measures the latency and cost of Countersign and Debezium under live load, with default settings for Countersign.
 //!
 //! The systems take turns, with the same writers and consumer, so that a slow minute of the machine affects both. Only
 //! one publisher runs at a time.
@@ -283,7 +283,7 @@ pub(crate) async fn measure_rate(
 /// Warms a subject up, for longer if the JVMs are `cold`.
 async fn warm_up(subject: &mut Subject<'_>, cold: bool) {
     subject.start().await;
-    // The JVMs compile what runs per event, and then what runs per request.
+    // Saturation makes the JVMs compile their per-event code, and a steady rate their per-request code.
     if cold {
         subject.phase(Rate::Saturated, 0, 12).await;
     }
@@ -305,8 +305,13 @@ async fn take_turns(
         [(_, Rate::Single)] => turns.min(3),
         _ => turns,
     };
-    for _ in 0..turns {
-        for (subject, samples) in subjects.iter_mut().zip(&mut samples) {
+    for turn in 0..turns {
+        // Reversing every other turn cancels out the advantage of going first or last.
+        let mut order = Vec::from_iter(subjects.iter_mut().zip(&mut samples));
+        if turn % 2 == 1 {
+            order.reverse();
+        }
+        for (subject, samples) in order {
             subject.start().await;
             settle();
             for (name, rate) in rates {

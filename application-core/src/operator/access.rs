@@ -65,6 +65,11 @@ pub(crate) fn may_read(principal: &Principal) -> Result<(), Denial> {
     authorize(principal, true, &[Permission::Read])
 }
 
+/// Requires the read permission for every destination and tenant.
+pub(super) fn may_read_all(principal: &Principal) -> Result<(), Denial> {
+    authorize(principal, !principal.is_limited(), &[Permission::Read])
+}
+
 /// Whether the principal's roles cover a destination for all tenants, as an action on its topic or lanes requires.
 pub(crate) fn covers_destination(
     principal: &Principal,

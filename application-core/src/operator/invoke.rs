@@ -2,11 +2,11 @@
 
 use super::access::covers_destination;
 use super::action::{Action, Requirements};
-use super::actions::{Invocation, Rejection};
+use super::actions::{ActionKind, Invocation, Rejection};
 use super::approval::ApprovalClass;
 use super::ports::{ActionContext, ActionOutcome, OperatorStore};
 use super::{Denial, Justification, Operators, Principal};
-use domain_core::identity::CommandId;
+use domain_core::identity::{CommandId, LogicalDestinationId};
 
 impl Operators {
     /// Performs an action if the principal is permitted to. A denial is audited.
@@ -25,6 +25,23 @@ impl Operators {
     }
 }
 
+impl ActionKind {
+    /// The descriptor's permissions and approval. `destination` is the action's subject, if that is a destination.
+    pub(super) fn requirements(
+        self,
+        who: &Principal,
+        destination: Option<&LogicalDestinationId>,
+    ) -> Requirements {
+        let descriptor = self.descriptor();
+        let in_reach = match destination {
+            Some(destination) => covers_destination(who, destination),
+            None => !who.is_limited(),
+        };
+        let approval = ApprovalClass::reference_if(descriptor.needs_approval);
+        Requirements::new(descriptor.permissions, in_reach).with_approval(approval)
+    }
+}
+
 #[async_trait::async_trait]
 impl Action for Invocation {
     type Refusal = Rejection;
@@ -35,13 +52,7 @@ impl Action for Invocation {
     }
 
     async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
-        let descriptor = self.kind().descriptor();
-        let in_reach = match self.destination() {
-            Some(destination) => covers_destination(who, &destination),
-            None => !who.is_limited(),
-        };
-        let approval = ApprovalClass::reference_if(descriptor.needs_approval);
-        Ok(Requirements::new(descriptor.permissions, in_reach).with_approval(approval))
+        Ok(self.kind().requirements(who, self.destination().as_ref()))
     }
 
     async fn call(

@@ -1,6 +1,6 @@
 //! Read-only queries, limited to the principal's permissions, destinations and tenants.
 
-use super::access::{authorize, may_read, narrowed, within_reach};
+use super::access::{authorize, may_read, may_read_all, narrowed, within_reach};
 use super::{Denial, Operators, Principal};
 use crate::inbox::ports::ReplayStatus;
 use crate::operator::ports::failures::FailingField;
@@ -18,7 +18,7 @@ impl Operators {
     /// An event's details.
     ///
     /// # Errors
-    /// [`Denial::Unknown`] also for an event that the principal may not see.
+    /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
     pub async fn seen(&self, who: &Principal, event_id: &EventId) -> Result<EventDetails, Denial> {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
@@ -33,7 +33,7 @@ impl Operators {
     /// An event's details and its delivery history.
     ///
     /// # Errors
-    /// [`Denial::Unknown`] also for an event that the principal may not see.
+    /// [`Denial::Unknown`] if the event does not exist, or the principal may not see it.
     pub async fn told(
         &self,
         who: &Principal,
@@ -168,13 +168,17 @@ impl Operators {
         Ok(self.view.audit(filter, from, limit).await?)
     }
 
-    /// The outbox's status, with the pauses that the principal may see. Counting stops at `enough`.
+    /// The outbox's status, with the pauses that the principal may see. Counting stops at `count_limit`.
     ///
     /// # Errors
     /// [`Denial`].
-    pub async fn standing(&self, who: &Principal, enough: u64) -> Result<OutboxStatus, Denial> {
+    pub async fn standing(
+        &self,
+        who: &Principal,
+        count_limit: u64,
+    ) -> Result<OutboxStatus, Denial> {
         may_read(who)?;
-        let mut status = self.view.outbox(enough).await?;
+        let mut status = self.view.outbox(count_limit).await?;
         status.fences.retain(|fence| match fence {
             Fence::Everything => true,
             Fence::Destination(destination) => who.destinations.covers(destination),
@@ -203,7 +207,7 @@ impl Operators {
         only: Option<&HeldRecord>,
         limit: u32,
     ) -> Result<Vec<Hold>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         Ok(self.view.holds(only, limit).await?)
     }
 
@@ -217,7 +221,7 @@ impl Operators {
         only: Option<&CommandId>,
         limit: u32,
     ) -> Result<Vec<ReplayStatus>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         Ok(self.view.replays(only, limit).await?)
     }
 }

@@ -2,12 +2,11 @@
 //!
 //! Invariant: a filter applies before the page's limit, also in a store that cannot filter.
 
-use super::access::authorize;
+use super::access::may_read_all;
 use super::ports::records::{RecordPage, RecordSearch, VersionedRetry};
 use super::ports::{HeldRecord, Hold};
 use super::{Denial, Operators, Principal};
 use domain_core::inbox::TroubleClass;
-use domain_core::permission::Permission;
 
 impl Operators {
     /// A page of held records.
@@ -20,7 +19,7 @@ impl Operators {
         who: &Principal,
         search: &RecordSearch,
     ) -> Result<RecordPage<Hold>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         if let Some(admin) = self.store.subscription_admin()
             && let Some(page) = admin.search_held(search).await?
         {
@@ -42,7 +41,7 @@ impl Operators {
         who: &Principal,
         search: &RecordSearch,
     ) -> Result<RecordPage<VersionedRetry>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         if let Some(admin) = self.store.subscription_admin()
             && let Some(page) = admin.search_retrying(search).await?
         {

@@ -2,8 +2,9 @@
 //!
 //! Invariant: a topic mixes tenants, so a principal limited to some tenants or destinations sees no subscription.
 
-use super::access::{authorize, covers_destination, may_read};
+use super::access::{authorize, may_read, may_read_all};
 use super::action::{Action, Requirements};
+use super::actions::ActionKind;
 use super::{Denial, Justification, Operators, Principal};
 use crate::operator::ports::{
     ActionContext, ActionOutcome, BulkStatus, DeliveryHistory, HeldRecord, LatestReceipt,
@@ -21,7 +22,7 @@ impl Operators {
     /// # Errors
     /// [`Denial`].
     pub async fn subscriptions(&self, who: &Principal) -> Result<Vec<SubscriptionStatus>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.statuses().await?),
             None => Ok(Vec::new()),
@@ -37,7 +38,7 @@ impl Operators {
         &self,
         who: &Principal,
     ) -> Result<BTreeMap<(String, String), u64>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.filtered_counts().await?),
             None => Ok(BTreeMap::new()),
@@ -53,7 +54,7 @@ impl Operators {
         &self,
         who: &Principal,
     ) -> Result<BTreeMap<String, DeliveryHistory>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.delivery_history().await?),
             None => Ok(BTreeMap::new()),
@@ -69,7 +70,7 @@ impl Operators {
         &self,
         who: &Principal,
     ) -> Result<Vec<LatestReceipt>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.receive_only_consumers().await?),
             None => Ok(Vec::new()),
@@ -85,7 +86,7 @@ impl Operators {
         who: &Principal,
         limit: u32,
     ) -> Result<Vec<PendingRetry>, Denial> {
-        authorize(who, !who.is_limited(), &[Permission::Read])?;
+        may_read_all(who)?;
         match self.store.subscription_admin() {
             Some(admin) => Ok(admin.pending_retries(limit).await?),
             None => Ok(Vec::new()),
@@ -190,21 +191,20 @@ impl Action for SubscriptionAction {
     }
 
     async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
-        use Permission::{Control, Destroy, Dispose, Read};
-        let permissions: &[_] = match self {
-            Self::Reset(_) | Self::ForceHandover(_) => &[Control],
-            Self::Select(selection) if selection.disposition().is_destructive() => {
-                &[Read, Dispose, Destroy]
+        use Permission::{Destroy, Dispose, Read};
+        let unlimited = |permissions| Requirements::new(permissions, !who.is_limited());
+        Ok(match self {
+            Self::Reset(_) => ActionKind::ResetSubscription.requirements(who, None),
+            Self::ForceHandover(destination) => {
+                ActionKind::ForceHandover.requirements(who, Some(destination))
             }
-            Self::Select(_) => &[Read, Dispose],
-            Self::Replay(request, _) if request.anew => &[Dispose, Destroy],
-            Self::Replay(..) => &[Dispose],
-        };
-        let in_reach = match self {
-            Self::ForceHandover(destination) => covers_destination(who, destination),
-            _ => !who.is_limited(),
-        };
-        Ok(Requirements::new(permissions, in_reach))
+            Self::Select(selection) if selection.disposition().is_destructive() => {
+                unlimited(&[Read, Dispose, Destroy])
+            }
+            Self::Select(_) => unlimited(&[Read, Dispose]),
+            Self::Replay(request, _) if request.anew => unlimited(&[Dispose, Destroy]),
+            Self::Replay(..) => unlimited(&[Dispose]),
+        })
     }
 
     async fn call(

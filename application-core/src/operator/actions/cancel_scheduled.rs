@@ -1,6 +1,6 @@
 //! `scheduled cancel`: deletes an event before it enters the outbox.
 
-use super::{Descriptor, Format, Parameter};
+use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["scheduled", "cancel"],
     title: "Cancel scheduled event",
     summary: "Delete a scheduled event, so that it is never sent",
-    subject: Some(Parameter {
-        name: "eventId",
-        cli: "EVENT",
-        label: "Event",
-        help: "Event ID",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::EVENT),
     options: &[],
     success: |event, _| format!("{event}: cancelled"),
 };

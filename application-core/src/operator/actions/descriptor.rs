@@ -21,7 +21,7 @@ pub struct Descriptor {
     pub title: &'static str,
     /// Its effect, for the CLI's help, the OpenAPI document and the console: one sentence without a final period.
     pub summary: &'static str,
-    /// What it acts on: a path segment, a positional argument and the audit entry's subject. `None` is the outbox.
+    /// Its target: a path segment, a positional argument and the audit entry's subject. `None` is the outbox.
     ///
     /// A principal limited to some destinations may take the action only if the subject is one of them.
     pub subject: Option<Parameter>,
@@ -47,6 +47,25 @@ pub struct Parameter {
     pub format: Format,
     /// Whether it must be given. A subject always must.
     pub required: bool,
+}
+
+impl Parameter {
+    pub(super) const SUBSCRIPTION: Self = Self {
+        name: "name",
+        cli: "SUBSCRIPTION",
+        label: "Subscription",
+        help: "Subscription name",
+        format: Format::Id,
+        required: true,
+    };
+    pub(super) const EVENT: Self = Self {
+        name: "eventId",
+        cli: "EVENT",
+        label: "Event",
+        help: "Event ID",
+        format: Format::Id,
+        required: true,
+    };
 }
 
 /// The syntax of an argument.

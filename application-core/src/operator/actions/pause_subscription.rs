@@ -1,6 +1,6 @@
 //! `subscriptions pause`: stops delivery to a webhook or a Rust consumer.
 
-use super::{Descriptor, Format, Parameter};
+use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["subscriptions", "pause"],
     title: "Pause subscription",
     summary: "Stop delivery to a subscription after its requests in flight; new records wait in Kafka",
-    subject: Some(Parameter {
-        name: "name",
-        cli: "SUBSCRIPTION",
-        label: "Subscription",
-        help: "Subscription name",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::SUBSCRIPTION),
     options: &[],
     success: |subscription, outcome| {
         let mut lines = vec![format!(

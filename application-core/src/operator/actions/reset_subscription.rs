@@ -1,6 +1,6 @@
 //! `subscriptions reset`: resumes a subscription that stopped after a cluster change or log truncation.
 
-use super::{Descriptor, Format, Parameter};
+use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["subscriptions", "reset"],
     title: "Reset subscription",
     summary: "Accept a cluster change or log truncation, and resume at the start of the affected partitions",
-    subject: Some(Parameter {
-        name: "name",
-        cli: "SUBSCRIPTION",
-        label: "Subscription",
-        help: "Subscription name",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::SUBSCRIPTION),
     options: &[],
     success: |subscription, _| {
         format!("{subscription}: resumes at the start of the affected partitions")

@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["subscriptions", "retire"],
     title: "Retire subscription",
     summary: "Remove a subscription that no process serves, and discard its stored records or transfer them to another",
-    subject: Some(Parameter {
-        name: "name",
-        cli: "SUBSCRIPTION",
-        label: "Subscription",
-        help: "Subscription name",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::SUBSCRIPTION),
     options: &[Parameter {
         name: "transferTo",
         cli: "--transfer-to",

@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["subscriptions", "retry"],
     title: "Retry now",
     summary: "Retry a subscription's records in backoff now, followed by the later records of their keys",
-    subject: Some(Parameter {
-        name: "name",
-        cli: "SUBSCRIPTION",
-        label: "Subscription",
-        help: "Subscription name",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::SUBSCRIPTION),
     options: &[Parameter {
         name: "record",
         cli: "--record",

@@ -1,6 +1,6 @@
 //! `scheduled send-now`: makes a scheduled event due.
 
-use super::{Descriptor, Format, Parameter};
+use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["scheduled", "send-now"],
     title: "Send scheduled event now",
     summary: "Send a scheduled event before its due time, with the same ID and content",
-    subject: Some(Parameter {
-        name: "eventId",
-        cli: "EVENT",
-        label: "Event",
-        help: "Event ID",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::EVENT),
     options: &[],
     success: |event, _| format!("{event}: due now; a running relay moves it to the outbox"),
 };

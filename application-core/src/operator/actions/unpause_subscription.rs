@@ -1,6 +1,6 @@
 //! `subscriptions unpause`: resumes delivery after a pause.
 
-use super::{Descriptor, Format, Parameter};
+use super::{Descriptor, Parameter};
 use domain_core::permission::Permission;
 
 pub(super) static DESCRIPTOR: Descriptor = Descriptor {
@@ -11,14 +11,7 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
     command: ["subscriptions", "unpause"],
     title: "Unpause subscription",
     summary: "Resume delivery to a paused subscription, and retry its records in backoff now",
-    subject: Some(Parameter {
-        name: "name",
-        cli: "SUBSCRIPTION",
-        label: "Subscription",
-        help: "Subscription name",
-        format: Format::Id,
-        required: true,
-    }),
+    subject: Some(Parameter::SUBSCRIPTION),
     options: &[],
     success: |subscription, outcome| {
         let records = &outcome["records"];

@@ -5,6 +5,7 @@
 use super::records::{RecordPage, RecordSearch, VersionedRetry};
 use super::{ActionContext, ActionOutcome, HeldRecord, Hold, OperatorAction, Refusal};
 use crate::inbox::ports::{ContractFilter, ReplayRequest};
+use crate::operator::actions::ActionKind;
 use crate::store::StoreError;
 use domain_core::audit::AuditEntry;
 use domain_core::command::Command;
@@ -86,7 +87,7 @@ pub struct SubscriptionStatus {
     pub oldest_retries: Vec<PendingRetry>,
     /// The time of the latest report.
     pub reported_at: Option<DatabaseInstant>,
-    /// What may have been lost when the topic was last replaced.
+    /// The records that may have been lost when the topic was last replaced.
     pub loss: Option<String>,
 }
 
@@ -136,7 +137,7 @@ pub trait SubscriptionAdmin: Send + Sync {
     async fn execute(
         &self,
         id: &CommandId,
-        act: &ActionContext,
+        context: &ActionContext,
         action: &SubscriptionAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError>;
 
@@ -221,8 +222,8 @@ impl SubscriptionAction {
     /// The name in the audit log.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Reset(_) => "reset_subscription",
-            Self::ForceHandover(_) => "force_handover",
+            Self::Reset(_) => ActionKind::ResetSubscription.descriptor().name,
+            Self::ForceHandover(_) => ActionKind::ForceHandover.descriptor().name,
             Self::Select(_) => "select_held_records",
             Self::Replay(..) => "replay",
         }
@@ -259,8 +260,8 @@ impl SubscriptionAction {
     }
 
     /// The command by which a repetition is recognized.
-    pub fn command(&self, id: &CommandId, act: &ActionContext) -> Command {
+    pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(self.name()).expect("a valid literal");
-        act.command(id, name, self.subject(id), &self.arguments())
+        context.command(id, name, self.subject(id), &self.arguments())
     }
 }

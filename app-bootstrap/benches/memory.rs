@@ -11,7 +11,7 @@ use std::time::Duration;
 use testkit::report::Report;
 use testkit::service::app::{Serving, TestApp};
 use testkit::service::backlog::{Backlog, app, database_load, fetch_ratio};
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 use testkit::service::receiver::Receiver;
 use testkit::wait::pass;
 
@@ -92,7 +92,7 @@ fn dead_receivers(count: usize) -> Vec<SocketAddr> {
 async fn serve(subscriptions: usize, partitions: i32) -> (TestApp, Serving) {
     let app = app(partitions, &dead_receivers(subscriptions), "", "").await;
     let serving = app.serve();
-    rows(
+    await_row_count(
         &app,
         "inbox_partition WHERE end_offset = 0",
         subscriptions * (0..partitions).len(),
@@ -119,10 +119,10 @@ async fn relay() -> f64 {
     let append = "SELECT count(countersign.append('shop.order.placed', 'order-' || n,
                       json_build_object('customer', repeat('x', 1000000), 'total', '1', 'lines', '[]'::json)::text))::text
                     FROM generate_series(1, 600) AS n";
-    texts(&app, append).await;
+    query_column(&app, append).await;
     let serving = app.serve();
-    rows(&app, "outbox_waiting", 0).await;
-    rows(&app, "outbox_parked", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_parked", 0).await;
     serving.peak_memory()
 }
 
@@ -198,7 +198,7 @@ async fn blocked(records: usize) -> (TestApp, Serving) {
     .write(&app);
     blocked.write(&app);
     let serving = app.serve();
-    rows(&app, "inbox_hold", records + 4).await;
-    texts(&app, "VACUUM ANALYZE").await;
+    await_row_count(&app, "inbox_hold", records + 4).await;
+    query_column(&app, "VACUUM ANALYZE").await;
     (app, serving)
 }

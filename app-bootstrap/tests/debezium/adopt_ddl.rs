@@ -9,7 +9,7 @@ use crate::adopt_fixture::{
 use crate::app::eventually;
 use crate::{EXIT_PROBLEM_FOUND, EXIT_REJECTED};
 use outbound_persistence_postgres::PostgresStore;
-use testkit::service::billing::texts;
+use testkit::service::billing::query_column;
 
 const RUNBOOK: &str = include_str!("../../../runbooks/adoption.md");
 
@@ -262,9 +262,9 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     assert!(!store.has_drifted().await.unwrap());
     // An unchanged `xmin` shows that `migrate` did not reinstall anything.
     let installed = "SELECT xmin::text FROM countersign.installation";
-    let before = texts(&table.app, installed).await;
+    let before = query_column(&table.app, installed).await;
     table.app.run(&["migrate"]);
-    assert_eq!(texts(&table.app, installed).await, before);
+    assert_eq!(query_column(&table.app, installed).await, before);
     table
         .run_audited_repair(&["capture-mode", "outbox", "inline"], "captureMode")
         .await;

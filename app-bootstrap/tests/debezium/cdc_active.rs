@@ -22,16 +22,16 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     // Three events are appended under other authorities, and two after the switch to CDC.
     outbox.append(&["history"]).await;
     cdc.prepare(Production).await.unwrap();
-    outbox.stream().await;
+    outbox.start_connector().await;
     outbox.append(&["polled"]).await;
     outbox.switch("LEGACY_POLLING", "").await.unwrap();
     outbox.append(&["legacy"]).await;
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     outbox.append(&["first", "held"]).await;
     outbox.sql("INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE event_id = 'held'").await;
 
     // Neither the connector's offset nor a record in the topic is enough on its own to allow deletion.
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["first", "held"]);
     let others = "history READY, polled READY, legacy LEGACY_RECORDED_UNVERIFIED";
     assert_eq!(
@@ -46,11 +46,11 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     );
     assert!(
         outbox
-            .expect(0, "events show first")
+            .run_expecting_exit(0, "events show first")
             .contains("DELIVERY_RECORDED")
     );
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     let proof = "SELECT sum(events) FROM countersign.outbox_cdc_proof WHERE least(connect_lsn, slot_lsn) >= seen_lsn";
     assert_eq!(outbox.value(proof).await, "2");
     assert_eq!(outbox.value(REMOVE_OLD).await, "1");
@@ -66,14 +66,14 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         assert!(refusal(outbox.try_sql(change).await).contains("append-only"));
     }
     outbox.sql("ALTER TABLE countersign.outbox_event ADD COLUMN added_later text; UPDATE countersign.installation SET source_digest = ''").await;
-    outbox.expect(0, "migrate");
+    outbox.run_expecting_exit(0, "migrate");
     outbox.append(&["migrated"]).await;
 
     // Other tables' writes do not pile up behind an idle outbox.
     outbox
         .sql("CREATE TABLE busy AS SELECT generate_series(1, 10000)")
         .await;
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     assert_eq!(outbox.published(3).await, ["first", "held", "migrated"]);
     let heartbeats = records(app, &format!("{}.heartbeat", app.topic), 1).await;
     assert!(
@@ -88,7 +88,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     );
     assert!(
         outbox
-            .expect(1, "cdc remove")
+            .run_expecting_exit(1, "cdc remove")
             .contains("cut over to polling first")
     );
 
@@ -104,7 +104,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         .unwrap();
     outbox.sql(&append(2)).await;
     slow.execute("COMMIT").await.unwrap();
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     let all = read(app, &app.topic, ReadFrom::Beginning).await;
     let ids = all
         .iter()
@@ -123,7 +123,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         erased["erased"]["events"] == 2 && erased["offsets"] == 2,
         "{erased}"
     );
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
     let report = outbox.json(0, "outbox verify --destination shop-events");
     assert!(report["found"] == 2 && report["records"] == 5, "{report}");
@@ -140,7 +140,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         ))
         .await;
     app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
-    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
+    let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     for blocker in [
         "cdc.ordered-contracts",
         "cdc.unvalidated-payloads",
@@ -167,14 +167,14 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.sql(&bind("shop-events", name, "payload")).await;
     assert!(
         outbox
-            .expect(EXIT_PROBLEM_FOUND, "cdc verify")
+            .run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify")
             .contains("only the envelope format")
     );
     outbox.sql(&bind("shop-events", "absent", "envelope")).await;
-    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
+    let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(report.contains("absent does not exist"), "{report}");
     outbox.sql(&bind("shop-events", name, "envelope")).await;
-    outbox.expect(0, "cdc verify");
+    outbox.run_expecting_exit(0, "cdc verify");
     let generated = outbox.json(0, "cdc config");
     assert!(
         generated["publication"]
@@ -197,7 +197,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         assert!(blockers.contains(blocker), "{blockers}");
     }
     outbox.cdc.settings.production = false;
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     let append =
         |more| format!("SELECT countersign.append('shop.order.placed', 'a', '{PAYLOAD}'{more})");
     assert!(
@@ -234,7 +234,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         let refusal = refusal(outbox.try_sql(&change).await);
         assert!(refusal.contains(problem), "{refusal}");
     }
-    outbox.expect(0, "contracts publish");
+    outbox.run_expecting_exit(0, "contracts publish");
 }
 
 /// `outbox epoch` changes the authority without a cutover, so no event is assigned to the prepared connector.
@@ -247,7 +247,7 @@ async fn a_manual_switch_to_cdc_stays_unmanaged() {
         "epoch CDC --expected 1 --approval CHG-2",
         "unfreeze",
     ] {
-        outbox.expect(
+        outbox.run_expecting_exit(
             0,
             &format!("outbox {action} --reference CHG-1 --reason test"),
         );
@@ -268,8 +268,8 @@ async fn a_manual_switch_to_cdc_stays_unmanaged() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let name = outbox.activate().await;
-    outbox.stream().await;
+    let name = outbox.switch_to_cdc().await;
+    outbox.start_connector().await;
     let failed = |status: &CdcStatus| status.failure().is_some();
 
     // A converter that cannot serialize the key.
@@ -287,14 +287,14 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
         status.failure().unwrap().contains("DataException"),
         "{status:?}"
     );
-    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
+    let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(
         report.contains("CDC_CONNECTOR_DOWN") && report.contains("Connect (key.converter)"),
         "{report}"
     );
     assert_eq!(outbox.published(0).await, [""; 0]);
-    outbox.expect(0, "cdc update");
-    outbox.cover().await;
+    outbox.run_expecting_exit(0, "cdc update");
+    outbox.await_caught_up().await;
     assert_eq!(outbox.published(1).await, ["poison"]);
     eventually("no finding remains", async || {
         outbox
@@ -317,8 +317,8 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
         status.failure().unwrap().contains("InvalidTopicException"),
         "{status:?}"
     );
-    outbox.expect(0, "cdc update");
-    outbox.cover().await;
+    outbox.run_expecting_exit(0, "cdc update");
+    outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
 
     // Each change is rolled back after the check has seen it.

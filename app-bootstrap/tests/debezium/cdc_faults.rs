@@ -56,23 +56,23 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     app.create_topic("after-acls", 1).await;
     assert!(
         outbox
-            .expect(EXIT_PROBLEM_FOUND, "preflight")
+            .run_expecting_exit(EXIT_PROBLEM_FOUND, "preflight")
             .contains("lacks the Write ACL")
     );
-    outbox.activate().await;
-    let checks = outbox.expect(0, "preflight");
+    outbox.switch_to_cdc().await;
+    let checks = outbox.run_expecting_exit(0, "preflight");
     assert!(
         checks.contains(&format!("  reading topic {topic}")),
         "{checks}"
     );
-    outbox.stream().await;
+    outbox.start_connector().await;
     assert!(
         !outbox
             .value("SELECT config FROM countersign.outbox_cdc_connector")
             .await
             .contains("PlainLoginModule")
     );
-    outbox.expect(0, "contracts publish");
+    outbox.run_expecting_exit(0, "contracts publish");
 
     outbox.append(&["denied"]).await;
     let status = outbox
@@ -91,7 +91,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     // The relay restarts the task, and is ready although it may not write itself.
     let relay = outbox.serve();
     let partition = records(app, topic, 1).await[0].partition;
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     outbox.health(true, None).await;
     relay.stop().await;
     // Only an idempotent producer has an id, which is at byte 43 of a record batch.
@@ -126,7 +126,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
             .covers(lsn)
     );
     worker.kill().await;
-    let report = outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
+    let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     limit_offset_size("1048588").await;
     worker.start_again().await;
     assert!(report.contains("Kafka Connect is unavailable"), "{report}");
@@ -138,7 +138,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         (&copies[1].key, &copies[1].value)
     );
 
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     let status = outbox
         .until("the connector is ready", |status| status.is_ready())
         .await;

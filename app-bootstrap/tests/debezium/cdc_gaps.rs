@@ -57,8 +57,8 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         "[kafka]",
         &format!("[metrics]\nlisten = '{address}'\n\n[kafka]"),
     );
-    let name = outbox.activate().await;
-    outbox.stream().await;
+    let name = outbox.switch_to_cdc().await;
+    outbox.start_connector().await;
     let relay = outbox.serve();
     let metric = async |line: &str| {
         eventually(line, async || {
@@ -83,10 +83,14 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     for name in monitored_metrics() {
         metric(&format!("\n{name}{{role=\"production\"}} ")).await;
     }
-    assert!(!outbox.expect(0, "outbox status").contains("UNVERIFIED"));
+    assert!(
+        !outbox
+            .run_expecting_exit(0, "outbox status")
+            .contains("UNVERIFIED")
+    );
 
     outbox.append(&["sent"]).await;
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     outbox.stop().await;
     outbox.append(&["lost-1", "lost-2"]).await;
     outbox.health(false, Some("CDC_CONNECTOR_DOWN")).await;
@@ -115,12 +119,12 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     );
     assert!(
         outbox
-            .expect(1, "cdc update")
+            .run_expecting_exit(1, "cdc update")
             .contains("cannot be used again")
     );
     assert!(
         outbox
-            .expect(1, BACKFILL)
+            .run_expecting_exit(1, BACKFILL)
             .contains("cut over to polling first")
     );
     assert_eq!(
@@ -138,7 +142,11 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     assert_eq!(outbox.published(2).await, ["proved", "sent"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(outbox.expect(0, "cdc remove").contains("data gap remains"));
+    assert!(
+        outbox
+            .run_expecting_exit(0, "cdc remove")
+            .contains("data gap remains")
+    );
     assert!(outbox.cdc.blockers(Production).await.unwrap()[0].contains("cdc backfill"));
     assert_eq!(
         outbox.json(0, BACKFILL),
@@ -155,7 +163,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
         outbox.value(audit).await,
         "cdc_create, cdc_activate, cdc_gap, cdc_remove, cdc_backfill INC-1"
     );
-    outbox.expect(0, "cdc verify");
+    outbox.run_expecting_exit(0, "cdc verify");
     assert_eq!(relay.stop().await, Some(0));
     assert_eq!(
         outbox
@@ -168,8 +176,8 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let name = outbox.activate().await;
-    outbox.stream().await;
+    let name = outbox.switch_to_cdc().await;
+    outbox.start_connector().await;
     outbox.stop().await;
     // A backfill resends 500 events per batch.
     outbox.app.append(0..1_200).await;
@@ -186,7 +194,11 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     // Several batches, of events past their requeue horizon.
     outbox.switch("POLLING_V2", "").await.unwrap();
     outbox.sql("SET session_replication_role = replica; UPDATE countersign.outbox_contract SET requeue_horizon = '0 s'").await;
-    assert!(outbox.expect(1, BACKFILL).contains("--approval"));
+    assert!(
+        outbox
+            .run_expecting_exit(1, BACKFILL)
+            .contains("--approval")
+    );
     assert_eq!(
         outbox.json(0, &format!("{BACKFILL} --approval CHG-1"))["resent"],
         1_200
@@ -202,12 +214,12 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_an_event_that_a_running_connector_skipped() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let name = outbox.activate().await;
-    outbox.stream().await;
+    let name = outbox.switch_to_cdc().await;
+    outbox.start_connector().await;
 
     // A record that an earlier comparison passed over is found again, and is no gap.
     outbox.append(&["overlooked"]).await;
-    outbox.cover().await;
+    outbox.await_caught_up().await;
     let ends = outbox
         .cdc
         .topics
@@ -226,7 +238,7 @@ async fn detects_an_event_that_a_running_connector_skipped() {
         })
         .await;
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
-    outbox.expect(0, "cdc verify");
+    outbox.run_expecting_exit(0, "cdc verify");
 
     // For one event, the publication's row filter matches nothing.
     let filter = |rows| {
@@ -242,7 +254,11 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     assert_eq!(outbox.published(2).await, ["after", "overlooked"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(outbox.expect(1, BACKFILL).contains("still streaming"));
+    assert!(
+        outbox
+            .run_expecting_exit(1, BACKFILL)
+            .contains("still streaming")
+    );
     outbox.stop().await;
     assert_eq!(
         outbox.json(0, BACKFILL),
@@ -258,13 +274,13 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
         "maximum-lag = '1s'\nmaximum-retained-wal = 1000000",
     )
     .await;
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     outbox.append(&["waiting"]).await;
     let next_segment = "SELECT pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()";
     outbox.sql(next_segment).await;
     outbox.sql(next_segment).await;
     let report = eventually("the lag passes its limit", async || {
-        Some(outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify"))
+        Some(outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify"))
             .filter(|report| report.contains("CDC_LAG"))
     })
     .await;
@@ -284,7 +300,7 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
 async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     let mut server = Server::start("postgres", &[]);
     let outbox = on_server(&mut server, "").await;
-    let name = outbox.activate().await;
+    let name = outbox.switch_to_cdc().await;
     outbox.append(&["unsent"]).await;
     server.stop().await;
     server.start_again().await;
@@ -317,7 +333,7 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_without_cdc_settings_is_not_ready_under_cdc() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     let profile = std::fs::read_to_string(outbox.app.path().join("countersign.toml")).unwrap();
     let table = &profile[profile.find("[cdc]").unwrap()..profile.find("[kafka]").unwrap()];
     outbox.app.edit(table, "");

@@ -26,18 +26,18 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     let outbox = CdcOutbox::new(ALLOW).await;
     // CDC supports only the `envelope` format, so this destination blocks it until it is retired.
     publish_old(&outbox, "payload").await;
-    outbox.expect(EXIT_PROBLEM_FOUND, "cdc verify");
-    outbox.expect(0, RETIRE);
-    outbox.expect(0, "cdc verify");
+    outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
+    outbox.run_expecting_exit(0, RETIRE);
+    outbox.run_expecting_exit(0, "cdc verify");
     let store = PostgresStore::at(&outbox.app.url, false, 1).unwrap();
     assert_eq!(
         store.outbox_facts().await.unwrap().topics,
         [outbox.app.topic.as_str()]
     );
 
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     let unretire = "contracts unretire shop.old.v1 --reference CHG-2 --reason needed";
-    let output = outbox.expect(EXIT_REJECTED, unretire);
+    let output = outbox.run_expecting_exit(EXIT_REJECTED, unretire);
     assert!(output.contains("no route to topic"), "{output}");
     assert!(format!("{:?}", outbox.try_sql(APPEND).await).contains("retired by an operator"));
 }
@@ -47,16 +47,16 @@ async fn events_are_confirmed_after_a_retired_topic_is_deleted() {
     let outbox = CdcOutbox::new(ALLOW).await;
     let topic = publish_old(&outbox, "envelope").await;
     outbox.app.create_topic(&topic, 1).await;
-    outbox.activate().await;
+    outbox.switch_to_cdc().await;
     outbox.sql(APPEND).await;
-    outbox.stream().await;
+    outbox.start_connector().await;
     outbox.cdc.confirm(Production).await.unwrap();
-    outbox.expect(0, RETIRE);
+    outbox.run_expecting_exit(0, RETIRE);
     outbox.app.topic_named(&topic).delete().await;
 
     outbox.append(&["later"]).await;
     // This also checks that the connector's expected routes are unchanged.
-    outbox.stream().await;
+    outbox.start_connector().await;
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
     assert_eq!(outbox.json(0, "cdc verify")["events"]["matched"], 2);
 }

@@ -131,7 +131,11 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     );
     assert_eq!(report["appendedLater"], 0);
 
-    assert!(outbox.expect(0, "cdc remove --shadow").contains(&name));
+    assert!(
+        outbox
+            .run_expecting_exit(0, "cdc remove --shadow")
+            .contains(&name)
+    );
     // Removal leaves no slot, publication, enabled trigger or unconfirmed event.
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}') + (SELECT count(*) FROM pg_publication) \
@@ -161,7 +165,7 @@ async fn compare_succeeds_only_without_unconfirmed_events_and_counts_later_ones_
                  FOR EACH ROW EXECUTE FUNCTION public.append_next()"
         ))
         .await;
-    outbox.expect(0, "cdc shadow start");
+    outbox.run_expecting_exit(0, "cdc shadow start");
     let report = outbox.json(0, "cdc shadow compare");
     assert_eq!(report["events"]["missing"], 0, "{report}");
     assert_eq!(report["appendedLater"], 1, "{report}");
@@ -184,7 +188,7 @@ async fn maps_a_partitioned_table_through_its_root() {
              GRANT SELECT (position, created_at) ON outbox_event TO countersign_operator",
         )
         .await;
-    outbox.expect(0, "cdc shadow start");
+    outbox.run_expecting_exit(0, "cdc shadow start");
     outbox.app.append(0..10).await;
     assert_eq!(
         outbox

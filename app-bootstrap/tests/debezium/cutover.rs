@@ -24,7 +24,7 @@ async fn crash_after_every_step(outbox: &Outbox, flags: &str) {
             outbox.kill_after(&format!("{step}:recorded"), "cutover run");
         }
     }
-    outbox.expect(0, "cutover run");
+    outbox.run_expecting_exit(0, "cutover run");
     assert_eq!(outbox.status()["state"], "COMPLETED");
 }
 
@@ -39,10 +39,10 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
         outbox.kill_after(&format!("{step}:undone"), "cutover abort");
         assert!(
             outbox
-                .expect(EXIT_REJECTED, "cutover run")
+                .run_expecting_exit(EXIT_REJECTED, "cutover run")
                 .contains("being aborted")
         );
-        outbox.expect(0, "cutover abort");
+        outbox.run_expecting_exit(0, "cutover abort");
         assert_eq!(outbox.status()["state"], "ABORTED");
         let after = (outbox.gate().await, outbox.replication_objects().await);
         assert_eq!(after, before, "after {step}");
@@ -175,12 +175,12 @@ async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
     assert!(
         outbox
-            .expect(EXIT_REJECTED, "cutover abort")
+            .run_expecting_exit(EXIT_REJECTED, "cutover abort")
             .contains("point of no return")
     );
     assert!(
         outbox
-            .expect(EXIT_REJECTED, "cutover plan --to polling")
+            .run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling")
             .contains("--recover")
     );
 
@@ -205,7 +205,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     load.advance().await;
     assert!(
         outbox
-            .expect(EXIT_REJECTED, "cutover plan --to polling")
+            .run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling")
             .contains("--recover")
     );
     // Nothing fails over by itself.
@@ -220,7 +220,7 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     assert!((10..=of_epoch - 10).contains(&by_connector.count()));
     let audited = "EXISTS (SELECT FROM countersign.outbox_audit WHERE act LIKE '%backfill%' AND reference = 'CHG-1')";
     assert_eq!(outbox.value(audited).await, "true");
-    outbox.expect(0, "cutover plan --to cdc");
+    outbox.run_expecting_exit(0, "cutover plan --to cdc");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -98,7 +98,8 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let outbox = Outbox::start(app, connect).await;
     let load = start_writers(&outbox).await;
     let principal = format!("--connector-principal User:{CONNECTOR}");
-    let output = outbox.expect(EXIT_REJECTED, &format!("cutover plan --to cdc {principal}"));
+    let output =
+        outbox.run_expecting_exit(EXIT_REJECTED, &format!("cutover plan --to cdc {principal}"));
     assert!(output.contains("both publishers may write"), "{output}");
     revoke(CONNECTOR);
     // Metadata is applied in order, so the revocation is in force once this topic exists.
@@ -139,7 +140,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         })
         .await;
         if to == "cdc" {
-            let output = outbox.expect(EXIT_REJECTED, "cutover plan --to polling");
+            let output = outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling");
             assert!(output.contains("the relay may not write"), "{output}");
         }
     }
@@ -147,9 +148,9 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
 
     // The topic has records of both publishers.
     let verify = "outbox verify --destination shop-events";
-    outbox.expect(0, verify);
+    outbox.run_expecting_exit(0, verify);
     acls::revoke(address, RELAY, &topics[0], &[Read]);
     outbox.app.create_topic("unreadable", 1).await;
-    let output = outbox.expect(1, verify);
+    let output = outbox.run_expecting_exit(1, verify);
     assert!(output.contains("Read"), "{output}");
 }

@@ -30,10 +30,10 @@ async fn needs_an_approval_and_audits_every_transition() {
             "no authorizer",
         ),
     ] {
-        let output = outbox.expect(EXIT_REJECTED, line);
+        let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
-    let plan = outbox.expect(0, "cutover plan --to cdc --freeze-limit 120");
+    let plan = outbox.run_expecting_exit(0, "cutover plan --to cdc --freeze-limit 120");
     assert!(plan.contains("(point of no return)"), "{plan}");
     assert_eq!(outbox.replication_objects().await, "");
     for (line, reason) in [
@@ -42,12 +42,12 @@ async fn needs_an_approval_and_audits_every_transition() {
         ("cutover approve 1", "needs an approval"),
         ("cutover approve 2 --approval CAB-1", "does not exist"),
     ] {
-        let output = outbox.expect(EXIT_REJECTED, line);
+        let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
-    outbox.expect(0, "cutover approve 1 --approval CAB-1");
+    outbox.run_expecting_exit(0, "cutover approve 1 --approval CAB-1");
     // An operator's own freeze outlasts the cutover.
-    outbox.expect(0, "outbox freeze");
+    outbox.run_expecting_exit(0, "outbox freeze");
     // The documented privileges are enough.
     let (user, mut admin) = (
         format!("{}_cutover", outbox.app.topic),
@@ -73,7 +73,7 @@ async fn needs_an_approval_and_audits_every_transition() {
     };
     as_operator("cutover run");
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
-    outbox.expect(0, "outbox unfreeze");
+    outbox.run_expecting_exit(0, "outbox unfreeze");
 
     let audit = "SELECT string_agg(concat_ws(':', coalesce(details::json ->> 'step', act), approval), ' ' ORDER BY number) \
                    FROM countersign.outbox_audit WHERE subject = 'cutover-1' OR act = 'switch_epoch'";
@@ -100,15 +100,15 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     let stall = async |flags| {
         outbox.approved(flags);
         outbox.kill_after("catch-up:recorded", "cutover run");
-        outbox.expect(0, "outbox pause --all");
+        outbox.run_expecting_exit(0, "outbox pause --all");
         load.advance().await;
     };
     stall("--to cdc --freeze-limit 1").await;
-    let output = outbox.expect(1, "cutover run");
+    let output = outbox.run_expecting_exit(1, "cutover run");
     assert!(output.contains("timed out"), "{output}");
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
-    outbox.expect(0, "outbox unpause --all");
-    outbox.expect(0, "cutover abort");
+    outbox.run_expecting_exit(0, "outbox unpause --all");
+    outbox.run_expecting_exit(0, "cutover abort");
 
     stall("--to cdc").await;
     let mut runner = outbox.command("cutover run");
@@ -125,7 +125,7 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
         ("cutover abort", "another process"),
         ("outbox unfreeze", "cutover 2 is running"),
     ] {
-        let output = outbox.expect(EXIT_REJECTED, line);
+        let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
     }
     signal(runner.id(), "-INT");
@@ -133,8 +133,8 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     assert_eq!(outbox.gate().await, "POLLING_V2 1 OPEN");
 
-    outbox.expect(0, "outbox unpause --all");
-    outbox.expect(0, "cutover run");
+    outbox.run_expecting_exit(0, "outbox unpause --all");
+    outbox.run_expecting_exit(0, "cutover run");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
     outbox.assert_delivered(&load.finish().await).await;
 }
@@ -158,13 +158,13 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
         outbox.app.output(&["cutover", "status"]).status.code(),
         Some(EXIT_PROBLEM_FOUND)
     );
-    let output = outbox.expect(EXIT_REJECTED, "outbox epoch --expected 1 CDC");
+    let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 1 CDC");
     assert!(output.contains("cutover 1 is in progress"), "{output}");
 
     // The resumed run must freeze and drain again.
-    outbox.expect(0, "outbox unfreeze");
+    outbox.run_expecting_exit(0, "outbox unfreeze");
     load.advance().await;
-    outbox.expect(0, "cutover run");
+    outbox.run_expecting_exit(0, "cutover run");
     assert!(
         !outbox
             .app
@@ -172,10 +172,10 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
             .contains("CUTOVER_STALLED")
     );
 
-    outbox.expect(0, "outbox freeze");
-    let output = outbox.expect(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
+    outbox.run_expecting_exit(0, "outbox freeze");
+    let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
     assert!(output.contains("managed CDC connector"), "{output}");
-    outbox.expect(0, "outbox unfreeze");
+    outbox.run_expecting_exit(0, "outbox unfreeze");
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");
     outbox.assert_delivered(&load.finish().await).await;
 }

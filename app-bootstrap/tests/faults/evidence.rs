@@ -10,7 +10,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde::Deserialize;
 use sqlx::{PgConnection, Row as _};
 use std::time::{Duration, Instant};
-use testkit::service::billing::texts;
+use testkit::service::billing::query_column;
 
 const TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -34,7 +34,7 @@ pub(crate) async fn assert_no_discrepancy(app: &TestApp) {
     })
     .await;
     let found = "SELECT concat_ws(' ', kind, consumer_id, event_id) FROM discrepancy LIMIT 20";
-    assert_eq!(texts(app, found).await, [""; 0], "false alarms");
+    assert_eq!(query_column(app, found).await, [""; 0], "false alarms");
 }
 
 /// Runs a query that returns one number, and retries while the database is unavailable.

@@ -14,7 +14,7 @@ use sqlx::{AssertSqlSafe, Executor as _, PgConnection, Row as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 
 const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 const WRITERS: usize = 6;
@@ -60,7 +60,7 @@ async fn run(seed: u64, transactions: usize) {
     app.edit("[kafka]", "[relay]\nlease = \"2s\"\n[kafka]");
     app.connect().await.execute(RECORD_COMMITS).await.unwrap();
     let (mut killed, _survivor) = (app.serve(), app.serve());
-    rows(&app, "outbox_worker", 2).await;
+    await_row_count(&app, "outbox_worker", 2).await;
 
     let mut random = Random(seed);
     let progress = Progress {
@@ -80,8 +80,8 @@ async fn run(seed: u64, transactions: usize) {
     };
     let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, random, &progress));
     let settled = "outbox_scheduled WHERE failure IS NULL";
-    rows(&app, settled, 0).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, settled, 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
 
     let model = Model::replay(&app).await;
     assert_eq!(model.pending, BTreeMap::new(), "never sent");
@@ -303,7 +303,7 @@ async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
     let interrupted = "SELECT event_id FROM countersign.outbox_event WHERE position IN (
                            SELECT unnest(countersign.numbers(positions)) FROM countersign.outbox_window
                             WHERE phase = 'OPENED' GROUP BY 1 HAVING count(*) > 1)";
-    let interrupted = texts(app, interrupted).await;
+    let interrupted = query_column(app, interrupted).await;
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let end = |partition| {
         consumer

@@ -17,7 +17,9 @@ use records::{Shape, Written};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use testkit::service::billing::{Billing, listed, operate, rows, texts};
+use testkit::service::billing::{
+    Billing, await_row_count, await_subscription, query_column, run_audited,
+};
 use testkit::service::mock_registry::use_mock_with;
 use testkit::service::second_operator::approve_erasure;
 use testkit::tcp_proxy::TcpProxy;
@@ -148,7 +150,7 @@ impl SubscriptionFaultRun {
         app.kafka().delete().await;
         let serving = app.serve_fast();
         serving.logged("CONSUMER_WAITS").await;
-        rows(&app, "inbox_awaited_topic", 1).await;
+        await_row_count(&app, "inbox_awaited_topic", 1).await;
         assert_eq!(serving.stop().await, Some(0));
         app.create_topic(&app.topic, 2).await;
         let mut fault_run = Self {
@@ -301,7 +303,7 @@ impl SubscriptionFaultRun {
         self.write(5, None).await;
         let age = "WITH lease AS (UPDATE countersign.outbox_worker SET lease_until = lease_until - interval '2 minutes')
                    UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes' RETURNING topic";
-        texts(&self.app, age).await;
+        query_column(&self.app, age).await;
         let status = self.app.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);
         assert!(
@@ -329,12 +331,12 @@ impl SubscriptionFaultRun {
         let known = format!(
             "inbox_partition WHERE partition = {partition} AND (truncated OR next_offset = 5)"
         );
-        rows(&self.app, &known, 1).await;
+        await_row_count(&self.app, &known, 1).await;
         let truncated = "SELECT partition::text FROM countersign.inbox_partition WHERE truncated";
-        for partition in texts(&self.app, truncated).await {
-            listed(&self.app, json!({ "state": "LOG_TRUNCATED" })).await;
+        for partition in query_column(&self.app, truncated).await {
+            await_subscription(&self.app, json!({ "state": "LOG_TRUNCATED" })).await;
             self.truncated.insert(partition.parse().unwrap());
-            operate(&self.app, "subscriptions reset billing");
+            run_audited(&self.app, "subscriptions reset billing");
         }
     }
 
@@ -349,22 +351,22 @@ impl SubscriptionFaultRun {
         self.send(&producer, record).await;
         let Written { number, offset, .. } = *self.written.last().unwrap();
         let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
-        rows(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
+        await_row_count(&self.app, &format!("{stored} AND trouble IS NOT NULL"), 1).await;
         let requests = self.requests.lock().unwrap().clone();
         let shown = requests.iter().find(|body| body["payload"]["n"] == number);
         let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
         let kind = ["", " --aggregate-type external"][self.random.below(2)];
-        let preview = operate(
+        let preview = run_audited(
             &self.app,
             &format!("--json events erase --aggregate {aggregate}{kind}"),
         );
         let preview: Value = preview.lines().last().unwrap().parse().unwrap();
         let id = preview["erasureId"].as_str().unwrap();
         approve_erasure(&self.app, id).await;
-        operate(&self.app, &format!("erasures apply {id}"));
+        run_audited(&self.app, &format!("erasures apply {id}"));
         let left = format!("SELECT topic FROM countersign.{stored}");
         assert_eq!(
-            texts(&self.app, &left).await,
+            query_column(&self.app, &left).await,
             [""; 0],
             "record {number} was not erased"
         );
@@ -381,7 +383,7 @@ impl SubscriptionFaultRun {
                         SELECT FROM countersign.inbox_hold WHERE scope = h.scope AND came <= h.came AND trouble IS NOT NULL))"
         );
         eventually("the subscription has passed every record", async || {
-            texts(&self.app, &settled).await.pop()
+            query_column(&self.app, &settled).await.pop()
         })
         .await;
     }
@@ -418,8 +420,8 @@ impl SubscriptionFaultRun {
             source.unwrap().value.unwrap().to_vec()
         });
         let position = "SELECT partition || '/' || record_offset FROM countersign";
-        let held = texts(&self.app, &format!("{position}.inbox_hold")).await;
-        let erased = texts(&self.app, &format!("{position}.outbox_erased_offset")).await;
+        let held = query_column(&self.app, &format!("{position}.inbox_hold")).await;
+        let erased = query_column(&self.app, &format!("{position}.outbox_erased_offset")).await;
         let requests = self.requests.lock().unwrap().clone();
         let (mut first_request, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
         let mut blocked_keys = BTreeSet::new();

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use testkit::kafka::brokers::{Brokers, ClusterLock, Listener};
 use testkit::kafka::gateway::Gateway;
 use testkit::kafka::topic::Topic;
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 use testkit::service::receiver::{Receiver, append};
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
@@ -111,7 +111,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
     let mut fault_run = AddressFaultRun::start(true).await;
     fault_run.traffic(Duration::from_secs(2)).await;
     fault_run.assert_delivery_within(LIMIT).await;
-    rows(&fault_run.app, "inbox_hold", 0).await;
+    await_row_count(&fault_run.app, "inbox_hold", 0).await;
     let threads = fault_run.threads();
     for &step in steps {
         println!("{step:?}");
@@ -231,7 +231,7 @@ impl AddressFaultRun {
     /// Waits until the relay has left the other cluster, if it went there.
     async fn await_return(&self) {
         let own = self.app.admin().inner().fetch_cluster_id(LIMIT).unwrap();
-        rows(
+        await_row_count(
             &self.app,
             &format!("outbox_cluster WHERE cluster_id = '{own}'"),
             1,
@@ -245,7 +245,7 @@ impl AddressFaultRun {
         let prefix = format!("round-{}-key", self.rounds);
         append(&self.app, &prefix, KEYS, KEYS).await;
         let Some(receiver) = &self.receiver else {
-            return rows(&self.app, "outbox_waiting", 0).await;
+            return await_row_count(&self.app, "outbox_waiting", 0).await;
         };
         within(limit, "delivery resumes", async || {
             let requests = receiver.requests();
@@ -259,9 +259,10 @@ impl AddressFaultRun {
 
     async fn check(&self, steps: &[Step]) {
         let (app, receiver) = (&self.app, self.receiver.as_ref().unwrap());
-        rows(app, "outbox_waiting", 0).await;
+        await_row_count(app, "outbox_waiting", 0).await;
         let published = read(app, &app.topic);
-        let mut missing = texts(app, "SELECT event_id::text FROM countersign.outbox_event").await;
+        let mut missing =
+            query_column(app, "SELECT event_id::text FROM countersign.outbox_event").await;
         missing.retain(|id| published.iter().all(|(other, ..)| other != id));
         eventually("every record is accepted or dead-lettered", async || {
             // A run of rejections opens the circuit breaker, which only a success closes.

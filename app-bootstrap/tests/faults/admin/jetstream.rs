@@ -92,14 +92,14 @@ impl JetStreamSystem {
     async fn purge_stream(&mut self) {
         self.shop.stream().call("PURGE", serde_json::json!({}));
         self.wait_for_account("missing", self.committed.len()).await;
-        self.shop.operate("reconciliation repair");
+        self.shop.run_audited("reconciliation repair");
     }
 
     async fn recreate_stream(&mut self) {
         self.shop.stream().delete();
         self.shop.create_stream();
         self.wait_for_account("missing", self.committed.len()).await;
-        self.shop.operate("reconciliation repair");
+        self.shop.run_audited("reconciliation repair");
     }
 
     /// The stream loses a burst, and gets `bursts` more before reconciliation can see that it has become shorter.
@@ -120,7 +120,7 @@ impl JetStreamSystem {
         self.shop.wait_until_delivered().await;
         blocker.close().await.unwrap();
         self.wait_for_account("missing", BURST as usize).await;
-        self.shop.operate("reconciliation repair");
+        self.shop.run_audited("reconciliation repair");
     }
 
     /// The restore loses events that are already in the stream.
@@ -137,7 +137,7 @@ impl JetStreamSystem {
         .await;
         self.committed = committed;
         self.wait_for_account("unexplained", BURST as usize).await;
-        (self.shop).operate("reconciliation acknowledge --kind UNEXPLAINED");
+        (self.shop).run_audited("reconciliation acknowledge --kind UNEXPLAINED");
     }
 
     async fn republish(&mut self) {
@@ -146,7 +146,7 @@ impl JetStreamSystem {
             ids.iter().filter(|id| *id == "e-1").count()
         };
         let before = copies();
-        (self.shop).operate("events republish --aggregate order-1 --no-input");
+        (self.shop).run_audited("events republish --aggregate order-1 --no-input");
         eventually("the event is in the stream again", async || {
             (copies() > before).then_some(())
         })

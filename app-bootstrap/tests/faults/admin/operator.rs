@@ -185,9 +185,9 @@ pub(super) async fn replay(system: &mut SystemUnderTest, selection: &str) -> Str
     let counted = format!("{} IS NOT NULL", column("matched"));
     let done = format!("{} = 'DONE'", column("state"));
     println!("        operator: replay {selection}");
-    system.operate(&format!("replay count {selection} --key {id}"));
+    system.run_audited(&format!("replay count {selection} --key {id}"));
     system.sql.wait_until(&counted).await;
-    system.operate(&format!("replay begin {id}"));
+    system.run_audited(&format!("replay begin {id}"));
     system.sql.wait_until(&done).await;
     id
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
-use testkit::service::billing::operate;
+use testkit::service::billing::run_audited;
 use testkit::service::receiver::Receiver;
 
 pub(super) const PROFILE: &str = "countersign.toml";
@@ -322,8 +322,8 @@ consumer-groups = ["{}.{LEDGER}"]
     }
 
     /// Runs an audited command, which must succeed.
-    pub(super) fn operate(&self, command: &str) -> String {
-        operate(&self.app, command)
+    pub(super) fn run_audited(&self, command: &str) -> String {
+        run_audited(&self.app, command)
     }
 
     /// Publishes a new topic, which is refused until the leases of killed relays have expired.

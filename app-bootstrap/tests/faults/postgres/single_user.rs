@@ -8,7 +8,7 @@ use super::{
 use crate::app::TestApp;
 use crate::server::Server;
 use std::time::Duration;
-use testkit::service::billing::{operate, rows};
+use testkit::service::billing::{await_row_count, run_audited};
 use testkit::service::receiver::Receiver;
 use testkit::service::second_operator::approve_erasure;
 
@@ -75,10 +75,10 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let relay = app.serve_fast();
     append_numbered(&owner, 1, 5).await;
     receiver.accepts(5).await;
-    operate(&app, "events erase --aggregate numbered --key erasure-1");
+    run_audited(&app, "events erase --aggregate numbered --key erasure-1");
     approve_erasure(&app, "erasure-1").await;
-    operate(&app, "erasures apply erasure-1");
-    rows(&app, "outbox_event", 0).await;
+    run_audited(&app, "erasures apply erasure-1");
+    await_row_count(&app, "outbox_event", 0).await;
     assert_eq!(relay.warnings(), "");
 
     // Other users of the server get no access.

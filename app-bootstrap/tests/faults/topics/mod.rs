@@ -6,7 +6,9 @@ mod soak;
 use crate::app::TestApp;
 use crate::server::Server;
 use serde_json::json;
-use testkit::service::billing::{Billing, audited, listed, operate, rows};
+use testkit::service::billing::{
+    Billing, audit_details, await_row_count, await_subscription, run_audited,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stops_on_another_cluster_until_reset() {
@@ -25,17 +27,17 @@ async fn stops_on_another_cluster_until_reset() {
     app.create_topic(&app.topic, 6).await;
     let serving = app.serve();
     app.append(0..10).await;
-    rows(&app, "outbox_waiting", 0).await;
-    listed(&app, json!({"state": "CLUSTER_CHANGED"})).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_subscription(&app, json!({"state": "CLUSTER_CHANGED"})).await;
     serving.logged("CLUSTER_CHANGED").await;
     assert_eq!(billing.ids().len(), 10);
 
-    operate(&app, "subscriptions reset billing");
+    run_audited(&app, "subscriptions reset billing");
     billing.receives(20).await;
-    listed(&app, json!({"state": "ACTIVE", "clusterId": CLUSTER})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "clusterId": CLUSTER})).await;
     assert_eq!(
-        audited(&app, "reset_subscription").await[0]["topics"][0]["acceptedClusterId"],
+        audit_details(&app, "reset_subscription").await[0]["topics"][0]["acceptedClusterId"],
         CLUSTER
     );
-    assert_eq!(audited(&app, "cluster_changed").await.len(), 1);
+    assert_eq!(audit_details(&app, "cluster_changed").await.len(), 1);
 }

@@ -7,7 +7,9 @@
 use crate::app::{TestApp, within};
 use crate::writers::{Writers, prepare};
 use crate::{Random, RunSettings};
-use fixture::{Billing, grow, listed, recreate, resend_missed, rows, texts};
+use fixture::{
+    Billing, await_row_count, await_subscription, grow, query_column, recreate, resend_missed,
+};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,7 +48,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
 
     let (mut partitions, mut recreations) = (6_u16, 0);
     // Waits until the relay has stored the topic's id, by which it recognizes a recreation.
-    rows(&app, "outbox_topic", 1).await;
+    await_row_count(&app, "outbox_topic", 1).await;
     while recreations == 0
         || rejected.load(Ordering::Relaxed) == 0
         || start.elapsed() < run_settings.faults
@@ -62,13 +64,13 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
                 Fault::Recreate => {
                     recreate(&app, partitions.into()).await;
                     recreations += 1;
-                    rows(
+                    await_row_count(
                         &app,
                         "outbox_audit WHERE act = 'topic_recreated'",
                         recreations,
                     )
                     .await;
-                    rows(&app, "outbox_topic", recreations + 1).await;
+                    await_row_count(&app, "outbox_topic", recreations + 1).await;
                 }
                 Fault::Kill => {
                     let process = &mut processes[random.below(2)];
@@ -82,7 +84,7 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     billing.respond(|_| 200);
 
     let ids = async |from: &str| {
-        BTreeSet::from_iter(texts(&app, &format!("SELECT event_id FROM {from}")).await)
+        BTreeSet::from_iter(query_column(&app, &format!("SELECT event_id FROM {from}")).await)
     };
     let written = ids("written").await;
     let missed = within(
@@ -95,13 +97,13 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
     )
     .await;
     billing.assert_order();
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     resend_missed(&app).await;
     within(DEADLINE, "every event is received", async || {
         (billing.ids() == written).then_some(())
     })
     .await;
-    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     println!(
         "seed {}: {} events, {missed} resent, {rejected:?} rejections, {recreations} recreations",
         run_settings.seed,

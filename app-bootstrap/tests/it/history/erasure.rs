@@ -4,7 +4,9 @@
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
+use crate::inbox::topics::fixture::{
+    Billing, REASON, audit_details, await_row_count, await_subscription, query_column, run_audited,
+};
 use crate::operator::actions::operator_api;
 use crate::second_operator::{approve_erasure, operators, why};
 use crate::wire::{add_contract, append, configure, read, sql, wait_for, wait_until_delivered};
@@ -104,7 +106,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     append_order(&app, "held", "person-4711", "Secret Name").await;
     append_order(&app, "behind", "person-4711", "Secret Name").await;
     append_order(&app, "kept", "other", "Public Name").await;
-    listed(&app, json!({ "held": 1, "stored": 2 })).await;
+    await_subscription(&app, json!({ "held": 1, "stored": 2 })).await;
     append(
         &app,
         "shop.order.placed",
@@ -114,9 +116,9 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     )
     .await;
     append_order(&app, "parked", "person-4711", "Secret Name").await;
-    rows(&app, "outbox_parked", 2).await;
-    operate(&app, "events payload held");
-    operate(&app, "outbox pause --all");
+    await_row_count(&app, "outbox_parked", 2).await;
+    run_audited(&app, "events payload held");
+    run_audited(&app, "outbox pause --all");
     std::fs::write(
         app.path().join("before.jsonl"),
         app.run(&["audit", "export"]),
@@ -150,15 +152,15 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     assert_eq!((code, &result["erased"]), (0, &counts), "{result}");
     assert!(!dump_contains(&app, "Secret Name") && !dump_contains(&app, "person-4711"));
     assert!(dump_contains(&app, "Public Name"));
-    rows(&app, "outbox_erased_event", 5).await;
-    rows(&app, "outbox_parked", 0).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_erased_event", 5).await;
+    await_row_count(&app, "outbox_parked", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert!(
         app.run(&["erasures", "list", "--aggregate", "person-4711"])
             .contains(id)
     );
     assert_eq!(
-        audited(&app, "finish_erasure").await[0]["approvedBy"],
+        audit_details(&app, "finish_erasure").await[0]["approvedBy"],
         "developer"
     );
     std::fs::write(
@@ -192,7 +194,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
 
     // The aggregate is no longer blocked, at either end.
     billing.respond(|_| 200);
-    operate(&app, "outbox unpause --all");
+    run_audited(&app, "outbox unpause --all");
     append_order(&app, "new", "person-4711", "New Name").await;
     billing.receives(2).await;
     assert_eq!(
@@ -221,7 +223,7 @@ async fn a_lagging_subscription_does_not_store_an_erased_event() {
     let _relay = app.serve();
     append_order(&app, "new", "a", "New Name").await;
     billing.receives(1).await;
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
     assert!(!dump_contains(&app, "Secret Name"));
 }
 
@@ -236,7 +238,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
                     FROM generate_series(1, 2400) AS n";
     sql(&app, events).await;
     // `events keep` places a legal hold, and `events release` removes it.
-    operate(&app, "events keep e-2");
+    run_audited(&app, "events keep e-2");
     // Simulates a relay that has opened a batch with e-1000.
     let open = "INSERT INTO countersign.outbox_worker (token, worker, workers, lease_until, leaving) \
                 VALUES ('w', 'test', 1, now() + interval '1 hour', false); \
@@ -261,7 +263,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
             .await
             .unwrap_err();
     }
-    assert_eq!(audited(&app, "denied").await.len(), 2);
+    assert_eq!(audit_details(&app, "denied").await.len(), 2);
     assert_eq!(
         run_json(&app, &[], "events erase --tenant system").0,
         EXIT_REJECTED
@@ -282,7 +284,7 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     .await;
     apply.kill().unwrap();
     apply.wait().unwrap();
-    rows(&app, "outbox_erased_event", 700).await;
+    await_row_count(&app, "outbox_erased_event", 700).await;
     // Expire the lease, so that e-1000 is no longer in flight. Of acme's 1,200 events, only e-2 then remains.
     sql(
         &app,
@@ -296,15 +298,15 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
         (output.status.code(), &result["erased"]),
         (Some(EXIT_PARTIAL), &counts)
     );
-    rows(&app, "outbox_event", 1201).await;
-    rows(&app, "outbox_waiting", 1201).await;
+    await_row_count(&app, "outbox_event", 1201).await;
+    await_row_count(&app, "outbox_waiting", 1201).await;
     let offsets = app.run(&["erasures", "offsets", &id]);
     assert!(
         offsets.ends_with("offset unknown  e-1000\n") && offsets.lines().count() == 1,
         "{offsets}"
     );
 
-    operate(&app, "events release e-2");
+    run_audited(&app, "events release e-2");
     assert_eq!(erase(&app, "--tenant acme").await["erased"]["events"], 1);
     assert!(!dump_contains(&app, "Secret Name"));
 }
@@ -321,7 +323,7 @@ async fn keeps_events_for_their_contracts_own_period() {
         append(&app, &format!("clinic.{name}"), name, "a", "{}").await;
     }
     append(&app, "clinic.short", "held", "a", "{}").await;
-    operate(&app, "events keep held");
+    run_audited(&app, "events keep held");
     wait_until_delivered(&app).await;
     relay.stop().await;
     let after_days = async |days: u32| {
@@ -331,7 +333,7 @@ async fn keeps_events_for_their_contracts_own_period() {
              SET ROLE countersign_relay; SELECT countersign.remove_old('30 days', 100)"
         );
         sql(&app, &age).await;
-        texts(
+        query_column(
             &app,
             "SELECT event_id FROM countersign.outbox_event ORDER BY position",
         )
@@ -340,7 +342,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     assert_eq!(after_days(0).await, ["short", "usual", "long", "held"]);
     assert_eq!(after_days(1).await, ["usual", "long", "held"]);
     assert_eq!(after_days(30).await, ["long", "held"]);
-    operate(&app, "events release held");
+    run_audited(&app, "events release held");
     assert_eq!(after_days(70).await, ["long"]);
 
     // The period is not locked, and removing it restores the profile's.
@@ -351,7 +353,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     let audit = app.run(&["audit", "list", "--action", "set_retention"]);
     assert!(audit.contains("86400"), "{audit}");
     assert_eq!(after_days(70).await, [""; 0]);
-    assert_eq!(audited(&app, "set_retention").await.len(), 3);
+    assert_eq!(audit_details(&app, "set_retention").await.len(), 3);
     let file = app.path().join("messaging/contracts/clinic.long.v1.toml");
     std::fs::write(
         file,
@@ -371,17 +373,17 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     let _relay = app.serve();
     append(&app, "shop.order.placed", "failed", "a", "{}").await;
     append_order(&app, "parked", "a", "Ada").await;
-    rows(&app, "outbox_parked", 2).await;
-    operate(&app, "outbox pause --all");
+    await_row_count(&app, "outbox_parked", 2).await;
+    run_audited(&app, "outbox pause --all");
     append_order(&app, "pending", "b", "Ada").await;
     sql(
         &app,
         "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')",
     )
     .await;
-    let deleted = audited(&app, "delete_unresolved_events").await;
+    let deleted = audit_details(&app, "delete_unresolved_events").await;
     assert_eq!(deleted[0]["eventIds"], json!(["failed", "pending"]));
-    operate(&app, "outbox unpause --all");
+    run_audited(&app, "outbox unpause --all");
     assert_eq!(app.records(1).await[0]["eventId"], "parked");
     wait_until_delivered(&app).await;
     let status: Value = serde_json::from_str(&app.run(&["--json", "outbox", "status"])).unwrap();
@@ -409,7 +411,7 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
         "adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users,
     ]);
     let relay = app.serve();
-    operate(&app, "adopt apply outbox --approval CHG-1");
+    run_audited(&app, "adopt apply outbox --approval CHG-1");
     relay.stop().await;
     use_least_privilege(&app).await;
     let rows = r#"INSERT INTO outbox (aggregatetype, aggregateid, payload)

@@ -2,7 +2,7 @@
 //! events. A canary is a first part of the action, after which it pauses.
 
 use crate::app::{PARTITIONS, TestApp, eventually, within};
-use crate::inbox::topics::fixture::{REASON, operate, recreate, rows, texts};
+use crate::inbox::topics::fixture::{REASON, await_row_count, query_column, recreate, run_audited};
 use crate::operator::actions::{app, operator_api};
 use crate::{EXIT_PARTIAL, EXIT_REJECTED, EXIT_UNHEALTHY};
 use countersign::{Contract, Event};
@@ -129,7 +129,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
           FROM (SELECT position, lag(position) OVER (PARTITION BY partition_key_text ORDER BY number) AS previous
                   FROM effect JOIN countersign.outbox_event USING (position)) AS applied";
     assert_eq!(
-        texts(&app, effects).await,
+        query_column(&app, effects).await,
         [format!(
             "{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged"
         )]
@@ -142,7 +142,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let relay = app.serve();
     let server = operator_api(&relay).await;
     app.append([1, 2, 1, 2, 3].into_iter()).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     let age =
         "UPDATE countersign.outbox_event SET created_at = created_at - interval '29 days 23 hours'";
     sql(&app, age).await;
@@ -163,15 +163,15 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
         canary["state"] == "PAUSED" && canary["applied"] == 2,
         "{canary}"
     );
-    operate(&app, "bulk resume lost");
+    run_audited(&app, "bulk resume lost");
 
     let mut records: Vec<_> = (app.records(10).await.iter().map(Value::to_string)).collect();
     records.sort();
     assert!(records.chunks(2).all(|pair| pair[0] == pair[1]));
 
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     let first = "SELECT event_id FROM countersign.outbox_event ORDER BY position LIMIT 1";
-    let first = &texts(&app, first).await[0];
+    let first = &query_column(&app, first).await[0];
     let shown: Value =
         serde_json::from_str(&app.run(&["--json", "events", "show", first])).unwrap();
     let steps = shown["timeline"].as_array().unwrap().iter();
@@ -210,7 +210,7 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
            FROM generate_series(0, 399) AS n"
     );
     sql(&app, &append).await;
-    rows(&app, "outbox_parked", 400).await;
+    await_row_count(&app, "outbox_parked", 400).await;
     let causes = app.run(&["events", "causes"]);
     assert!(
         causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"),

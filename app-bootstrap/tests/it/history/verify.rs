@@ -2,7 +2,7 @@
 //! changed records from those that retention or compaction deleted.
 
 use crate::app::{PARTITIONS, TestApp, eventually};
-use crate::inbox::topics::fixture::{audited, recreate, texts};
+use crate::inbox::topics::fixture::{audit_details, query_column, recreate};
 use crate::operator::actions::operator_api;
 use crate::wire::{
     add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
@@ -96,7 +96,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_topic)").await;
     let server = operator_api(&relay).await;
     assert_eq!(verify(&app, &server, &[]).0, json!({ "found": 4500 }));
-    assert_eq!(audited(&app, "verify_topic").await.len(), 1);
+    assert_eq!(audit_details(&app, "verify_topic").await.len(), 1);
     assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
     let later = ["--since", "2999-01-01T00:00:00Z"];
@@ -105,7 +105,7 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     // The state that a process leaves when it dies halfway, once its lease has expired.
     let crashed = "UPDATE countersign.outbox_verification SET state = 'RUNNING', finished_at = NULL, found = 17, \
                    lease_until = clock_timestamp() WHERE since IS NULL RETURNING report_id";
-    let crashed = &texts(&app, crashed).await[0];
+    let crashed = &query_column(&app, crashed).await[0];
     let resumed = app.run(&["outbox", "verify", "--report", crashed]);
     assert!(resumed.contains(" 4500  found"), "{resumed}");
 

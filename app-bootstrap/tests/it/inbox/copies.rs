@@ -3,7 +3,9 @@
 //! rank. `outbox claim` gives a database precedence, and `outbox detach` makes a copy independent.
 
 use super::rust_consumer::{Revenue, configuration};
-use super::topics::fixture::{Billing, REASON, audited, operate, rows, texts};
+use super::topics::fixture::{
+    Billing, REASON, audit_details, await_row_count, query_column, run_audited,
+};
 use crate::EXIT_REJECTED;
 use crate::app::{TestApp, environment, eventually};
 use crate::history::verify::use_least_privilege;
@@ -67,7 +69,7 @@ pub(super) fn assert_rejected(app: &TestApp, command: &str) -> String {
 pub(crate) async fn sent(app: &TestApp) -> Vec<String> {
     let query = "SELECT DISTINCT event_id FROM countersign.outbox_window JOIN countersign.outbox_event \
                      ON position = ANY (countersign.numbers(positions)) ORDER BY 1";
-    texts(app, query).await
+    query_column(app, query).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,14 +82,14 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     let serving = original.serve_fast();
     original.append(0..1).await;
     production.receives(1).await;
-    rows(&original, "inbox_consumption", 1).await;
+    await_row_count(&original, "inbox_consumption", 1).await;
 
     // This also restarts the original's server under its running process.
     let mut clone = Server::start_on(server.copy().await, "postgres", &[]);
     // Its consumer then leaves the group and rejoins. A copy is detected only while that consumer is a member.
     original.append(1..2).await;
     production.receives(2).await;
-    rows(&original, "inbox_consumption", 2).await;
+    await_row_count(&original, "inbox_consumption", 2).await;
     let mut copy = TestApp::new().await;
     copy.url = testkit::postgres::url(&clone.url().await, &original.topic);
     copy.edit(&copy.topic, &original.topic);
@@ -117,9 +119,9 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     })
     .await;
     // It lacks the transactions that the original committed meanwhile, and names them all.
-    rows(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
+    await_row_count(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
     await_finding(&copy, "UNEXPLAINED_RECORDS").await;
-    operate(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
+    run_audited(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
     await_ready(&copy).await;
 }
 
@@ -130,12 +132,12 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let _relay = original.serve();
     append(&original, "shop.order.placed", "applied", "a", ORDER).await;
     production.await_applied(1).await;
-    operate(&original, "outbox pause --all");
+    run_audited(&original, "outbox pause --all");
     append(&original, "shop.order.placed", "pending", "a", ORDER).await;
     let copy = logical_copy(&original).await;
-    operate(&original, "outbox unpause --all");
+    run_audited(&original, "outbox unpause --all");
     use_least_privilege(&copy).await;
-    operate(&copy, "outbox unpause --all");
+    run_audited(&copy, "outbox unpause --all");
 
     // The copy's profile has no subscription, so its relay knows the group only from the database.
     copy.edit(
@@ -154,8 +156,8 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let message = assert_rejected(&original, "outbox detach --approval CHG-1 --confirm 0");
     assert!(message.contains("is not 0"), "{message}");
     assert!(assert_rejected(&copy, "outbox detach").contains("approval"));
-    operate(&copy, "outbox detach --approval CHG-1");
-    let audit = audited(&copy, "detach_outbox").await.remove(0);
+    run_audited(&copy, "outbox detach --approval CHG-1");
+    let audit = audit_details(&copy, "detach_outbox").await.remove(0);
     let id = audit["storeId"].as_str().unwrap();
     assert_ne!(audit["formerStoreId"], id);
     assert_eq!(audit["heldEvents"], 1, "{audit}");
@@ -164,11 +166,11 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     append(&copy, "shop.order.placed", "later", "a", ORDER).await;
     staging.await_applied(2).await;
     production.await_applied(3).await;
-    let groups = texts(&copy, "SELECT group_id FROM countersign.inbox_group").await;
+    let groups = query_column(&copy, "SELECT group_id FROM countersign.inbox_group").await;
     assert_eq!(groups, [format!("{}.{id}", original.topic)]);
     assert_eq!(sent(&copy).await, ["applied", "later"]);
     assert!(copy.run(&["events", "list"]).contains("pending"));
-    operate(&copy, "events requeue pending");
+    run_audited(&copy, "events requeue pending");
     wait_until_delivered(&copy).await;
     assert_eq!(sent(&copy).await, ["applied", "later", "pending"]);
     await_ready(&copy).await;
@@ -181,15 +183,15 @@ async fn a_detached_copy_with_its_own_topic_receives_nothing_from_production() {
     let _relay = original.serve_fast();
     append(&original, "shop.order.placed", "before", "a", ORDER).await;
     production.receives(1).await;
-    rows(&original, "outbox_topic", 1).await;
+    await_row_count(&original, "outbox_topic", 1).await;
     let copy = logical_copy(&original).await;
     append(&original, "shop.order.placed", "production", "a", ORDER).await;
     production.receives(2).await;
 
     let staging = Billing::subscribe(&copy, "").await;
-    operate(&copy, "outbox detach --approval CHG-1");
+    run_audited(&copy, "outbox detach --approval CHG-1");
     // The copy has inherited the lease of production's relay.
-    rows(&copy, "outbox_worker WHERE lease_until > now()", 0).await;
+    await_row_count(&copy, "outbox_worker WHERE lease_until > now()", 0).await;
     copy.run(&["contracts", "publish"]);
     append(&copy, "shop.order.placed", "staging", "a", ORDER).await;
     let _staging = copy.serve_fast();
@@ -212,10 +214,10 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     restored.await_refusal().await;
     production.await_all_partitions().await;
 
-    operate(&copy, "outbox claim --approval CHG-1");
+    run_audited(&copy, "outbox claim --approval CHG-1");
     production.await_refusal().await;
     restored.await_all_partitions().await;
-    let audit = audited(&copy, "claim_outbox").await;
+    let audit = audit_details(&copy, "claim_outbox").await;
     assert_eq!(audit[0]["groups"][0], original.topic);
 }
 

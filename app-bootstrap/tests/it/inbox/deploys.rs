@@ -2,7 +2,9 @@
 //! that a running peer accepts. Each replica records its contracts as a filter in `inbox_filter`.
 
 use super::rust_consumer::{Revenue, configuration};
-use super::topics::fixture::{Billing, listed, operate, recreate, rows, texts};
+use super::topics::fixture::{
+    Billing, await_row_count, await_subscription, query_column, recreate, run_audited,
+};
 use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
 use crate::wire::{add_contract, append, sql};
@@ -41,7 +43,7 @@ async fn renew_wide_filter(app: &TestApp) {
 async fn await_healthy(app: &TestApp) {
     // Reconciliation has checked every event, for the destination and for the subscription.
     let checked = "outbox_account WHERE in_transit = '{}' AND checked_below > (SELECT max(position) FROM countersign.outbox_event)";
-    rows(app, checked, 2).await;
+    await_row_count(app, checked, 2).await;
     eventually("the status is healthy", async || {
         app.output(&["status"]).status.success().then_some(())
     })
@@ -53,11 +55,11 @@ async fn adding_a_contract_loses_no_event() {
     let app = app(2).await;
     let billing = Billing::subscribe(&app, "").await;
     let old = app.serve_fast();
-    rows(&app, "inbox_partition", 2).await;
+    await_row_count(&app, "inbox_partition", 2).await;
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     std::fs::write(app.path().join("new.toml"), profile.replace(NARROW, WIDE)).unwrap();
     let _new = app.serve_with("new.toml", &[TestApp::SHORT_INTERVALS]);
-    rows(&app, "inbox_filter", 2).await;
+    await_row_count(&app, "inbox_filter", 2).await;
     let paid = format!(
         "SELECT countersign.append('{PAID}', 'a-' || n % 20, '{{}}') FROM generate_series(1, 60) AS n"
     );
@@ -82,7 +84,7 @@ async fn rust_consumer_waits_for_a_peer_until_it_has_stopped() {
     app.append(1..2).await;
     sql(&app, AGE).await;
 
-    let line = listed(&app, json!({"state": "STALLED", "unread": 2})).await;
+    let line = await_subscription(&app, json!({"state": "STALLED", "unread": 2})).await;
     assert!(line["reason"].to_string().contains(PAID), "{line}");
     assert_eq!(app.output(&["status"]).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(revenue.status.reasons(), [""; 0], "it stays ready");
@@ -102,12 +104,12 @@ async fn skip_beside_a_peer() -> (TestApp, Billing) {
     sql(&app, ignore_peers).await;
     append(&app, PAID, "before-the-deploy", "b", "{}").await;
     let old = app.serve_fast();
-    rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
     renew_wide_filter(&app).await;
     append(&app, PAID, "paid", "a", "{}").await;
     let missing = eventually("a discrepancy", async || {
         renew_wide_filter(&app).await;
-        let missing = texts(
+        let missing = query_column(
             &app,
             "SELECT kind || ' ' || event_id FROM countersign.outbox_discrepancy",
         )
@@ -124,7 +126,7 @@ async fn repairs_events_that_a_replica_skipped_without_waiting() {
     let (app, billing) = skip_beside_a_peer().await;
     app.edit(NARROW, WIDE);
     let _new = app.serve_fast();
-    operate(&app, "reconciliation repair");
+    run_audited(&app, "reconciliation repair");
     billing.receives(1).await;
     await_healthy(&app).await;
 }
@@ -136,13 +138,13 @@ async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
     for (change, open_filters, discrepancies) in [(outage, 2, 1), (EXPIRE, 1, 0)] {
         sql(&app, &format!("{AGE}; {change}")).await;
         renew_filter(&app, "shop.order.placed").await;
-        rows(
+        await_row_count(
             &app,
             "inbox_filter WHERE until_offsets IS NULL",
             open_filters,
         )
         .await;
-        rows(&app, "outbox_discrepancy", discrepancies).await;
+        await_row_count(&app, "outbox_discrepancy", discrepancies).await;
     }
 }
 
@@ -155,7 +157,7 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     append(&app, PAID, "paid", "a", "{}").await;
     app.append(0..1).await;
     let new = app.serve();
-    rows(&app, "inbox_hold WHERE attempts = 1", 2).await;
+    await_row_count(&app, "inbox_hold WHERE attempts = 1", 2).await;
     assert_eq!(new.stop().await, Some(0));
 
     billing.respond(|_| 200);
@@ -165,5 +167,5 @@ async fn a_replica_leaves_a_peers_stored_record_in_backoff() {
     billing.receives(1).await;
     assert_eq!(old.stop().await, Some(0));
     let retrying = "SELECT event_id FROM countersign.inbox_hold WHERE trouble IS NULL";
-    assert_eq!(texts(&app, retrying).await, ["paid"]);
+    assert_eq!(query_column(&app, retrying).await, ["paid"]);
 }

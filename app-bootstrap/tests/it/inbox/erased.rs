@@ -1,7 +1,7 @@
 //! Erased events that are still in a topic: they are neither dead-lettered nor replayed.
 
 use super::rust_consumer::{Revenue, configuration};
-use super::topics::fixture::{Billing, operate, rows};
+use super::topics::fixture::{Billing, await_row_count, run_audited};
 use crate::app::{LIMIT, TestApp};
 use crate::history::erasure::{dump_contains, erase};
 use crate::history::verify::use_least_privilege;
@@ -38,10 +38,10 @@ async fn a_replay_skips_an_erased_dead_letter() {
 
     billing.respond(|_| 200);
     let count = format!("replay count billing --topic {topic} --key again");
-    operate(&app, &count);
-    rows(&app, "inbox_replay WHERE matched IS NOT NULL", 1).await;
-    operate(&app, "replay begin again");
-    rows(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
+    run_audited(&app, &count);
+    await_row_count(&app, "inbox_replay WHERE matched IS NOT NULL", 1).await;
+    run_audited(&app, "replay begin again");
+    await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
     assert_eq!(billing.ids(), ["kept".to_owned()].into());
 }
 
@@ -64,6 +64,6 @@ async fn a_lagging_batched_consumer_applies_an_erased_event_but_does_not_dead_le
     let reader = crate::app::consumer(&app.brokers, &topic, 1);
     assert_eq!(reader.fetch_watermarks(&topic, 0, LIMIT).unwrap(), (0, 1));
     assert_eq!(read(&app, &topic, 1)[0].header("id"), Some("bad-new"));
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
     assert!(!dump_contains(&app, "Secret Name"));
 }

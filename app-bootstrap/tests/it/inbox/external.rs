@@ -3,7 +3,7 @@
 //! is the fixture for such tests.
 
 use crate::app::{LIMIT, TestApp, eventually};
-use crate::inbox::topics::fixture::{Billing, recreate, rows, texts};
+use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, recreate};
 use crate::status::await_status_problems;
 use crate::wire::consumers::{
     accept_and_record_bodies, replay, resolve_held_record, wait_for_offset,
@@ -157,7 +157,7 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         reader
             .send(reason.as_bytes(), Some(value.as_bytes()), &[])
             .await;
-        rows(
+        await_row_count(
             app,
             &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"),
             1,
@@ -172,14 +172,14 @@ async fn a_corrected_id_rule_delivers_a_held_record_and_then_cannot_change() {
     let app = &reader.app;
     reader.produce_numbered(0, 1).await;
     let serving = app.serve();
-    rows(app, "inbox_hold", 1).await;
+    await_row_count(app, "inbox_hold", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     // This is how 0.1.3 stored the record.
     sql(app, r#"UPDATE countersign.inbox_hold SET record_value = '{"n":1}', contract_id = NULL, payload_version = NULL"#).await;
     app.edit("json:/typo", "json:/n");
     let serving = app.serve();
     resolve_held_record(app, "retry", "UNREADABLE").await;
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
     reader.billing.receives(1).await;
     assert_eq!(serving.stop().await, Some(0));
 
@@ -202,7 +202,7 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     reader.produce_numbered(3, 1).await;
     let _serving = app.serve();
     crate::wire::read(app, &dead, 1);
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
     let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
     assert_eq!(
@@ -226,14 +226,14 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
     app.edit(OWN_SOURCE, &format!("topic = '{}'", app.topic));
     let bodies = accept_and_record_bodies(&billing);
     let _serving = app.serve_fast();
-    rows(&app, "inbox_filter", 1).await;
+    await_row_count(&app, "inbox_filter", 1).await;
     // The inbox loses every event.
     sql(&app, "CREATE FUNCTION lose() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN DELETE FROM countersign.inbox_consumption; RETURN NULL; END';
                  CREATE TRIGGER lose AFTER INSERT ON countersign.inbox_consumption EXECUTE FUNCTION lose()").await;
     app.append(3..4).await;
-    rows(&app, "outbox_discrepancy", 1).await;
+    await_row_count(&app, "outbox_discrepancy", 1).await;
     assert_eq!(
-        texts(&app, "SELECT event_id FROM countersign.outbox_discrepancy").await,
+        query_column(&app, "SELECT event_id FROM countersign.outbox_discrepancy").await,
         Vec::from_iter(billing.ids())
     );
     assert_eq!(bodies.lock().unwrap()[0]["contractId"], "shop.order.placed");
@@ -255,9 +255,9 @@ async fn records_with_equal_values_are_delivered_and_skipped_separately() {
         reader.send(&[key], Some(b"{}"), &[]).await;
     }
     let _serving = app.serve();
-    rows(app, "inbox_hold", 3).await;
+    await_row_count(app, "inbox_hold", 3).await;
     resolve_held_record(app, "skip", "HANDLER_FAILED").await;
-    rows(app, "inbox_consumption", 78).await;
+    await_row_count(app, "inbox_consumption", 78).await;
     assert_eq!(reader.billing.ids().len(), 77);
 }
 
@@ -296,7 +296,7 @@ async fn a_rust_handler_takes_any_record() {
     .unwrap();
     consumer.run(wait_for_offset(&reader.app, 4)).await.unwrap();
     assert_eq!(
-        texts(&reader.app, "TABLE seen ORDER BY 1").await,
+        query_column(&reader.app, "TABLE seen ORDER BY 1").await,
         ["1 shop.paid", "2 external.record", "3 external.record"]
     );
 }
@@ -324,7 +324,11 @@ async fn needs_only_a_principal_that_can_read() {
     let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
     let (app, (user, password)) = (&reader.app, USERS[0]);
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
-    grant_group(brokers.controller(), user, &texts(app, group).await[0]);
+    grant_group(
+        brokers.controller(),
+        user,
+        &query_column(app, group).await[0],
+    );
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
     let [plain, safe] =
         [Listener::Plain, Listener::Safe].map(|api| brokers.addresses(api).join("\", \""));
@@ -340,7 +344,7 @@ async fn needs_only_a_principal_that_can_read() {
     );
 
     let _serving = app.serve_fast();
-    rows(app, "inbox_filter", 1).await;
+    await_row_count(app, "inbox_filter", 1).await;
     reader.produce_numbered(0, 1).await;
     reader.billing.receives(1).await;
     app.run(&["preflight"]);

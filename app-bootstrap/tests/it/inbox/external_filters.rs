@@ -2,7 +2,7 @@
 //! unreadable record that it may need, and one that has Countersign's own fields or headers but is not a valid event.
 
 use super::external::Reader;
-use crate::inbox::topics::fixture::texts;
+use crate::inbox::topics::fixture::query_column;
 use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use Outcome::{Delivered, Held, Skipped};
 
@@ -32,7 +32,7 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     }
     let _serving = app.serve();
     wait_for_offset(app, cases.len()).await;
-    let held = texts(
+    let held = query_column(
         app,
         "SELECT record_offset::text FROM countersign.inbox_hold",
     )

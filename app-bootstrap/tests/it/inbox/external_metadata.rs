@@ -3,7 +3,7 @@
 
 use super::external::Reader;
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::{Billing, rows};
+use crate::inbox::topics::fixture::{Billing, await_row_count};
 use crate::wire::consumers::{resolve_held_record, wait_for_offset};
 use crate::wire::{assert_fails, configure};
 use countersign_consumer::{Consumer, Mapping, Received};
@@ -106,7 +106,7 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
             .await;
     }
     let _serving = app.serve();
-    rows(app, "inbox_hold", 5).await;
+    await_row_count(app, "inbox_hold", 5).await;
     resolve_held_record(app, "skip", "UNREADABLE").await;
     reader.billing.receives(4).await;
     let [binary, structured] = ["1", "2"].map(|id| {
@@ -132,7 +132,7 @@ async fn forwards_a_header_of_an_envelope_and_keeps_its_hash() {
     let requests = record_requests(&billing);
     app.append(0..1).await;
     let _serving = app.serve();
-    rows(
+    await_row_count(
         &app,
         "inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)",
         1,

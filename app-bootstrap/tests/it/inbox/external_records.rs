@@ -3,7 +3,7 @@
 
 use super::external::Reader;
 use crate::history::erasure::{dump_contains, erase};
-use crate::inbox::topics::fixture::{listed, rows};
+use crate::inbox::topics::fixture::{await_row_count, await_subscription};
 use crate::wire::consumers::{accept_and_record_bodies, resolve_held_record, wait_for_offset};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
@@ -61,7 +61,7 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
         fields(&bodies, "payload"),
         json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n })))
     );
-    listed(app, json!({ "filtered": 1, "stored": 0 })).await;
+    await_subscription(app, json!({ "filtered": 1, "stored": 0 })).await;
     assert!(
         app.run(&["subscriptions", "list"])
             .contains("filtered out: 1")
@@ -87,7 +87,7 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     let _serving = app.serve();
     wait_for_offset(app, 20).await;
     assert_eq!(bodies.lock().unwrap().len(), 10);
-    rows(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
+    await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -110,7 +110,7 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
         reader.send(key, Some(value.as_bytes()), &[]).await;
     }
     let _serving = app.serve();
-    rows(app, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
+    await_row_count(app, "inbox_hold WHERE trouble IS NOT NULL", 4).await;
     let other_type = erase(app, "--aggregate text --aggregate-type order").await;
     assert_eq!(other_type["erased"]["heldRecords"], 0);
     for (number, option) in [(0, ""), (1, ""), (2, ""), (3, " --aggregate-type external")] {
@@ -134,7 +134,7 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     update(Some(br#"{"n": 1}"#)).await;
     update(Some(br#"{"n": 2}"#)).await;
     let serving = app.serve();
-    rows(app, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
+    await_row_count(app, "inbox_hold WHERE reason LIKE '%id-header%'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit("id = 'json:/n'", "id = 'json:/n'\nid-header = 'ignore'");
@@ -146,7 +146,7 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
     reader.billing.receives(5).await;
     let ids = fields(&bodies, "eventId");
     assert_eq!([&ids[0], &ids[1], &ids[3]], ["customer-7", "2", "3"]);
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit("id-header = 'ignore'", "");
@@ -175,7 +175,7 @@ async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
         fields(&bodies, "payload"),
         json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }])
     );
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

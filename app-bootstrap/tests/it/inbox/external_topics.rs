@@ -3,7 +3,7 @@
 //! first runs. The `id` setting takes each event id from the field `n` or from the record's offset.
 
 use super::external::Reader;
-use crate::inbox::topics::fixture::{listed, operate, rows};
+use crate::inbox::topics::fixture::{await_row_count, await_subscription, run_audited};
 use crate::status::await_status_problems;
 use crate::wire::consumers::wait_for_offset;
 use crate::wire::sql;
@@ -15,7 +15,7 @@ async fn status_reports_unknown_lag_after_the_consumer_is_killed() {
     let app = &reader.app;
     let mut serving = app.serve();
     // Wait until the consumer has reported all six partitions as empty, so that its last known lag is zero.
-    rows(app, "inbox_partition WHERE end_offset = 0", 6).await;
+    await_row_count(app, "inbox_partition WHERE end_offset = 0", 6).await;
     await_status_problems(app, &[]).await;
     serving.kill();
     reader.produce_numbered(0, 1).await;
@@ -52,7 +52,7 @@ async fn latest_still_skips_the_history_after_a_misspelled_topic_is_corrected() 
     app.edit(&typo, &app.topic);
     let _serving = app.serve();
     // Wait until the subscription has stored its start offsets.
-    rows(app, "inbox_subscription", 1).await;
+    await_row_count(app, "inbox_subscription", 1).await;
     reader.produce_numbered(0, 2).await;
     wait_for_offset(app, 2).await;
     assert_eq!(Vec::from_iter(reader.billing.ids()), ["2"]);
@@ -63,7 +63,7 @@ async fn reports_records_that_an_added_partition_lost_unread() {
     let reader = Reader::new("id = 'json:/n'").await;
     let app = &reader.app;
     let serving = app.serve();
-    rows(app, "inbox_partition", 6).await;
+    await_row_count(app, "inbox_partition", 6).await;
     assert_eq!(serving.stop().await, Some(0));
     app.kafka().grow(7).await;
     for number in 0..5 {
@@ -72,8 +72,8 @@ async fn reports_records_that_an_added_partition_lost_unread() {
     // Delete four of the new partition's five records. The subscription must stop until an operator accepts the loss.
     app.kafka().delete_before(6, 4).await;
     let _serving = app.serve();
-    listed(app, json!({ "state": "LOG_TRUNCATED" })).await;
-    operate(app, "subscriptions reset billing");
+    await_subscription(app, json!({ "state": "LOG_TRUNCATED" })).await;
+    run_audited(app, "subscriptions reset billing");
     reader.billing.receives(1).await;
 }
 
@@ -92,7 +92,7 @@ async fn after_inbox_cleanup_an_old_record_is_held_only_if_its_offset_was_read_b
     let age = "UPDATE countersign.inbox_consumption SET applied_at = now() - interval '1 year'";
     sql(app, age).await;
     let serving = app.serve();
-    rows(app, "inbox_forgotten", 1).await;
+    await_row_count(app, "inbox_forgotten", 1).await;
     // Move the cutoff into the future. The second record is then older than it, but its offset is new, so it is delivered.
     let limit = "UPDATE countersign.inbox_forgotten SET before = now() + interval '1 day'";
     sql(app, limit).await;
@@ -106,5 +106,5 @@ async fn after_inbox_cleanup_an_old_record_is_held_only_if_its_offset_was_read_b
     sql(app, rewind).await;
     let _serving = app.serve();
     let held = "inbox_hold WHERE trouble = 'FORGOTTEN' AND record_offset = 0";
-    rows(app, held, 1).await;
+    await_row_count(app, held, 1).await;
 }

@@ -1,7 +1,7 @@
 //! A subscription eventually delivers every event that its receiver would accept, and its status stays accurate. Five
 //! failing keys open the circuit breaker, which treats the failures as an outage and sends only probe requests.
 
-use super::topics::fixture::{listed, operate, rows, texts};
+use super::topics::fixture::{await_row_count, await_subscription, query_column, run_audited};
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
 use crate::receiver::{Receiver, append};
@@ -38,7 +38,7 @@ async fn await_status_text(app: &TestApp, text: &str) {
 /// Five aggregates, each with a poison message and then ten good events.
 async fn five_rejections(app: &TestApp, receiver: &Receiver) {
     append(app, "order", 5, 5).await;
-    let poison = texts(
+    let poison = query_column(
         app,
         "SELECT aggregate_sequence::text FROM countersign.outbox_event",
     )
@@ -64,7 +64,7 @@ async fn dead_letters_five_poison_messages_to_reach_the_events_behind_them() {
     serving.logged("the circuit breaker is open").await;
     receiver.accepts(50).await;
     receiver.assert_each_once_in_order();
-    rows(&app, "inbox_dead_letter", 5).await;
+    await_row_count(&app, "inbox_dead_letter", 5).await;
     await_status_problems(&app, &["DEAD_LETTER"]).await;
 }
 
@@ -74,12 +74,12 @@ async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     five_rejections(&app, &receiver).await;
     let _serving = app.serve_fast();
     await_status_text(&app, "countersign inbox skip").await;
-    operate(
+    run_audited(
         &app,
         &format!("inbox skip {} --approval CHG-1", first_retrying(&app)),
     );
     receiver.accepts(10).await;
-    listed(&app, json!({"state": "ACTIVE", "held": 4})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "held": 4})).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,11 +122,11 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     // Successes in between keep the circuit breaker closed.
     for round in 1..=5 {
         append(&app, &format!("bad{round}"), 3, 3).await;
-        rows(&app, "inbox_hold", 3 * round).await;
+        await_row_count(&app, "inbox_hold", 3 * round).await;
         append(&app, &format!("good{round}"), 6, 6).await;
-        rows(&app, "inbox_consumption", 6 * round).await;
+        await_row_count(&app, "inbox_consumption", 6 * round).await;
     }
-    listed(&app, json!({"held": 15})).await;
+    await_subscription(&app, json!({"held": 15})).await;
     await_status_problems(&app, &["RECORDS_HELD"]).await;
 
     // Backdate everything by 20 minutes, because ten keys must have failed for 15 minutes to page.
@@ -146,7 +146,7 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
     );
 
     receiver.answer(|_, _| "200 OK");
-    operate(&app, &format!("{remedy} --no-input"));
+    run_audited(&app, &format!("{remedy} --no-input"));
     receiver.accepts(45).await;
     await_status_problems(&app, &[]).await;
 }
@@ -157,11 +157,11 @@ async fn the_alert_for_a_dropped_connection_ends_with_its_record() {
     receiver.answer(|_, _| Receiver::DROP);
     append(&app, "order", 1, 1).await;
     let _serving = app.serve_fast();
-    listed(&app, json!({"state": "STALLED", "retrying": 1})).await;
+    await_subscription(&app, json!({"state": "STALLED", "retrying": 1})).await;
     await_status_text(&app, "without a response").await;
     let record = first_retrying(&app);
-    operate(&app, &format!("inbox hold {record}"));
-    operate(&app, &format!("inbox skip {record} --approval CHG-1"));
+    run_audited(&app, &format!("inbox hold {record}"));
+    run_audited(&app, &format!("inbox skip {record} --approval CHG-1"));
     await_status_problems(&app, &[]).await;
 }
 
@@ -171,11 +171,11 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
     receiver.answer(|_, _| "500 Broken");
     append(&app, "order", 2, 1).await;
     let _serving = app.serve_fast();
-    rows(&app, "inbox_hold", 2).await;
+    await_row_count(&app, "inbox_hold", 2).await;
     let record = first_retrying(&app);
-    operate(&app, &format!("inbox hold {record}"));
-    operate(&app, &format!("inbox retry {record}"));
-    rows(&app, "inbox_hold WHERE released AND retry_at > now()", 1).await;
+    run_audited(&app, &format!("inbox hold {record}"));
+    run_audited(&app, &format!("inbox retry {record}"));
+    await_row_count(&app, "inbox_hold WHERE released AND retry_at > now()", 1).await;
 
     let status = await_status_problems(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
@@ -184,10 +184,10 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
         [1, 0, 2]
     );
     app.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
-    rows(&app, "inbox_bulk_item", 0).await;
+    await_row_count(&app, "inbox_bulk_item", 0).await;
 
     receiver.answer(|_, _| "200 OK");
-    operate(&app, "inbox retry --all --no-input");
+    run_audited(&app, "inbox retry --all --no-input");
     receiver.accepts(2).await;
     receiver.assert_each_once_in_order();
     await_status_problems(&app, &[]).await;
@@ -200,7 +200,7 @@ async fn delivery_resumes_beside_a_probe_that_hangs() {
     append(&app, "order", 8, 8).await;
     let serving = app.serve_fast();
     serving.logged("the circuit breaker is open").await;
-    rows(&app, "inbox_hold", 8).await;
+    await_row_count(&app, "inbox_hold", 8).await;
     let hung = {
         let requests = receiver.requests();
         let next = requests.len();

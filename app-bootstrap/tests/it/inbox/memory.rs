@@ -6,7 +6,7 @@ use crate::receiver::Receiver;
 use crate::status::await_status_problems;
 use std::time::Duration;
 use testkit::service::backlog::{Backlog, app, database_load};
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 
 /// About 100 records.
 const SMALL_BUDGET: &str = "consumer-memory = 500000";
@@ -39,7 +39,7 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
     );
     serving.logged("rewinding a stuck partition").await;
     receiver.stalled.send_replace(false);
-    rows(&app, "inbox_partition WHERE next_offset = 50", 12).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 50", 12).await;
     receiver.assert_each_once_in_order();
     assert_eq!(receiver.requests().len(), 600);
 
@@ -103,7 +103,7 @@ async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     ];
     let serving = app.serve_with("countersign.toml", &variables);
     receiver.accepts(200).await;
-    let unread = texts(
+    let unread = query_column(
         &app,
         "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0",
     )
@@ -148,7 +148,7 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(30, &[receiver.address; 10], "", "").await;
     let serving = app.serve();
-    rows(&app, "inbox_partition WHERE end_offset = 0", 300).await;
+    await_row_count(&app, "inbox_partition WHERE end_offset = 0", 300).await;
     // Without the heartbeat, each partition would add one.
     crate::app::eventually("few transactions once the start is over", async || {
         let [transactions, _] = database_load(&app, Duration::from_secs(10)).await;

@@ -2,7 +2,9 @@
 //! `subscriptions retire` discards them, or transfers them to the new name in order.
 
 use super::copies::{assert_rejected, await_finding};
-use super::topics::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
+use super::topics::fixture::{
+    Billing, RELAY_ONLY, audit_details, await_row_count, await_subscription, run_audited,
+};
 use crate::app::{TestApp, eventually};
 use crate::history::erasure::dump_contains;
 use crate::history::verify::use_least_privilege;
@@ -21,7 +23,7 @@ async fn abandoned() -> (TestApp, Billing) {
     billing.respond(|_| 422);
     let serving = app.serve();
     app.append(repeat_n(1, 3)).await;
-    listed(&app, json!({"state": "ACTIVE", "held": 1, "stored": 3})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "held": 1, "stored": 3})).await;
     assert!(assert_rejected(&app, RETIRE).contains("within the last minute"));
     serving.stop().await;
     let age = "UPDATE countersign.inbox_partition SET reported_at = now() - interval '1 minute'";
@@ -38,20 +40,20 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
         String::from_utf8_lossy(&described.stdout).contains("SUBSCRIPTION_UNSERVED")
     };
     eventually("the finding", async || reported().then_some(())).await;
-    let line = listed(&app, json!({"state": "INACTIVE", "stored": 3})).await;
+    let line = await_subscription(&app, json!({"state": "INACTIVE", "stored": 3})).await;
     assert!(line["reason"].to_string().contains("subscriptions retire"));
 
     assert!(assert_rejected(&app, "subscriptions retire billing").contains("approval"));
     let misspelt = "subscriptions retire biling --approval CHG-1";
     assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
     assert!(dump_contains(&app, "billing body"));
-    operate(&app, RETIRE);
+    run_audited(&app, RETIRE);
     assert_eq!(
-        audited(&app, "retire_subscription").await[0]["discarded"],
+        audit_details(&app, "retire_subscription").await[0]["discarded"],
         3
     );
-    rows(&app, "inbox_hold", 0).await;
-    rows(&app, "inbox_consumption", 3).await;
+    await_row_count(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_consumption", 3).await;
     assert!(!dump_contains(&app, "billing body"));
     assert_eq!(app.run(&["subscriptions", "list"]), "");
     eventually("the finding clears", async || (!reported()).then_some(())).await;
@@ -63,9 +65,9 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
     for (period, left) in [("1 hour", 4), ("0 s", 1)] {
         let retention = format!("SELECT countersign.remove_old('{period}', 100)");
         crate::wire::sql(&app, &retention).await;
-        rows(&app, "inbox_consumption", left).await;
+        await_row_count(&app, "inbox_consumption", left).await;
     }
-    rows(&app, "inbox_forgotten WHERE consumer_id = 'billing'", 1).await;
+    await_row_count(&app, "inbox_forgotten WHERE consumer_id = 'billing'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,14 +86,14 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     let _serving = app.serve_fast();
     let about = await_finding(&app, "SUBSCRIPTION_UNSERVED").await["about"].clone();
     assert_eq!(about, "subscription billing");
-    rows(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
-    operate(&app, &transfer);
+    await_row_count(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
+    run_audited(&app, &transfer);
     assert_eq!(
-        audited(&app, "retire_subscription").await[0]["transferred"],
+        audit_details(&app, "retire_subscription").await[0]["transferred"],
         3
     );
     app.append(repeat_n(1, 1)).await;
     billing.receives(4).await;
     billing.assert_order();
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
 }

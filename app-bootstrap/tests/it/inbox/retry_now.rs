@@ -1,6 +1,6 @@
 //! An operator ends the backoff of records after their receiver was fixed.
 
-use super::topics::fixture::{Billing, REASON, audited, operate, rows};
+use super::topics::fixture::{Billing, REASON, audit_details, await_row_count, run_audited};
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::operator::actions::operator_api;
@@ -17,7 +17,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     billing.respond(|_| 503);
     append(&app, "order", 9, 3).await;
     let serving = app.serve();
-    rows(&app, "inbox_hold", 9).await;
+    await_row_count(&app, "inbox_hold", 9).await;
     sql(
         &app,
         "UPDATE countersign.inbox_hold SET stored_at = now() - interval '3 hours'",
@@ -38,16 +38,16 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     assert!(http_get(&server, form).contains("value=\"billing\""));
 
     // A premature retry does not use up the last attempt.
-    operate(&app, "subscriptions retry billing");
+    run_audited(&app, "subscriptions retry billing");
     let failed_again = "inbox_hold WHERE jsonb_array_length(failures) = 2 AND trouble IS NULL AND retry_at > now() + interval '9 hours'";
-    rows(&app, failed_again, 3).await;
+    await_row_count(&app, failed_again, 3).await;
 
     billing.respond(|_| 200);
     let retrying = app.run(&["--json", "inbox", "list", "--retrying"]);
     let first: Value = serde_json::from_str(retrying.lines().next().unwrap()).unwrap();
     let retry_one = format!("inbox retry {}", first["record"].as_str().unwrap());
-    operate(&app, &retry_one);
-    rows(&app, "inbox_hold", 6).await;
+    run_audited(&app, &retry_one);
+    await_row_count(&app, "inbox_hold", 6).await;
     billing.receives(3).await;
 
     let remotely = |command: &str| {
@@ -57,7 +57,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     };
     let printed = remotely("subscriptions retry billing");
     assert!(printed.contains("records queued for retry: 2"), "{printed}");
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
     billing.receives(9).await;
     billing.assert_order();
 
@@ -79,7 +79,7 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
         let printed = remotely(command);
         assert!(printed.contains(expected), "{command}: {printed}");
     }
-    let audit = audited(&app, "retry_now").await;
+    let audit = audit_details(&app, "retry_now").await;
     assert_eq!(
         Vec::from_iter(audit.iter().map(|row| &row["records"])),
         [3, 1, 2]

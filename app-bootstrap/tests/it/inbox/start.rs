@@ -4,7 +4,7 @@
 
 use super::external::Reader;
 use crate::app::{TestApp, eventually};
-use crate::inbox::topics::fixture::{audited, grow, rows, texts};
+use crate::inbox::topics::fixture::{audit_details, await_row_count, grow, query_column};
 use crate::wire::consumers::wait_for_offset;
 use crate::wire::sql;
 use countersign_consumer::{Consumer, Mapping, Received, Start};
@@ -23,7 +23,7 @@ async fn reader(start: &str) -> Reader {
 /// Waits until all of the topic's records are passed, and returns the applied ones.
 async fn await_applied_ids(app: &TestApp, records: usize) -> Vec<String> {
     wait_for_offset(app, records).await;
-    texts(
+    query_column(
         app,
         "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1",
     )
@@ -41,7 +41,7 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
         .await
         .unwrap();
     let mut serving = app.serve();
-    rows(app, "inbox_subscription", 1).await;
+    await_row_count(app, "inbox_subscription", 1).await;
     serving.kill();
     drop(blocker);
     grow(app, 7).await;
@@ -69,10 +69,10 @@ async fn two_replicas_agree_on_one_start() {
         reader.produce_numbered(0, number).await;
     }
     drop(blocker);
-    rows(app, "inbox_filter", 1).await;
+    await_row_count(app, "inbox_filter", 1).await;
     reader.produce_numbered(0, 4).await;
     let applied = await_applied_ids(app, 4).await;
-    let [start] = &audited(app, "subscription_started").await[..] else {
+    let [start] = &audit_details(app, "subscription_started").await[..] else {
         panic!("the subscription started more than once");
     };
     let first = start["offsets"][0].as_u64().unwrap();
@@ -88,9 +88,11 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     let reader = reader("latest").await;
     let app = &reader.app;
     let backup = Snapshot::take(&app.topic).await;
-    let time = texts(app, "SELECT to_json(now()) #>> '{}'").await.remove(0);
+    let time = query_column(app, "SELECT to_json(now()) #>> '{}'")
+        .await
+        .remove(0);
     let serving = app.serve();
-    rows(app, "inbox_filter", 1).await;
+    await_row_count(app, "inbox_filter", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     reader.produce_numbered(0, 2).await;
     backup.restore().await;
@@ -151,7 +153,7 @@ async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
             .starting_at(Start::Latest)
     };
     consumer("old")
-        .run(rows(app, "inbox_filter", 1))
+        .run(await_row_count(app, "inbox_filter", 1))
         .await
         .unwrap();
     reader.produce_numbered(0, 2).await;

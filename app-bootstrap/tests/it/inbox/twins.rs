@@ -2,7 +2,7 @@
 //! in type or key. The later twin is held as an `IDENTITY_COLLISION`, while a true duplicate is dropped.
 
 use super::external::Reader;
-use crate::inbox::topics::fixture::{rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column};
 use crate::wire::consumers::{accept_and_record_bodies, resolve_held_record, wait_for_offset};
 use crate::wire::sql;
 use countersign_consumer::{Consumer, Mapping, Received};
@@ -13,7 +13,7 @@ const RULE: &str = "id = 'json:/ref'";
 
 async fn collision_offsets(reader: &Reader) -> Vec<String> {
     let held = "SELECT record_offset::text FROM countersign.inbox_hold WHERE trouble = 'IDENTITY_COLLISION' ORDER BY 1";
-    texts(&reader.app, held).await
+    query_column(&reader.app, held).await
 }
 
 async fn send_types(reader: &Reader, header: &str, types: &[&str]) {
@@ -41,7 +41,7 @@ async fn holds_a_twin_and_drops_a_duplicate() {
     .await;
     reader.send(b"third", VALUE, &[]).await;
     wait_for_offset(app, 5).await;
-    rows(app, "inbox_hold", 2).await;
+    await_row_count(app, "inbox_hold", 2).await;
     assert_eq!(bodies.lock().unwrap().len(), 1);
 }
 
@@ -73,14 +73,14 @@ async fn skipping_a_record_keeps_its_twin() {
     wait_for_offset(app, 3).await;
     resolve_held_record(app, "skip", "HANDLER_FAILED").await;
     assert_eq!(
-        texts(
+        query_column(
             app,
             "SELECT record_offset::text FROM countersign.inbox_hold"
         )
         .await,
         ["2"]
     );
-    rows(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;
+    await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

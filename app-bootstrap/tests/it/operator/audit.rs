@@ -2,7 +2,7 @@
 //! log has the hash of its ordering key, but not the aggregate's id.
 
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::{audited, operate, rows, texts};
+use crate::inbox::topics::fixture::{audit_details, await_row_count, query_column, run_audited};
 use crate::wire::append;
 use serde_json::json;
 
@@ -11,19 +11,19 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let app = TestApp::ready().await;
     append(&app, "shop.order.placed", "e-1", "customer-ada", "{}").await;
     let serving = app.serve();
-    rows(&app, "outbox_delivery WHERE state = 'HOLD'", 1).await;
+    await_row_count(&app, "outbox_delivery WHERE state = 'HOLD'", 1).await;
     serving.logged("e-1 failed").await;
-    operate(&app, "events skip e-1 --approval CHG-2");
+    run_audited(&app, "events skip e-1 --approval CHG-2");
 
     let hashes = "SELECT unnest(ARRAY[schema_sha256, partition_key_text]) \
                     FROM countersign.outbox_contract, countersign.outbox_event";
-    let hashes = texts(&app, hashes).await;
-    let action = texts(
+    let hashes = query_column(&app, hashes).await;
+    let action = query_column(
         &app,
         "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'",
     )
     .await;
-    let details = audited(&app, &action[0]).await.remove(0);
+    let details = audit_details(&app, &action[0]).await.remove(0);
     let fields = [
         "contract",
         "version",

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use testkit::kafka::gateway::{Gateway, PRODUCE, find};
 use testkit::kafka::topic::Topic;
 use testkit::server::Server;
-use testkit::service::billing::audited;
+use testkit::service::billing::audit_details;
 use testkit::wait::pass;
 use tokio::net::TcpListener;
 
@@ -127,7 +127,7 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     cluster.app.append(100..120).await;
     cluster.delivered += 20;
     pass(Duration::from_secs(13)).await;
-    assert_eq!(audited(&cluster.app, "change_cluster").await.len(), 0);
+    assert_eq!(audit_details(&cluster.app, "change_cluster").await.len(), 0);
     cluster.move_leader().await;
     cluster.listed.restore().await;
     cluster.assert_delivers().await;

@@ -3,7 +3,7 @@
 
 use super::workers::{Worker, execute, use_documented_roles};
 use crate::app::TestApp;
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 
 const LEASES_FROM_A_FAST_CLOCK: &str =
     "UPDATE countersign.outbox_worker SET lease_until = lease_until + interval '10 minutes'";
@@ -13,7 +13,7 @@ async fn takes_over_a_lease_that_was_renewed_in_the_future() {
     let app = TestApp::ready().await;
     use_documented_roles(&app).await;
     let mut killed = app.serve();
-    rows(&app, "outbox_lane WHERE owner IS NOT NULL", 6).await;
+    await_row_count(&app, "outbox_lane WHERE owner IS NOT NULL", 6).await;
     killed.kill();
     // A renewal that was committing at the kill must not overwrite the shifted lease.
     execute(
@@ -52,5 +52,8 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
             OR command_id = 'c' AND due_at = 'infinity'
          UNION ALL SELECT report_id FROM countersign.outbox_verification WHERE lease_until < now() + interval '3 minutes'
          ORDER BY 1";
-    assert_eq!(texts(&app, corrected).await, ["a", "b", "c", "report"]);
+    assert_eq!(
+        query_column(&app, corrected).await,
+        ["a", "b", "c", "report"]
+    );
 }

@@ -6,7 +6,9 @@ use super::workers::{Worker, await_readiness, copy_with, execute, use_documented
 use crate::app::{TestApp, eventually};
 use application_core::relay::ports::RouteProblemKind;
 use testkit::server::Server;
-use testkit::service::billing::{REASON, audited, operate, rows, texts};
+use testkit::service::billing::{
+    REASON, audit_details, await_row_count, query_column, run_audited,
+};
 
 const MAIN: &str = "countersign.toml";
 const OTHER: &str = "other.toml";
@@ -27,9 +29,9 @@ async fn expire_lease(app: &TestApp, worker: &str) {
 /// Waits until a relay has renewed its lease, and so has had the chance to take lanes.
 async fn next_renewal(app: &TestApp) {
     let query = "SELECT max(lease_until)::text FROM countersign.outbox_worker";
-    let before = texts(app, query).await;
+    let before = query_column(app, query).await;
     eventually("a lease renewal", async || {
-        (texts(app, query).await != before).then_some(())
+        (query_column(app, query).await != before).then_some(())
     })
     .await;
 }
@@ -42,7 +44,7 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     let serve = |app: &TestApp, profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]);
     let relay = serve(&app, MAIN);
     await_readiness(&app, MAIN, true, &[]).await;
-    rows(&app, "outbox_cluster", 1).await;
+    await_row_count(&app, "outbox_cluster", 1).await;
 
     let mut brokers = second.url().await;
     copy_with(&app, MAIN, OTHER, &[(&app.brokers, &brokers)]);
@@ -50,7 +52,7 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     app.create_topic(&app.topic, 6).await;
     std::mem::swap(&mut app.brokers, &mut brokers);
     let _other = serve(&app, OTHER);
-    rows(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
+    await_row_count(&app, "outbox_audit WHERE act = 'refuse_cluster'", 1).await;
     app.append(0..120).await;
     assert_eq!(app.records(120).await.len(), 120);
     let reasons = await_readiness(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
@@ -71,9 +73,9 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     assert_eq!(relay.stop().await, Some(0));
     app.append(120..130).await;
     next_renewal(&app).await;
-    rows(&app, "outbox_lane WHERE owner IS NULL", 6).await;
-    rows(&app, "outbox_waiting", 10).await;
-    rows(&app, "outbox_topic", 1).await;
+    await_row_count(&app, "outbox_lane WHERE owner IS NULL", 6).await;
+    await_row_count(&app, "outbox_waiting", 10).await;
+    await_row_count(&app, "outbox_topic", 1).await;
 
     let typo = [
         "outbox",
@@ -87,15 +89,15 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
         !typo.status.success() && error.contains("has not been refused"),
         "{error}"
     );
-    operate(&app, &accept);
+    run_audited(&app, &accept);
     app.brokers = brokers;
     assert_eq!(app.records(10).await.len(), 10);
     await_readiness(&app, OTHER, true, &[]).await;
     assert_eq!(
-        audited(&app, "accept_cluster").await[0]["clusterId"],
+        audit_details(&app, "accept_cluster").await[0]["clusterId"],
         OTHER_CLUSTER
     );
-    assert_eq!(audited(&app, "refuse_cluster").await.len(), 1);
+    assert_eq!(audit_details(&app, "refuse_cluster").await.len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -136,14 +138,14 @@ async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() 
             vec![RouteProblemKind::ClusterChanged { active, previous }]
         )
     );
-    let changes = audited(&app, "change_cluster").await;
+    let changes = audit_details(&app, "change_cluster").await;
     assert_eq!(changes.len(), 1);
     assert_eq!(
         [&changes[0]["recordedClusterId"], &changes[0]["clusterId"]],
         ["a", "b"]
     );
 
-    operate(&app, "outbox accept-cluster shop-events --cluster-id=b");
+    run_audited(&app, "outbox accept-cluster shop-events --cluster-id=b");
     assert_eq!(new.renew().await, (6, vec![]));
 }
 
@@ -155,8 +157,8 @@ async fn accepting_a_cluster_takes_the_lanes_from_the_previous_one() {
         assert_eq!(old.renew().await, (6, vec![]));
         assert_eq!(new.renew().await, refused("a", "b"));
     }
-    operate(&app, "outbox accept-cluster shop-events --cluster-id=b");
-    rows(&app, "outbox_lane WHERE owner IS NULL", 6).await;
+    run_audited(&app, "outbox accept-cluster shop-events --cluster-id=b");
+    await_row_count(&app, "outbox_lane WHERE owner IS NULL", 6).await;
     // No worker serves the new cluster yet, and the destination still does not move back.
     assert_eq!(old.renew().await, refused("b", "a"));
     assert_eq!(new.renew().await, (6, vec![]));
@@ -174,7 +176,7 @@ async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
     execute(&app, released).await;
     assert_eq!(Worker::new(&app, 2, "b").renew().await, refused("a", "b"));
     // A released relay reserves lanes for every worker that is not leaving.
-    rows(&app, "outbox_worker WHERE NOT leaving", 1).await;
+    await_row_count(&app, "outbox_worker WHERE NOT leaving", 1).await;
     let upgraded = Worker::new(&app, 1, "a");
     assert_eq!(upgraded.renew().await, (3, vec![]));
 

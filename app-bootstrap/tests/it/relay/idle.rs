@@ -2,7 +2,7 @@
 
 mod release_tier {
     use crate::app::TestApp;
-    use crate::inbox::topics::fixture::texts;
+    use crate::inbox::topics::fixture::query_column;
     use crate::receiver::Receiver;
     use std::time::Duration;
     use testkit::wait::pass;
@@ -17,7 +17,7 @@ mod release_tier {
         for event in 50..110 {
             app.append(event..event + 1).await;
             pass(Duration::from_secs(2)).await;
-            if texts(app, count).await[0].parse::<u32>().unwrap() <= most {
+            if query_column(app, count).await[0].parse::<u32>().unwrap() <= most {
                 app.records(event as usize + 1).await;
                 return;
             }

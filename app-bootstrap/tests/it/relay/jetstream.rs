@@ -44,7 +44,7 @@ async fn delivers_verifies_and_republishes() {
         "{report}"
     );
     let id = report["reportId"].as_str().unwrap();
-    shop.operate(&format!("events republish --report {id} --no-input"));
+    shop.run_audited(&format!("events republish --report {id} --no-input"));
     eventually("the events are back", async || {
         (shop.query(VERIFY)["found"] == 300).then_some(())
     })
@@ -72,7 +72,7 @@ async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     let report = shop.query(VERIFY);
     assert_eq!(report["missing"], 40);
     let id = report["reportId"].as_str().unwrap();
-    shop.operate(&format!("events republish --report {id} --no-input"));
+    shop.run_audited(&format!("events republish --report {id} --no-input"));
     crate::status::await_status_problems(&shop.app, &[]).await;
     assert_eq!(shop.query(VERIFY)["found"], 40);
 }
@@ -96,7 +96,7 @@ async fn an_oversized_event_fails_alone_and_can_be_requeued() {
     assert_eq!(delivered, ["e-1", "e-2", "e-3", "e-4", "e-6", "e-8"]);
 
     shop.stream().update(json!({"max_msg_size": -1}));
-    shop.operate("events requeue e-5");
+    shop.run_audited("events requeue e-5");
     eventually("the aggregate continues in order", async || {
         (shop.stream().event_ids()[6..] == ["e-5", "e-7", "e-9"]).then_some(())
     })

@@ -4,7 +4,7 @@
 use super::append_rules::run_as;
 use super::scheduled::assert_rejected;
 use crate::app::{TestApp, eventually};
-use crate::inbox::topics::fixture::{Billing, audited, operate, rows};
+use crate::inbox::topics::fixture::{Billing, audit_details, await_row_count, run_audited};
 use crate::status::{await_status_problems, status};
 use crate::wire::{PAYLOAD, append, sql, wait_for, wait_until_delivered};
 use sqlx::Executor as _;
@@ -59,8 +59,8 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     });
     assert_prints(&app, RETIRE, "Unresolved events use");
     commit.await.unwrap();
-    operate(&app, "events hold open");
-    operate(&app, "events skip open --approval CHG-2");
+    run_audited(&app, "events hold open");
+    run_audited(&app, "events skip open --approval CHG-2");
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
     sql(
         &app,
@@ -72,15 +72,15 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
         RETIRE,
         "retired; it was last appended or scheduled at 2020-01-01 00:00:00 UTC",
     );
-    assert_eq!(audited(&app, "retire_contract").await.len(), 1);
+    assert_eq!(audit_details(&app, "retire_contract").await.len(), 1);
 
     assert!(
         run_as(&app, "operator", &["contracts", "publish"])
             .1
             .contains("are retired, so appends fail")
     );
-    operate(&app, "outbox freeze");
-    operate(&app, "outbox unfreeze");
+    run_audited(&app, "outbox freeze");
+    run_audited(&app, "outbox unfreeze");
     for statement in [
         APPEND,
         "SELECT countersign.schedule(now(), 'shop.order.placed', 'a', '{}')",
@@ -114,13 +114,13 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     app.run(&["contracts", "publish"]);
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
-    rows(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
+    await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     let relay_only = || app.serve_with("relay.toml", &[TestApp::SHORT_INTERVALS]);
     let serving = relay_only();
     append(&app, "shop.order.placed", "e-1", "a", PAYLOAD).await;
     wait_until_delivered(&app).await;
-    operate(&app, &format!("{RETIRE} --force"));
+    run_audited(&app, &format!("{RETIRE} --force"));
     let is_listed = || {
         status(&app)["destinations"]
             .to_string()
@@ -173,7 +173,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
         "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '2 minutes'",
     )
     .await;
-    operate(&app, "subscriptions retire billing --approval CHG-1");
+    run_audited(&app, "subscriptions retire billing --approval CHG-1");
     app.kafka().delete().await;
     let _serving = app.serve_fast();
     let healthy = await_status_problems(&app, &[]).await;
@@ -192,7 +192,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     )
     .await;
     assert!(is_listed());
-    operate(&app, "contracts unretire shop.order.placed.v1");
+    run_audited(&app, "contracts unretire shop.order.placed.v1");
     assert!(
         run_as(&app, "operator", &["contracts", "publish"])
             .1

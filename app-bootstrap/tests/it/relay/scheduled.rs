@@ -4,7 +4,7 @@
 use super::append_rules::run_as;
 use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
-use crate::inbox::topics::fixture::{audited, operate, rows, texts};
+use crate::inbox::topics::fixture::{audit_details, await_row_count, query_column, run_audited};
 use crate::status::await_status_problems;
 use crate::wire::{
     PAYLOAD, REASON, append, assert_fails, read, sql, wait_for, wait_until_delivered,
@@ -30,7 +30,7 @@ async fn schedule(app: &TestApp, time: &str, ids: &[&str]) {
 }
 
 async fn outbox_event_ids(app: &TestApp) -> Vec<String> {
-    texts(
+    query_column(
         app,
         "SELECT event_id FROM countersign.outbox_event ORDER BY position",
     )
@@ -49,7 +49,7 @@ pub(super) async fn assert_rejected(app: &TestApp, statement: &str, expected: &s
 async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_kill() {
     let app = TestApp::ready().await;
     let (mut killed, _survivor) = (app.serve(), app.serve());
-    rows(&app, "outbox_worker", 2).await;
+    await_row_count(&app, "outbox_worker", 2).await;
     sql(&app, &format!(
         "CREATE TABLE plan AS SELECT n, 'e-' || n AS event_id, now() + interval '1 s' + n * interval '5 ms' AS due, false AS cancelled
            FROM generate_series(1, 600) AS n;
@@ -66,14 +66,14 @@ async fn each_event_is_cancelled_or_sent_and_never_early_with_two_relays_and_a_k
         wait_for(&app, "EXISTS (TABLE countersign.outbox_event)").await;
         killed.kill();
     });
-    rows(&app, "outbox_scheduled", 0).await;
+    await_row_count(&app, "outbox_scheduled", 0).await;
     // Events that were both cancelled and sent, or neither, or were sent early or out of order.
     let wrong = "SELECT event_id FROM (SELECT *, lag(position) OVER (PARTITION BY n % 7, cancelled ORDER BY n) AS previous
                                          FROM plan LEFT JOIN countersign.outbox_event USING (event_id)) AS outcome
                   WHERE cancelled = (position IS NOT NULL) OR created_at < due OR position < previous";
-    assert_eq!(texts(&app, wrong).await, [""; 0]);
+    assert_eq!(query_column(&app, wrong).await, [""; 0]);
     wait_until_delivered(&app).await;
-    rows(&app, "outbox_delivery", 0).await;
+    await_row_count(&app, "outbox_delivery", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,10 +151,10 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     assert!(cancel().contains("a1: cancelled"));
     assert!(cancel().contains("No scheduled event"));
     assert_eq!(
-        audited(&app, "cancel_scheduled").await[0]["contract"],
+        audit_details(&app, "cancel_scheduled").await[0]["contract"],
         "shop.order.placed.v1"
     );
-    rows(&app, "outbox_event", 3).await;
+    await_row_count(&app, "outbox_event", 3).await;
     await_status_problems(&app, &[]).await;
 }
 
@@ -167,18 +167,18 @@ async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     sql(&app, age).await;
     await_status_problems(&app, &["DOWN", "DELIVERY_STALLED"]).await;
 
-    operate(&app, "outbox freeze");
+    run_audited(&app, "outbox freeze");
     // CS002 is the SQLSTATE of a frozen outbox.
     assert_rejected(&app, &schedule_sql("now()", "a2"), "CS002").await;
     sql(&app, RELEASE).await;
     await_status_problems(&app, &["DOWN", "FROZEN"]).await;
     assert_eq!(outbox_event_ids(&app).await, [""; 0]);
-    operate(&app, "outbox unfreeze");
+    run_audited(&app, "outbox unfreeze");
     sql(&app, RELEASE).await;
 
     schedule(&app, "now()", &["a2"]).await;
     sql(&app, age).await;
-    operate(&app, "outbox detach --approval CHG-1");
+    run_audited(&app, "outbox detach --approval CHG-1");
     schedule(&app, "now()", &["a3"]).await;
     sql(&app, RELEASE).await;
     assert_eq!(outbox_event_ids(&app).await, ["a1", "a3"]);

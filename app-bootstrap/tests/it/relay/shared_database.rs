@@ -3,7 +3,7 @@
 
 use super::workers::{await_readiness, copy_with, execute, use_documented_roles};
 use crate::app::TestApp;
-use testkit::service::billing::rows;
+use testkit::service::billing::await_row_count;
 
 const SHOP: &str = "countersign.toml";
 const BILLING: &str = "billing.toml";
@@ -45,7 +45,7 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
     let billing_topic = add_billing_service(&app).await;
     let relays =
         [SHOP, BILLING].map(|profile| app.serve_with(profile, &[TestApp::SHORT_INTERVALS]));
-    rows(&app, "outbox_lane WHERE owner IS NOT NULL", 12).await;
+    await_row_count(&app, "outbox_lane WHERE owner IS NOT NULL", 12).await;
     app.append(0..120).await;
     append_invoices(&app, 120).await;
     for profile in [SHOP, BILLING] {
@@ -66,7 +66,7 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
             .iter()
             .all(|one| one["contractId"] == "billing.invoice.issued")
     );
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
 
     // Only its own relay has to stop for a service to move to another topic.
     let [shop, billing] = relays;
@@ -99,13 +99,13 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     let _shop = app.serve_fast();
     let reasons = await_readiness(&app, SHOP, true, &["DESTINATION_MISSING"]).await;
     assert_eq!(reasons[0]["about"], "billing-events");
-    rows(
+    await_row_count(
         &app,
         "outbox_verification WHERE destination = 'shop-events' AND state = 'DONE'",
         1,
     )
     .await;
-    rows(
+    await_row_count(
         &app,
         "outbox_verification WHERE state = 'PENDING' AND attempts = 0",
         1,
@@ -113,7 +113,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     .await;
 
     let _billing = app.serve_with(BILLING, &[TestApp::SHORT_INTERVALS]);
-    rows(&app, "outbox_waiting", 0).await;
-    rows(&app, "outbox_verification WHERE state = 'DONE'", 2).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_verification WHERE state = 'DONE'", 2).await;
     await_readiness(&app, SHOP, true, &[]).await;
 }

@@ -8,7 +8,7 @@ use crate::tcp_proxy::TcpProxy;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 use testkit::server::Server;
-use testkit::service::billing::{audited, operate, rows};
+use testkit::service::billing::{audit_details, await_row_count, run_audited};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 
@@ -67,16 +67,16 @@ async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     app.edit(&other_cluster, &new_address);
     receiver.accepts(15).await;
     receiver.assert_each_once_in_order();
-    assert!(audited(&app, "change_cluster").await.is_empty());
+    assert!(audit_details(&app, "change_cluster").await.is_empty());
 
     // An operator moves the destination.
-    let refused = audited(&app, "refuse_cluster").await;
+    let refused = audit_details(&app, "refuse_cluster").await;
     assert_eq!(refused.len(), 1);
     let cluster = refused[0]["clusterId"].as_str().unwrap();
     let accept = format!("outbox accept-cluster shop-events --cluster-id={cluster}");
     seen_by([&relay], "secrets reloaded", || {
         app.edit(&new_address, &other_cluster);
-        operate(&app, &accept);
+        run_audited(&app, &accept);
     })
     .await;
     app.append(15..20).await;
@@ -120,7 +120,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     address.redirect(replacement.address);
     app.append(10..20).await;
     replacement.accepts(10).await;
-    rows(&app, "inbox_consumption", 40).await;
+    await_row_count(&app, "inbox_consumption", 40).await;
 
     std::fs::remove_file(app.path().join("headers")).unwrap();
     relay.logged("subscriptions.archive.headers").await;
@@ -175,7 +175,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
     app.edit("[kafka]", &tables);
     let _relay = app.serve_fast();
     assert_eq!(authorization(&old).await, "Basic YWRhOmZpcnN0");
-    rows(&app, "outbox_audit WHERE act = 'use_profile'", 1).await;
+    await_row_count(&app, "outbox_audit WHERE act = 'use_profile'", 1).await;
 
     let revoke = format!(
         "ALTER ROLE {user} PASSWORD 'second'; COMMIT;
@@ -184,7 +184,7 @@ async fn follows_kafka_connect_and_the_operators_database() {
     execute(&app, &revoke).await.unwrap();
     write_secret(&app, "operators", &url("second"));
     // The operators' pool writes this row.
-    rows(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
+    await_row_count(&app, "outbox_audit WHERE act = 'renew_secrets'", 1).await;
 
     let new = TcpListener::bind(loopback(0)).await.unwrap();
     drop(old);

@@ -4,7 +4,7 @@
 
 use crate::EXIT_UNHEALTHY;
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::texts;
+use crate::inbox::topics::fixture::query_column;
 use crate::wire::sql;
 use serde_json::Value;
 use std::process::Output;
@@ -24,9 +24,9 @@ async fn refuses_the_owner_url_of_another_deployment() {
     )
     .await;
     let state = "SELECT topic || (SELECT count(*) FROM countersign.migration) FROM countersign.outbox_destination";
-    let before = texts(&other, state).await;
+    let before = query_column(&other, state).await;
     let output = prepare(&app, &other.url);
-    assert_eq!(texts(&other, state).await, before);
+    assert_eq!(query_column(&other, state).await, before);
     assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY));
     let message = String::from_utf8(output.stderr).unwrap();
     assert!(message.contains("different databases"), "{message}");

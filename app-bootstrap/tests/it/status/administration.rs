@@ -3,7 +3,7 @@
 
 use super::{await_status_problems, codes, status};
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::rows;
+use crate::inbox::topics::fixture::await_row_count;
 use sqlx::Executor as _;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,7 +19,7 @@ async fn a_starting_relay_is_a_notice() {
     let _serving = app.serve_fast();
     // Wait until that check is the relay's only finding.
     let only_waits = "outbox_process WHERE jsonb_array_length(findings) = 1 AND findings -> 0 ->> 'about' = 'consumer groups'";
-    rows(&app, only_waits, 1).await;
+    await_row_count(&app, only_waits, 1).await;
     let starting = status(&app);
     assert_eq!(codes(&starting), [""; 0]);
     assert_eq!(starting["notices"][0]["code"], "RELAY_STARTING");
@@ -33,8 +33,8 @@ async fn a_starting_relay_is_a_notice() {
 }
 
 mod release_tier {
-    use super::{TestApp, rows, status};
-    use crate::inbox::topics::fixture::operate;
+    use super::{TestApp, await_row_count, status};
+    use crate::inbox::topics::fixture::run_audited;
     use crate::wire::{append, sql};
 
     #[tokio::test(flavor = "multi_thread")]
@@ -42,8 +42,8 @@ mod release_tier {
         let app = TestApp::ready().await;
         let _serving = app.serve_fast();
         append(&app, "shop.order.placed", "bad", "a", "{}").await;
-        rows(&app, "outbox_delivery", 1).await;
-        operate(&app, "events skip bad --approval CHG-1");
+        await_row_count(&app, "outbox_delivery", 1).await;
+        run_audited(&app, "events skip bad --approval CHG-1");
         for statement in [
             "ALTER TABLE countersign.outbox_delivery SET (autovacuum_enabled = off)",
             "ALTER TABLE countersign.outbox_parked SET (autovacuum_enabled = off)",
@@ -52,7 +52,7 @@ mod release_tier {
         ] {
             sql(&app, statement).await;
         }
-        rows(&app, "outbox_delivery", 8_001).await;
+        await_row_count(&app, "outbox_delivery", 8_001).await;
         let status = status(&app);
         assert_eq!(status["destinations"][0]["failed"], 8_000, "{status}");
     }

@@ -8,7 +8,7 @@ mod recovery;
 use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{operate, texts};
+use crate::inbox::topics::fixture::{query_column, run_audited};
 use crate::operator::actions::operator_api;
 use crate::relay::scale::http_get;
 use crate::wire::{append, sql};
@@ -78,9 +78,9 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     let version = "SELECT xmin::text FROM countersign.outbox_process";
     let repeat = "SELECT countersign.report_process(token, name, version, blocked, findings, '{9}') FROM countersign.outbox_process";
     eventually("an unchanged report writes nothing", async || {
-        let before = texts(&app, version).await.pop()?;
+        let before = query_column(&app, version).await.pop()?;
         sql(&app, repeat).await;
-        (texts(&app, version).await == [before]).then_some(())
+        (query_column(&app, version).await == [before]).then_some(())
     })
     .await;
 
@@ -151,9 +151,9 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     );
     await_status_problems(&app, &[]).await;
 
-    operate(&app, "outbox freeze");
+    run_audited(&app, "outbox freeze");
     await_status_problems(&app, &["FROZEN"]).await;
-    operate(&app, "outbox unfreeze");
+    run_audited(&app, "outbox unfreeze");
     serving.kill();
     assert_eq!(
         await_status_problems(&app, &["DOWN"]).await["relays"],

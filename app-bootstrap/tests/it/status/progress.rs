@@ -3,7 +3,7 @@
 use super::{await_status_problems, status};
 use crate::app::{LIMIT, Serving, TestApp, environment, eventually, get};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, operate, recreate, texts};
+use crate::inbox::topics::fixture::{Billing, query_column, recreate, run_audited};
 use crate::receiver::Receiver;
 use crate::wire::{sql, wait_for, wait_until_delivered};
 use rdkafka::ClientConfig;
@@ -191,9 +191,9 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     app.append(0..3).await;
     let _serving = serve_with_stall_limit(&app, "200", "1500");
     await_problem(&app, "DELIVERY_STALLED", &["shop-events"]).await;
-    operate(&app, "outbox pause --all");
+    run_audited(&app, "outbox pause --all");
     await_status_problems(&app, &["FENCED"]).await;
-    operate(&app, "outbox unpause --all");
+    run_audited(&app, "outbox unpause --all");
     sql(
         &app,
         "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = 'stuck'",
@@ -262,7 +262,7 @@ async fn assert_no_stall(timeout: &str, latency: Duration, events: u32) {
     eventually("every event is applied", async || {
         let problems = status(&app)["problems"].to_string();
         assert!(!problems.contains("has finished none"), "{problems}");
-        (texts(&app, applied).await == [events.to_string()]).then_some(())
+        (query_column(&app, applied).await == [events.to_string()]).then_some(())
     })
     .await;
 }

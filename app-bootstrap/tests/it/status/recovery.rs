@@ -3,7 +3,7 @@
 use super::await_status_problems;
 use crate::app::{Serving, TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, listed, recreate, rows};
+use crate::inbox::topics::fixture::{Billing, await_row_count, await_subscription, recreate};
 use crate::wire::append;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -138,22 +138,22 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     let _serving = app.serve_fast();
     append_all(&app, 1..=3).await;
     billing.receives(3).await;
-    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     // Wait until reconciliation knows the original topic.
-    rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
+    await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
 
     app.kafka().delete().await;
     append_all(&app, 4..=6).await;
     let broken = await_status_problems(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
-    listed(&app, json!({"state": "STALLED"})).await;
+    await_subscription(&app, json!({"state": "STALLED"})).await;
     // A Rust consumer has only this way to report it.
-    rows(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
+    await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
     OnCall::new(&app).resolve().await;
     billing.receives(6).await;
     billing.assert_order();
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     let verified = app.run(&["outbox", "verify", "--destination", "shop-events"]);
     assert!(verified.contains(" 6  found"), "{verified}");
     assert_healthy_and_reconciled(&app).await;
@@ -165,7 +165,7 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     let serving = app.serve_fast();
     append_all(&app, 1..=2).await;
     billing.receives(2).await;
-    rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
+    await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
 
     // Two events are pending in the backup, and two more are committed after it.
@@ -176,8 +176,8 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     billing.respond(|_| 503);
     append_all(&app, 5..=6).await;
     let serving = app.serve_fast();
-    rows(&app, "outbox_waiting", 0).await;
-    rows(&app, "inbox_hold", 4).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "inbox_hold", 4).await;
     assert_eq!(serving.stop().await, Some(0));
     billing.respond(|_| 200);
     app.edit(&format!("/{}\"", app.topic), &format!("/{backup}\""));

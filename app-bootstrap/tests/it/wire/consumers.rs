@@ -2,7 +2,7 @@
 //! work in all of them. A record without a contract gets one from the subscription's mapping.
 
 use crate::app::{LIMIT, TestApp};
-use crate::inbox::topics::fixture::{Billing, operate, rows, texts};
+use crate::inbox::topics::fixture::{Billing, await_row_count, query_column, run_audited};
 use crate::wire::{
     REASON, Sent, add_contract, append, append_full, configure, read, sql, switch_format, wait_for,
 };
@@ -60,7 +60,7 @@ async fn append_in_each_format(app: &TestApp) {
 
 async fn stored_envelopes(app: &TestApp) -> Vec<Value> {
     let query = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position";
-    let envelopes = texts(app, query).await.into_iter();
+    let envelopes = query_column(app, query).await.into_iter();
     envelopes
         .map(|text| serde_json::from_str(&text).unwrap())
         .collect()
@@ -77,7 +77,7 @@ pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
 
 /// Retries or skips the one held record that has a failure.
 pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str) {
-    rows(
+    await_row_count(
         app,
         &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"),
         1,
@@ -94,13 +94,13 @@ pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str
 }
 
 pub(crate) async fn replay(app: &TestApp, topic: &str, events: usize) {
-    operate(
+    run_audited(
         app,
         &format!("replay count billing --topic {topic} --key again"),
     );
-    rows(app, &format!("inbox_replay WHERE matched = {events}"), 1).await;
-    operate(app, "replay begin again");
-    rows(app, "inbox_replay WHERE state = 'DONE'", 1).await;
+    await_row_count(app, &format!("inbox_replay WHERE matched = {events}"), 1).await;
+    run_audited(app, "replay begin again");
+    await_row_count(app, "inbox_replay WHERE state = 'DONE'", 1).await;
 }
 
 async fn produce(app: &TestApp, key: &str, value: Option<&str>, headers: &[(&str, &str)]) {
@@ -130,18 +130,18 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
     billing.respond(|_| 422);
     let _serving = app.serve();
     append_in_each_format(&app).await;
-    rows(
+    await_row_count(
         &app,
         "inbox_hold WHERE tenant_scope = 'acme' AND contract_id = 'clinic.booked'",
         4,
     )
     .await;
-    rows(&app, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
+    await_row_count(&app, "inbox_hold WHERE trouble IS NOT NULL", 1).await;
     let bodies = accept_and_record_bodies(&billing);
     resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
     // The inbox has the hashes of the stored envelopes, so they were rebuilt byte for byte.
-    rows(
+    await_row_count(
         &app,
         "inbox_consumption JOIN countersign.outbox_event USING (event_id, envelope_sha256)",
         4,
@@ -210,7 +210,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     let booked = |id| [("id", id), ("kind", "Booked")];
     produce(&app, "a-1", payload, &booked("1")).await;
     let serving = app.serve();
-    rows(
+    await_row_count(
         &app,
         "inbox_hold WHERE trouble = 'UNKNOWN_CONTRACT' AND tenant_scope = 'system'",
         1,
@@ -226,7 +226,7 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     );
     let _serving = app.serve();
     resolve_held_record(&app, "retry", "UNKNOWN_CONTRACT").await;
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
     produce(
         &app,
         "a-1",
@@ -295,9 +295,9 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
     )
     .await;
     let _serving = app.serve();
-    rows(&app, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
+    await_row_count(&app, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
     assert_eq!(
-        texts(
+        query_column(
             &app,
             "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset"
         )

@@ -120,7 +120,7 @@ impl CdcOutbox {
     }
 
     /// Prepares a production connector, makes it the authority and returns its name. Kafka Connect does not run it yet.
-    pub async fn activate(&self) -> String {
+    pub async fn switch_to_cdc(&self) -> String {
         let connector = self.cdc.prepare(Production).await.unwrap();
         self.switch("CDC", "SELECT countersign.cdc_activate()")
             .await
@@ -129,13 +129,13 @@ impl CdcOutbox {
     }
 
     /// Starts the production connector and waits for its first committed offset.
-    pub async fn stream(&self) {
+    pub async fn start_connector(&self) {
         self.cdc.start(Production).await.unwrap();
-        self.cover().await;
+        self.await_caught_up().await;
     }
 
     /// Waits until the connector has passed everything that is committed now.
-    pub async fn cover(&self) {
+    pub async fn await_caught_up(&self) {
         let lsn = self.cdc.current_lsn().await.unwrap();
         self.until("the connector catches up", |status| {
             assert_eq!(status.gap(), None);
@@ -216,7 +216,7 @@ impl CdcOutbox {
     }
 
     /// Runs a command that must exit with `code`, and returns both of its outputs.
-    pub fn expect(&self, code: i32, command: &str) -> String {
+    pub fn run_expecting_exit(&self, code: i32, command: &str) -> String {
         let output = self.app.output(&command.split(' ').collect::<Vec<_>>());
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{command}: {text}");
@@ -224,9 +224,9 @@ impl CdcOutbox {
         text
     }
 
-    /// Like [`Self::expect`], with `--json`; returns the first document.
+    /// Like [`Self::run_expecting_exit`], with `--json`; returns the first document.
     pub fn json(&self, code: i32, command: &str) -> Value {
-        let text = self.expect(code, &format!("--json {command}"));
+        let text = self.run_expecting_exit(code, &format!("--json {command}"));
         serde_json::from_str(text.lines().next().unwrap()).expect(&text)
     }
 

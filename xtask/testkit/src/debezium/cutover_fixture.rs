@@ -67,7 +67,7 @@ impl Outbox {
 
     /// Runs a command that must exit with `code`, and returns all its output.
     #[track_caller]
-    pub fn expect(&self, code: i32, line: &str) -> String {
+    pub fn run_expecting_exit(&self, code: i32, line: &str) -> String {
         let output = block_in_place(|| self.command(line).output().unwrap());
         assert_eq!(
             output.status.code(),
@@ -101,9 +101,9 @@ impl Outbox {
         } else {
             " --freeze-limit 120"
         };
-        self.expect(0, &format!("cutover plan {flags}{limit}"));
+        self.run_expecting_exit(0, &format!("cutover plan {flags}{limit}"));
         let cutover = self.status();
-        self.expect(
+        self.run_expecting_exit(
             0,
             &format!("cutover approve {} --approval CAB-1", cutover["id"]),
         );
@@ -117,7 +117,7 @@ impl Outbox {
     #[track_caller]
     pub fn cut_over(&self, flags: &str) -> Value {
         self.approved(flags);
-        self.expect(0, "cutover run");
+        self.run_expecting_exit(0, "cutover run");
         self.status()
     }
 

@@ -1,7 +1,7 @@
 //! A profile that only consumes a plain topic, and backlogs in that topic.
 
 use super::app::{LIMIT, TestApp};
-use super::billing::texts;
+use super::billing::query_column;
 use super::receiver::Receiver;
 use crate::kafka::gateway::Gateway;
 use crate::wait::pass;
@@ -158,7 +158,7 @@ pub async fn database_load(app: &TestApp, time: Duration) -> [f64; 2] {
     let totals = async || {
         let query = "SELECT unnest(ARRAY[xact_commit + xact_rollback, blks_hit + blks_read])::text
                        FROM pg_stat_database WHERE datname = current_database()";
-        let totals = texts(app, query).await;
+        let totals = query_column(app, query).await;
         [0, 1].map(|index| totals[index].parse::<f64>().unwrap())
     };
     // An idle session reports its statistics up to ten seconds late.

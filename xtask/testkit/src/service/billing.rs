@@ -159,12 +159,12 @@ pub async fn grow(app: &TestApp, partitions: usize) {
 }
 
 /// Runs an audited command.
-pub fn operate(app: &TestApp, command: &str) -> String {
+pub fn run_audited(app: &TestApp, command: &str) -> String {
     app.run(&command.split(' ').chain(REASON).collect::<Vec<_>>())
 }
 
 /// Waits until the subscription is listed with these members.
-pub async fn listed(app: &TestApp, wanted: Value) -> Value {
+pub async fn await_subscription(app: &TestApp, wanted: Value) -> Value {
     eventually(&wanted.to_string(), async || {
         let line: Value =
             serde_json::from_str(&app.run(&["--json", "subscriptions", "list"])).ok()?;
@@ -178,7 +178,7 @@ pub async fn listed(app: &TestApp, wanted: Value) -> Value {
 }
 
 /// Runs a query and returns its first column.
-pub async fn texts(app: &TestApp, query: &str) -> Vec<String> {
+pub async fn query_column(app: &TestApp, query: &str) -> Vec<String> {
     sqlx::query_scalar(sqlx::AssertSqlSafe(query))
         .fetch_all(&mut app.connect().await)
         .await
@@ -186,20 +186,20 @@ pub async fn texts(app: &TestApp, query: &str) -> Vec<String> {
 }
 
 /// Waits until a table or filtered table in the product's schema has this many rows.
-pub async fn rows(app: &TestApp, from: &str, count: usize) {
+pub async fn await_row_count(app: &TestApp, from: &str, count: usize) {
     let query = format!("SELECT '' FROM countersign.{from}");
     eventually(&format!("{count} rows in {from}"), async || {
-        (texts(app, &query).await.len() == count).then_some(())
+        (query_column(app, &query).await.len() == count).then_some(())
     })
     .await;
 }
 
 /// The details of an action's audit rows.
-pub async fn audited(app: &TestApp, action: &str) -> Vec<Value> {
+pub async fn audit_details(app: &TestApp, action: &str) -> Vec<Value> {
     let query = format!(
         "SELECT details FROM countersign.outbox_audit WHERE act = '{action}' ORDER BY number"
     );
-    texts(app, &query)
+    query_column(app, &query)
         .await
         .iter()
         .map(|details| serde_json::from_str(details).unwrap())
@@ -211,7 +211,7 @@ pub async fn resend_missed(app: &TestApp) {
     let unsent = "SELECT event_id FROM countersign.outbox_discrepancy WHERE consumer_id = 'billing' AND resent_at IS NULL";
     let missed = "SELECT event_id FROM countersign.inbox_missed_event";
     eventually("the missed events are repaired", async || {
-        if !texts(app, unsent).await.is_empty() {
+        if !query_column(app, unsent).await.is_empty() {
             // It is rejected if the events have arrived meanwhile.
             app.output(
                 &[
@@ -221,7 +221,7 @@ pub async fn resend_missed(app: &TestApp) {
                 .concat(),
             );
         }
-        texts(app, missed).await.is_empty().then_some(())
+        query_column(app, missed).await.is_empty().then_some(())
     })
     .await;
 }

@@ -80,8 +80,8 @@ impl JetStreamApp {
     }
 
     /// Runs an operator action that must succeed.
-    pub fn operate(&self, command: &str) {
-        super::billing::operate(&self.app, command);
+    pub fn run_audited(&self, command: &str) {
+        super::billing::run_audited(&self.app, command);
     }
 
     /// Asserts that the stream has each aggregate's first deliveries once and in order. Returns how many there are.

@@ -24,7 +24,7 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         Some(webhook) => webhook.receiver.requests().len(),
         None => system.effects().await.len(),
     };
-    system.operate(&format!("subscriptions pause {name}"));
+    system.run_audited(&format!("subscriptions pause {name}"));
     let unread = wait_until_paused(system, &name, 0).await;
     let before = delivered(system).await;
     if pick % 2 == 1 {
@@ -36,7 +36,7 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         before,
         "{name} delivered while paused"
     );
-    system.operate(&format!("subscriptions unpause {name}"));
+    system.run_audited(&format!("subscriptions unpause {name}"));
     system.await_delivery().await;
 }
 

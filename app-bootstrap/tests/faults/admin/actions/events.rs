@@ -16,9 +16,9 @@ pub(super) async fn erase(system: &mut SystemUnderTest, pick: usize) {
     let (aggregate, id) = (aggregate(pick), system.unique_name("erasure"));
     let events = format!("SELECT event_id FROM written WHERE aggregate = '{aggregate}'");
     let before: Ids = system.sql.texts(&events).await;
-    system.operate(&format!("events erase --aggregate {aggregate} --key {id}"));
+    system.run_audited(&format!("events erase --aggregate {aggregate} --key {id}"));
     approve_erasure(&system.app, &id).await;
-    system.operate(&format!("erasures apply {id}"));
+    system.run_audited(&format!("erasures apply {id}"));
     let stored = "SELECT event_id FROM countersign.outbox_event
                   UNION SELECT event_id FROM countersign.inbox_hold WHERE event_id IS NOT NULL";
     assert_eq!(&before & &system.sql.texts(stored).await, Ids::new());
@@ -62,7 +62,7 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
         ids.iter().filter(|id| **id == event).count()
     };
     let before = copies().await;
-    system.operate(&format!(
+    system.run_audited(&format!(
         "events republish --aggregate {aggregate} --no-input"
     ));
     eventually("the event is in the topic again", async || {
@@ -89,7 +89,7 @@ pub(super) async fn replay(system: &mut SystemUnderTest, _: usize) {
 pub(super) async fn skip(system: &mut SystemUnderTest, _: usize) {
     let (record, event) = held_record(system).await;
     system.webhooks[0].behave(Behaviour::Accept);
-    system.operate(&format!("inbox skip {record} --approval CHG-1"));
+    system.run_audited(&format!("inbox skip {record} --approval CHG-1"));
     let is_stored = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold
                   WHERE concat_ws(':', consumer_id, topic, partition, record_offset) = '{record}')"

@@ -85,7 +85,7 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
         ..system.site()
     };
     system.write_profile(STAGING, &site);
-    system.operate(&format!(
+    system.run_audited(&format!(
         "--profile {STAGING} outbox detach --approval CHG-1"
     ));
     system.publish_move(STAGING).await;

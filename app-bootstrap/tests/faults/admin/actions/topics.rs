@@ -41,7 +41,7 @@ pub(super) async fn grow_topic(system: &mut SystemUnderTest, _: usize) {
 /// Moves the destination to a new topic, as the runbook `DESTINATION_CHANGED` says.
 pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
     let topic = system.create_topic(system.partitions).await;
-    system.operate("outbox freeze");
+    system.run_audited("outbox freeze");
     let is_drained = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
     system.sql.wait_until(is_drained).await;
     system
@@ -51,7 +51,7 @@ pub(super) async fn move_topic(system: &mut SystemUnderTest, _: usize) {
             system.publish_move(PROFILE).await;
         })
         .await;
-    system.operate("outbox unfreeze");
+    system.run_audited("outbox unfreeze");
     // The relay may wait for the consumers to finish the old topic.
     system.is_handing_over = true;
     system.oracle_state.topic_has_changed = true;

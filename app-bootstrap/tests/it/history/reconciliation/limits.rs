@@ -7,7 +7,7 @@ use super::{
     app, append_events_sql, await_discrepancies, await_reconciled, discrepancies, ids, status,
 };
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
+use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, await_row_count, query_column};
 use crate::wire::{configure, sql};
 use application_core::history::ports::topic_reader::{
     Offsets, ReadFrom, TopicCursor, TopicDescriber, TopicReadError, TopicReader,
@@ -32,7 +32,7 @@ async fn reconcile(app: &TestApp) {
 async fn billing_counts(app: &TestApp) -> String {
     let counts = "SELECT format('%s in transit, %s undecidable, %s missing', in_transit, undecidable, missing) \
                     FROM countersign.reconciliation_status() WHERE consumer_id = 'billing'";
-    texts(app, counts).await.remove(0)
+    query_column(app, counts).await.remove(0)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +47,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     )
     .await;
     let relay = app.serve_profile(RELAY_ONLY);
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
     // The format of an adopted row, whose record need not have its id.
     let adopted =
@@ -60,7 +60,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     );
 
     let group = "SELECT group_id FROM countersign.inbox_subscription";
-    move_offset(&app, &texts(&app, group).await[0], 11).await;
+    move_offset(&app, &query_column(&app, group).await[0], 11).await;
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_CONSUMED", &ids(5..=11)).await;
     assert_eq!(
@@ -154,7 +154,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     for change in [age, "DELETE FROM countersign.outbox_verification"] {
         sql(&app, change).await;
         reconcile(&app).await;
-        let states = texts(&app, "SELECT state FROM countersign.outbox_verification");
+        let states = query_column(&app, "SELECT state FROM countersign.outbox_verification");
         assert_eq!(states.await, ["PENDING"], "{change}");
     }
 
@@ -163,7 +163,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
     sql(&app, killed).await;
     let _serving = app.serve_fast();
-    let verified = rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
+    let verified = await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
     tokio::time::timeout(Duration::from_secs(80), verified)
         .await
         .unwrap();
@@ -195,5 +195,5 @@ async fn attempts_forty_verifications_without_a_pause() {
         () = timer.0.notified() => {}
     }
     let attempted = "SELECT count(*)::text FROM countersign.outbox_verification WHERE attempts = 1";
-    assert_eq!(texts(&app, attempted).await, ["40"]);
+    assert_eq!(query_column(&app, attempted).await, ["40"]);
 }

@@ -12,7 +12,9 @@ mod verdicts;
 
 use super::verify::use_least_privilege;
 use crate::app::{TestApp, eventually, get};
-use crate::inbox::topics::fixture::{Billing, REASON, audited, operate, recreate, rows, texts};
+use crate::inbox::topics::fixture::{
+    Billing, REASON, audit_details, await_row_count, query_column, recreate, run_audited,
+};
 use crate::operator::actions::operator_api;
 use crate::relay::scale::http_get;
 use crate::wire::{sql, wait_for};
@@ -162,7 +164,10 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     billing.receives(3).await;
     await_reconciled(&app, 2).await;
     await_finding(&app, None).await;
-    assert_eq!(audited(&app, "repair_missing_events").await[0]["resent"], 1);
+    assert_eq!(
+        audit_details(&app, "repair_missing_events").await[0]["resent"],
+        1
+    );
     let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
@@ -175,11 +180,11 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     await_discrepancies(&app, "NOT_PUBLISHED", &ids([1])).await;
     let _writer = open_writer(&app, 99).await;
     sql(&app, &append_events_sql(2, 4)).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
 
     let retention = "SELECT countersign.remove_old('0 s', 100)::text";
-    assert_eq!(texts(&app, retention).await, ["3"]);
+    assert_eq!(query_column(&app, retention).await, ["3"]);
     let account = status(&app).1["accounts"][0].clone();
     assert_eq!(account["missing"], 1);
     assert_eq!(
@@ -187,17 +192,17 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
         "events that retention deleted first: 3"
     );
 
-    operate(&app, "reconciliation acknowledge --event e-1");
+    run_audited(&app, "reconciliation acknowledge --event e-1");
     assert_eq!(status(&app).0, Some(0));
     assert_eq!(
         discrepancies(&app, &["--acknowledged"])[0]["eventId"],
         "e-1"
     );
     assert_eq!(
-        audited(&app, "acknowledge_discrepancies").await[0]["eventIds"][0],
+        audit_details(&app, "acknowledge_discrepancies").await[0]["eventIds"][0],
         "e-1"
     );
-    assert_eq!(texts(&app, retention).await, ["1"]);
+    assert_eq!(query_column(&app, retention).await, ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -211,9 +216,9 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     let fill = "INSERT INTO countersign.outbox_account (destination, consumer_id, checked_below, in_transit) \
                 VALUES ('shop-events', '', 0, ARRAY(SELECT generate_series(-10000::bigint, -1)))";
     sql(&app, fill).await;
-    assert!(texts(&app, stalls).await.is_empty());
+    assert!(query_column(&app, stalls).await.is_empty());
     sql(&app, age).await;
-    assert_eq!(texts(&app, stalls).await, ["FULL"]);
+    assert_eq!(query_column(&app, stalls).await, ["FULL"]);
     sql(&app, "DELETE FROM countersign.outbox_account").await;
 
     let billing = Billing::subscribe(&app, "").await;
@@ -232,13 +237,13 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     app.edit("[subscriptions.billing]", "[subscriptions.other]");
     let serving = app.serve_fast();
     await_finding(&app, Some("RECONCILIATION_STALLED")).await;
-    assert_eq!(texts(&app, stalls).await, ["OLD_TOPIC"]);
+    assert_eq!(query_column(&app, stalls).await, ["OLD_TOPIC"]);
     assert_eq!(serving.stop().await, Some(0));
 
     app.edit("[subscriptions.other]", "[subscriptions.billing]");
     let _serving = app.serve_fast();
     eventually("the stall ends", async || {
-        texts(&app, stalls).await.is_empty().then_some(())
+        query_column(&app, stalls).await.is_empty().then_some(())
     })
     .await;
 }

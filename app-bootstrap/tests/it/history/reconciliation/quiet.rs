@@ -5,7 +5,7 @@ use super::subscriptions::{fall_behind, move_offset};
 use super::{app, append_events_sql, await_reconciled, move_topic, open_writer, status};
 use crate::app::{TestApp, eventually};
 use crate::history::erasure::erase;
-use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, rows, texts};
+use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, await_row_count, query_column};
 use crate::wire::{add_contract, append, sql, wait_for};
 use sqlx::Executor as _;
 use testkit::snapshot::Snapshot;
@@ -20,7 +20,7 @@ async fn log_alarms(app: &TestApp) {
 }
 
 async fn assert_no_alarm(app: &TestApp) {
-    assert_eq!(texts(app, "TABLE public.alarm").await, [""; 0]);
+    assert_eq!(query_column(app, "TABLE public.alarm").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,7 +40,7 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     )
     .await;
     billing.receives(3).await;
-    rows(&app, "inbox_dead_letter", 1).await;
+    await_row_count(&app, "inbox_dead_letter", 1).await;
     // Wait until reconciliation has noticed the open transaction.
     wait_for(
         &app,
@@ -66,14 +66,14 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     let mut writer = open_writer(&app, 99).await;
     sql(&app, &append_events_sql(1, 3)).await;
     let _relay = app.serve_profile(RELAY_ONLY);
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
-    move_offset(&app, &texts(&app, group).await[0], 3).await;
+    move_offset(&app, &query_column(&app, group).await[0], 3).await;
 
     append(&app, "shop.order.paid", "filtered", "a", "{}").await;
     sql(&app, &append_events_sql(4, 4)).await;
     let serving = app.serve_fast();
-    rows(&app, "inbox_partition WHERE next_offset = 5", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 5", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     app.edit(
         "contracts = [\"shop.order.placed\"]",
@@ -86,7 +86,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     writer.execute("ROLLBACK").await.unwrap();
     await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
-    rows(&app, "inbox_filter", 2).await;
+    await_row_count(&app, "inbox_filter", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,7 +109,7 @@ async fn accounts_for_an_erasure_and_a_restore_of_the_watermark() {
     backup.restore().await;
     let _serving = app.serve_fast();
     // Wait until the topic has been verified.
-    rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
+    await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
     await_reconciled(&app, 2).await;
     billing.receives(5).await;
     assert_no_alarm(&app).await;
@@ -131,7 +131,7 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     sql(&app, &append_events_sql(11, 12)).await;
     let _serving = app.serve_fast();
     billing.receives(12).await;
-    rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
+    await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
     await_reconciled(&app, 2).await;
     assert_no_alarm(&app).await;
 }
@@ -187,8 +187,8 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     app.prepare();
     let serving = app.serve_fast();
     app.append(0..1).await;
-    rows(&app, "outbox_waiting", 0).await;
-    rows(&app, "outbox_topic", 1).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
     // The event got offset 0 between the last sighting of the old topic and the first of the new one. In the old one, that
     // offset was read while the subscription still had the contract.
@@ -205,13 +205,13 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     sql(&app, history).await;
     let verdicts = "SELECT verdict FROM countersign.judge_consumption('shop-events', 'billing', false,
                                                                      ARRAY(SELECT position FROM countersign.outbox_event))";
-    assert_eq!(texts(&app, verdicts).await, [""; 0]);
+    assert_eq!(query_column(&app, verdicts).await, [""; 0]);
 
     // As a control, the event is missing if the subscription kept the contract.
-    texts(
+    query_column(
         &app,
         "UPDATE countersign.inbox_filter SET contracts = '{shop.order.placed}' WHERE number = 2",
     )
     .await;
-    assert_eq!(texts(&app, verdicts).await, ["MISSING"]);
+    assert_eq!(query_column(&app, verdicts).await, ["MISSING"]);
 }

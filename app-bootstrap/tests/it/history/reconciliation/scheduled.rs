@@ -2,7 +2,7 @@
 //! reconciliation reports the sent record as `UNEXPLAINED`, unless it equals the restored event.
 
 use super::{app, await_discrepancies, discrepancies};
-use crate::inbox::topics::fixture::{rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column};
 use crate::wire::{PAYLOAD, sql, wait_for};
 use std::collections::BTreeSet;
 use testkit::snapshot::Snapshot;
@@ -36,11 +36,11 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
 
     sql(&app, &schedule("now()")).await;
     let serving = app.serve_fast();
-    rows(&app, "outbox_event", 3).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_event", 3).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(serving.stop().await, Some(0));
     let lost = "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'same'";
-    let lost = BTreeSet::from_iter(texts(&app, lost).await);
+    let lost = BTreeSet::from_iter(query_column(&app, lost).await);
 
     backup.restore().await;
     let _serving = app.serve_fast();
@@ -52,7 +52,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
         "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()",
     )
     .await;
-    rows(&app, "outbox_event", 3).await;
+    await_row_count(&app, "outbox_event", 3).await;
     let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
     wait_for(&app, checked).await;
     assert_eq!(discrepancies(&app, &[]).len(), lost.len());

@@ -4,7 +4,7 @@
 use super::verdicts::{VERIFY, backdate_deliveries, delete_before, deliver};
 use super::{app, append_events_sql, await_discrepancies, ids};
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::{recreate, texts};
+use crate::inbox::topics::fixture::{query_column, recreate};
 use crate::wire::{alter_topic, configure, sql};
 use serde_json::json;
 use testkit::kafka::gateway::{DESCRIBE_CONFIGS, Gateway, replace};
@@ -22,7 +22,7 @@ fn assert_verifies(app: &TestApp, counts: &[&str]) {
 }
 
 async fn assert_no_verification(app: &TestApp) {
-    let reports = texts(app, "SELECT report_id FROM countersign.outbox_verification");
+    let reports = query_column(app, "SELECT report_id FROM countersign.outbox_verification");
     assert_eq!(reports.await, [""; 0]);
 }
 

@@ -6,7 +6,9 @@ use super::{
     ids, move_topic,
 };
 use crate::app::{TestApp, eventually};
-use crate::inbox::topics::fixture::{Billing, RELAY_ONLY, listed, operate, rows, texts};
+use crate::inbox::topics::fixture::{
+    Billing, RELAY_ONLY, await_row_count, await_subscription, query_column, run_audited,
+};
 use crate::wire::sql;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
@@ -37,12 +39,12 @@ pub(super) async fn fall_behind(app: &TestApp) -> Billing {
     let billing = Billing::subscribe(app, "").await;
     sql(app, &append_events_sql(1, 2)).await;
     let serving = app.serve_fast();
-    rows(app, "inbox_partition WHERE next_offset = 2", 1).await;
-    rows(app, "outbox_account WHERE incarnation = 1", 1).await;
+    await_row_count(app, "inbox_partition WHERE next_offset = 2", 1).await;
+    await_row_count(app, "outbox_account WHERE incarnation = 1", 1).await;
     assert_eq!(serving.stop().await, Some(0));
     sql(app, &append_events_sql(3, 10)).await;
     let relay = app.serve_profile(RELAY_ONLY);
-    rows(app, "outbox_waiting", 0).await;
+    await_row_count(app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
     billing
 }
@@ -53,8 +55,8 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     let billing = fall_behind(&app).await;
     app.kafka().delete_before(0, 8).await;
     let _serving = app.serve_fast();
-    listed(&app, json!({"state": "LOG_TRUNCATED"})).await;
-    operate(&app, "subscriptions reset billing");
+    await_subscription(&app, json!({"state": "LOG_TRUNCATED"})).await;
+    run_audited(&app, "subscriptions reset billing");
     await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=8)).await;
     let first = discrepancies(&app, &["--subscription", "billing"]).remove(0);
     assert_eq!(
@@ -62,7 +64,7 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
         (&json!("e-3"), &json!(2))
     );
 
-    let repaired = operate(&app, "reconciliation repair --subscription billing");
+    let repaired = run_audited(&app, "reconciliation repair --subscription billing");
     assert!(
         repaired.starts_with("events queued again: 6;"),
         "{repaired}"
@@ -83,7 +85,7 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
     std::fs::write(relay_only, profile).unwrap();
     sql(&app, &append_events_sql(11, 13)).await;
     let relay = app.serve_profile(RELAY_ONLY);
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
     app.topic_named(&topic).delete_before(0, 2).await;
 
@@ -95,7 +97,7 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
 async fn reports_a_moved_offset_until_the_events_arrive_late() {
     let app = app().await;
     let billing = fall_behind(&app).await;
-    let group = texts(&app, "SELECT group_id FROM countersign.inbox_subscription")
+    let group = query_column(&app, "SELECT group_id FROM countersign.inbox_subscription")
         .await
         .remove(0);
     move_offset(&app, &group, 7).await;
@@ -118,8 +120,8 @@ async fn missed_events_cost_the_same_with_a_larger_inbox() {
         append_events_sql(11, 20).replace("event_id =>", "tenant_id => 'acme', event_id =>");
     sql(&app, &format!("{}; {of_tenant}", append_events_sql(1, 10))).await;
     let serving = app.serve_fast();
-    rows(&app, "inbox_consumption", 20).await;
-    rows(&app, "outbox_acknowledgement", 20).await;
+    await_row_count(&app, "inbox_consumption", 20).await;
+    await_row_count(&app, "outbox_acknowledgement", 20).await;
     assert_eq!(serving.stop().await, Some(0));
     // Simulate a replaced topic with two unapplied events, which `inbox_missed_event` must list.
     let replace = "INSERT INTO countersign.outbox_topic (destination, incarnation, topic) VALUES ('shop-events', 2, 'other'); \
@@ -142,5 +144,5 @@ async fn missed_events_cost_the_same_with_a_larger_inbox() {
         costs.push(testkit::postgres::buffers(&mut reader, missed).await);
     }
     assert!(costs[1] <= 2 * costs[0], "{costs:?}");
-    assert_eq!(texts(&app, missed).await, ["e-1", "e-11"]);
+    assert_eq!(query_column(&app, missed).await, ["e-1", "e-11"]);
 }

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::EXIT_UNHEALTHY;
 use crate::app::{TestApp, environment};
-use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column, recreate, run_audited};
 use crate::wire::{sql, wait_for};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -33,9 +33,9 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     std::fs::write(folder.join("data/standby.signal"), "").unwrap();
     let mut standby = Server::start_on(folder, "postgres", &[]);
     sql(&app, &append_events_sql(11, 210)).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     // The primary's restart starts a verification too, which finds nothing.
-    rows(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
+    await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1).await;
     assert_eq!(status(&app).0, Some(0));
     assert_eq!(serving.stop().await, Some(0));
     primary.kill().await;
@@ -57,7 +57,7 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     // The application repeats one of the lost transactions.
     sql(&app, &append_events_sql(11, 11)).await;
     await_discrepancies(&app, "UNEXPLAINED", &ids(12..=210)).await;
-    operate(&app, "reconciliation acknowledge --kind UNEXPLAINED");
+    run_audited(&app, "reconciliation acknowledge --kind UNEXPLAINED");
     await_finding(&app, None).await;
     app.run(&VERIFY);
 }
@@ -69,7 +69,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
         sql(&app, &append_events_sql(first, last)).await;
         let serving = app.serve_fast();
         await_reconciled(&app, 1).await;
-        rows(&app, "outbox_account WHERE incarnation IS NOT NULL", 1).await;
+        await_row_count(&app, "outbox_account WHERE incarnation IS NOT NULL", 1).await;
         assert_eq!(serving.stop().await, Some(0));
     };
     publish(1, 2).await;
@@ -92,7 +92,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
         .map(|one| one["topic"] == topic)
         .collect();
     assert_eq!(topics, [false, false, false, true]);
-    operate(&app, "reconciliation acknowledge");
+    run_audited(&app, "reconciliation acknowledge");
     await_reconciled(&app, 1).await;
 }
 
@@ -104,9 +104,9 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
     let _serving = app.serve_fast();
     await_reconciled(&app, 1).await;
     // Wait until reconciliation knows the original topic, so that it notices the new one.
-    rows(&app, "outbox_account WHERE incarnation = 1", 1).await;
+    await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
     recreate(&app, 1).await;
-    rows(
+    await_row_count(
         &app,
         "outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC'",
         1_100,
@@ -121,7 +121,7 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
     // A mirror brings one record back.
     let first = "SELECT unnest(ARRAY[partition_key_text, convert_from(envelope_bytes, 'UTF8') COLLATE \"C\"]) \
                    FROM countersign.outbox_event WHERE event_id = 'e-1'";
-    let first = texts(&app, first).await;
+    let first = query_column(&app, first).await;
     let mut config = ClientConfig::new();
     let mirror: BaseProducer = config
         .set("bootstrap.servers", &app.brokers)
@@ -132,9 +132,9 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
         .unwrap();
     mirror.flush(LIMIT).unwrap();
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
-    rows(&app, "outbox_discrepancy", 1_099).await;
+    await_row_count(&app, "outbox_discrepancy", 1_099).await;
 
-    operate(&app, "reconciliation repair");
+    run_audited(&app, "reconciliation repair");
     await_reconciled(&app, 1).await;
     assert!(app.run(&VERIFY).contains(" 1100  found"));
 }
@@ -155,7 +155,7 @@ async fn verification_waits_for_another_producers_transaction() {
     producer.flush(LIMIT).unwrap();
     sql(&app, &append_events_sql(1, 3)).await;
     let _serving = app.serve();
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
 
     let mut verify = app.command(&VERIFY);
     let verify = verify
@@ -184,7 +184,7 @@ mod soak {
         recreate(&app, 1).await;
         app.prepare();
         let _serving = app.serve_fast();
-        rows(&app, "outbox_topic", 1).await;
+        await_row_count(&app, "outbox_topic", 1).await;
         sql(&app, &append_events_sql(1, 10)).await;
         await_reconciled(&app, 1).await;
         let backup = broker.copy().await;
@@ -200,7 +200,7 @@ mod soak {
         await_discrepancies(&app, "NOT_IN_TOPIC", &ids(11..=20)).await;
         await_finding(&app, Some("EVENTS_MISSING")).await;
 
-        operate(&app, "reconciliation repair");
+        run_audited(&app, "reconciliation repair");
         await_reconciled(&app, 1).await;
         let verified = app.run(&VERIFY);
         assert!(verified.contains(" 50  found"), "{verified}");

@@ -5,7 +5,7 @@
 use super::{app, append_events_sql, await_discrepancies, await_reconciled, ids, move_topic};
 use crate::EXIT_UNHEALTHY;
 use crate::app::{LIMIT, TestApp};
-use crate::inbox::topics::fixture::{operate, recreate, rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column, recreate, run_audited};
 use crate::status::await_status_problems;
 use crate::wire::{alter_topic, configure, read, sql, wait_for};
 use rdkafka::ClientConfig;
@@ -64,7 +64,7 @@ async fn a_recreated_topic_owes_its_older_events_too() {
     recreate(&app, 1).await;
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(1..=60)).await;
-    operate(&app, "reconciliation repair");
+    run_audited(&app, "reconciliation repair");
     await_status_problems(&app, &[]).await;
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
@@ -84,7 +84,7 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     assert_eq!(crate::status::status(&app)["healthy"], false);
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
-    operate(&app, "reconciliation acknowledge");
+    run_audited(&app, "reconciliation acknowledge");
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     await_status_problems(&app, &[]).await;
 }
@@ -100,14 +100,14 @@ async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     delete_before(&app, 15).await;
     deliver(&app, &append_events_sql(21, 30)).await;
     let verifications = "SELECT count(*)::text FROM countersign.outbox_verification";
-    assert_eq!(texts(&app, verifications).await, ["0"]);
+    assert_eq!(query_column(&app, verifications).await, ["0"]);
 
     delete_before(&app, 30).await;
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(16..=30)).await;
-    operate(&app, "reconciliation repair");
+    run_audited(&app, "reconciliation repair");
     await_reconciled(&app, 1).await;
-    assert_eq!(texts(&app, verifications).await, ["1"]);
+    assert_eq!(query_column(&app, verifications).await, ["1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -118,7 +118,7 @@ async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(41..=60)).await;
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
-    operate(&app, "reconciliation repair");
+    run_audited(&app, "reconciliation repair");
     await_status_problems(&app, &[]).await;
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
@@ -138,9 +138,9 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
     let _serving = app.serve_fast();
-    rows(&app, VERIFIED, 1).await;
+    await_row_count(&app, VERIFIED, 1).await;
     let counts = "SELECT concat_ws(' ', found, expired, compacted, missing) FROM countersign.outbox_verification";
-    assert_eq!(texts(&app, counts).await, ["10 20 90 1"]);
+    assert_eq!(query_column(&app, counts).await, ["10 20 90 1"]);
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
@@ -186,7 +186,7 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     configure(&app, "shared-topic = true");
     sql(&app, restart).await;
     let _serving = app.serve_fast();
-    rows(&app, VERIFIED, 1).await;
+    await_row_count(&app, VERIFIED, 1).await;
     await_status_problems(&app, &[]).await;
 }
 
@@ -244,7 +244,7 @@ async fn reconciled(app: &TestApp) -> Vec<String> {
                 SELECT countersign.reconcile('shop-events', true, 100)";
     sql(app, step).await;
     let missing = "SELECT event_id FROM countersign.outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC' ORDER BY 1";
-    texts(app, missing).await
+    query_column(app, missing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -258,10 +258,10 @@ async fn verifies_a_topic_after_a_period_with_wrong_settings() {
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'";
     sql(&app, lose).await;
     let _serving = app.serve_fast();
-    rows(&app, "outbox_changed_destination", 1).await;
+    await_row_count(&app, "outbox_changed_destination", 1).await;
 
     alter_topic(&app, &[("cleanup.policy", "delete")]).await;
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([3])).await;
-    operate(&app, "reconciliation acknowledge");
+    run_audited(&app, "reconciliation acknowledge");
     await_status_problems(&app, &[]).await;
 }

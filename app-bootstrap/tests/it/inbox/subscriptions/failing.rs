@@ -4,7 +4,7 @@
 
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{listed, operate, rows};
+use crate::inbox::topics::fixture::{await_row_count, await_subscription, run_audited};
 use crate::receiver::{Receiver, append};
 use crate::status::await_status_problems;
 use crate::wire::sql;
@@ -47,7 +47,7 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     });
     append(&app, "order", 36, 36).await;
     let _serving = app.serve_fast();
-    listed(&app, json!({"retrying": 12, "unread": 0})).await;
+    await_subscription(&app, json!({"retrying": 12, "unread": 0})).await;
     // Time in a backlog does not count.
     sql(&app, "UPDATE countersign.inbox_hold SET stored_at = stored_at - interval '2 hours';
                  UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '2 hours'").await;
@@ -72,16 +72,16 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     append(&app, "more", 37, 37).await;
     await_findings(&app, &["DELIVERY_RETRIED"]).await;
 
-    operate(&app, "subscriptions pause billing");
-    listed(&app, json!({"state": "PAUSED"})).await;
+    run_audited(&app, "subscriptions pause billing");
+    await_subscription(&app, json!({"state": "PAUSED"})).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     // The records stay stored, but their periods start again.
     receiver.stalled.send_replace(true);
-    operate(&app, "subscriptions unpause billing");
-    listed(&app, json!({"state": "ACTIVE", "retrying": 12})).await;
+    run_audited(&app, "subscriptions unpause billing");
+    await_subscription(&app, json!({"state": "ACTIVE", "retrying": 12})).await;
     await_findings(&app, &[]).await;
     receiver.stalled.send_replace(false);
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,7 +3,9 @@
 
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, audited, grow, listed, rows};
+use crate::inbox::topics::fixture::{
+    Billing, audit_details, await_row_count, await_subscription, grow,
+};
 use crate::receiver::{Receiver, append};
 use crate::status::await_status_problems;
 use crate::wire::assert_fails;
@@ -60,7 +62,7 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     assert_fails(&app, &["preflight"], "must be set together");
     set("key", &key);
     app.run(&["preflight"]);
-    rows(&app, "inbox_consumption", 1).await;
+    await_row_count(&app, "inbox_consumption", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,7 +73,7 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     let old = app.serve_fast();
     append(&app, "order", 20, 20).await;
     billing.receives(20).await;
-    let former = listed(&app, json!({"lag": 0})).await["group"].clone();
+    let former = await_subscription(&app, json!({"lag": 0})).await["group"].clone();
 
     app.edit(
         "[subscriptions.billing]",
@@ -79,7 +81,7 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     );
     let new = app.serve_fast();
     new.logged("`group-prefix` has changed").await;
-    listed(&app, json!({"group": former})).await;
+    await_subscription(&app, json!({"group": former})).await;
     old.stop().await;
     // Without its inbox rows, a record that is read again would be recorded again.
     crate::wire::sql(&app, "DELETE FROM countersign.inbox_consumption").await;
@@ -87,21 +89,21 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     billing.receives(21).await;
     let (_, id) = former.as_str().unwrap().rsplit_once('.').unwrap();
     let group = format!("team.a.billing.{id}");
-    listed(&app, json!({"group": group, "lag": 0})).await;
-    rows(&app, "inbox_consumption", 1).await;
+    await_subscription(&app, json!({"group": group, "lag": 0})).await;
+    await_row_count(&app, "inbox_consumption", 1).await;
     assert_eq!(
-        audited(&app, "group_changed").await,
+        audit_details(&app, "group_changed").await,
         [json!({"from": former, "to": group})]
     );
     // A handover needs the new group's offsets, also in the partitions that have been idle.
     grow(&app, 7).await;
-    rows(&app, "outbox_handover", 0).await;
+    await_row_count(&app, "outbox_handover", 0).await;
 
     new.stop().await;
     app.edit("group-prefix = 'team.a'", "");
     let _serving = app.serve_fast();
     append(&app, "order", 1, 1).await;
     billing.receives(22).await;
-    assert_eq!(audited(&app, "group_changed").await[1]["to"], former);
+    assert_eq!(audit_details(&app, "group_changed").await[1]["to"], former);
     billing.assert_order();
 }

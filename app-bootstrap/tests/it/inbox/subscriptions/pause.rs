@@ -5,7 +5,10 @@ use super::failing::await_findings;
 use crate::app::TestApp;
 use crate::history::verify::use_least_privilege;
 use crate::inbox::rust_consumer::{Revenue, configuration};
-use crate::inbox::topics::fixture::{Billing, REASON, audited, grow, listed, operate, rows, texts};
+use crate::inbox::topics::fixture::{
+    Billing, REASON, audit_details, await_row_count, await_subscription, grow, query_column,
+    run_audited,
+};
 use crate::receiver::{Receiver, append};
 use crate::status::await_status_problems;
 use crate::wire::{assert_fails, sql, wait_for};
@@ -26,19 +29,19 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     use_least_privilege(&app).await;
     receiver.subscribe(&app, "billing", "timeout = '60s'");
     let serving = app.serve_fast();
-    listed(&app, json!({"state": "ACTIVE"})).await;
+    await_subscription(&app, json!({"state": "ACTIVE"})).await;
     assert_rejected(&app, "subscriptions pause biling", "No subscription");
     assert_rejected(&app, "subscriptions unpause billing", "is not paused");
     receiver.stalled.send_replace(true);
     append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
-    operate(&app, "subscriptions pause billing");
+    run_audited(&app, "subscriptions pause billing");
     assert_rejected(&app, "subscriptions pause billing", "paused already");
     // Wait until every partition has reported since the pause. The request is still in flight.
     wait_for(&app, "(SELECT min(reported_at) FROM countersign.inbox_partition) > (SELECT paused_at FROM countersign.inbox_pause)").await;
-    listed(&app, json!({"state": "PAUSE_PENDING"})).await;
+    await_subscription(&app, json!({"state": "PAUSE_PENDING"})).await;
     receiver.stalled.send_replace(false);
-    listed(&app, json!({"state": "PAUSED", "lag": 0})).await;
+    await_subscription(&app, json!({"state": "PAUSED", "lag": 0})).await;
 
     assert_eq!(serving.stop().await, Some(0));
     app.edit("'60s'", "'1s'");
@@ -50,28 +53,28 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
             ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "3000"),
         ],
     );
-    listed(&app, json!({"state": "PAUSED", "lag": 12})).await;
-    operate(
+    await_subscription(&app, json!({"state": "PAUSED", "lag": 12})).await;
+    run_audited(
         &app,
         &format!("replay count billing --topic {} --key again", app.topic),
     );
-    rows(&app, "inbox_replay WHERE matched = 13", 1).await;
-    operate(&app, "replay begin again");
+    await_row_count(&app, "inbox_replay WHERE matched = 13", 1).await;
+    run_audited(&app, "replay begin again");
     // Longer than a partition may go without progress.
     testkit::wait::pass(Duration::from_secs(6)).await;
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
     app.kafka().grow(7).await;
     assert_fails(&app, &["contracts", "publish"], "are paused: billing");
-    rows(&app, "outbox_destination WHERE partitions = 6", 1).await;
+    await_row_count(&app, "outbox_destination WHERE partitions = 6", 1).await;
     assert_eq!(receiver.requests().len(), 1);
-    operate(&app, "replay cancel again");
+    run_audited(&app, "replay cancel again");
 
-    operate(&app, "subscriptions unpause billing");
+    run_audited(&app, "subscriptions unpause billing");
     app.run(&["contracts", "publish"]);
     receiver.accepts(13).await;
     receiver.assert_each_once_in_order();
     for action in ["pause_subscription", "unpause_subscription"] {
-        assert_eq!(audited(&app, action).await.len(), 1);
+        assert_eq!(audit_details(&app, action).await.len(), 1);
     }
 }
 
@@ -81,10 +84,10 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     let _serving = app.serve_fast();
     let revenue = Revenue::start(&app, configuration(&app));
     revenue.await_all_partitions().await;
-    operate(&app, "subscriptions pause revenue");
-    listed(&app, json!({"state": "PAUSED"})).await;
+    run_audited(&app, "subscriptions pause revenue");
+    await_subscription(&app, json!({"state": "PAUSED"})).await;
     app.append(0..5).await;
-    listed(&app, json!({"state": "PAUSED", "lag": 5})).await;
+    await_subscription(&app, json!({"state": "PAUSED", "lag": 5})).await;
     revenue.await_all_partitions().await;
     assert_eq!(revenue.status.progress().applied, 0);
     await_findings(&app, &["SUBSCRIPTION_PAUSED"]).await;
@@ -94,11 +97,11 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     app.kafka()
         .configure(&[("retention.bytes", "10000000000")])
         .await;
-    operate(&app, "subscriptions unpause revenue");
+    run_audited(&app, "subscriptions unpause revenue");
     let revenue = Revenue::start(&app, configuration(&app));
     revenue.await_applied(5).await;
     revenue.stop().await;
-    operate(&app, "subscriptions pause revenue");
+    run_audited(&app, "subscriptions pause revenue");
     let read =
         "SELECT partition, next_offset FROM countersign.inbox_partition WHERE next_offset > 0";
     let (partition, next): (i32, i64) = sqlx::query_as(read)
@@ -109,7 +112,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     app.records(15).await;
     app.kafka().delete_before(partition, next).await;
     let revenue = Revenue::start(&app, configuration(&app));
-    rows(
+    await_row_count(
         &app,
         "inbox_incident WHERE code = 'PAUSE_NEARS_RETENTION'",
         1,
@@ -126,10 +129,10 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
         .configure(&[("retention.ms", "604800000")])
         .await;
     let revenue = Revenue::start(&app, configuration(&app));
-    listed(&app, json!({"state": "ACTIVE"})).await;
-    rows(&app, "inbox_partition WHERE next_offset = 0", 6).await;
+    await_subscription(&app, json!({"state": "ACTIVE"})).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 0", 6).await;
     revenue.stop().await;
-    operate(&app, "subscriptions pause revenue");
+    run_audited(&app, "subscriptions pause revenue");
     let producer: BaseProducer = rdkafka::ClientConfig::new()
         .set("bootstrap.servers", &app.brokers)
         .create()
@@ -171,12 +174,12 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     let serving = app.serve_fast();
     app.append(0..1).await;
     billing.receives(1).await;
-    rows(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
+    await_row_count(&app, "outbox_account WHERE consumer_id = 'billing'", 1).await;
     serving.stop().await;
     sql(&app, "UPDATE countersign.outbox_event SET created_at = now() - interval '1 hour';
                  UPDATE countersign.outbox_account SET checked_below = 0, in_transit = array_fill(1, '{10000}') WHERE consumer_id = 'billing'").await;
     let stalls = async || {
-        texts(
+        query_column(
             &app,
             "SELECT stall FROM countersign.reconciliation_status() WHERE stall IS NOT NULL",
         )
@@ -185,7 +188,7 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
     assert_eq!(stalls().await, ["FULL"]);
 
     grow(&app, 7).await;
-    let printed = operate(&app, "subscriptions pause billing");
+    let printed = run_audited(&app, "subscriptions pause billing");
     assert!(
         printed.contains("shop-events may publish nothing"),
         "{printed}"

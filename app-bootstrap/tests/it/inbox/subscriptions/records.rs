@@ -4,7 +4,9 @@
 use super::pause::assert_rejected;
 use crate::app::{TestApp, eventually};
 use crate::history::verify::use_least_privilege;
-use crate::inbox::topics::fixture::{Billing, audited, listed, operate, rows, texts};
+use crate::inbox::topics::fixture::{
+    Billing, audit_details, await_row_count, await_subscription, query_column, run_audited,
+};
 use crate::operator::actions::operator_api;
 use crate::receiver::{Receiver, append};
 use crate::relay::scale::http_get;
@@ -32,7 +34,7 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     receiver.answer(|_, earlier| if earlier < 4 { "500 Broken" } else { "200 OK" });
     append(&app, "order", 4, 2).await;
     let _serving = app.serve();
-    rows(&app, "inbox_hold", 4).await;
+    await_row_count(&app, "inbox_hold", 4).await;
     let retrying = list(&app, "--retrying");
     let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
     assert!(
@@ -40,28 +42,28 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
             .contains("countersign inbox hold")
     );
     receiver.stalled.send_replace(true);
-    operate(&app, "subscriptions retry billing");
+    run_audited(&app, "subscriptions retry billing");
     eventually("both are in flight", async || {
         (receiver.requests().len() == 4).then_some(())
     })
     .await;
 
-    operate(&app, &format!("inbox hold {held}"));
+    run_audited(&app, &format!("inbox hold {held}"));
     assert_rejected(&app, &format!("inbox hold {held}"), "No such record");
     assert_rejected(&app, &format!("inbox skip {skipped}"), "approval");
-    operate(&app, &format!("inbox skip {skipped} --approval CHG-1"));
+    run_audited(&app, &format!("inbox skip {skipped} --approval CHG-1"));
     receiver.stalled.send_replace(false);
     receiver.accepts(1).await;
-    rows(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
+    await_row_count(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
     // The circuit breaker of any release ends holds in this way.
     sql(&app, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
-    listed(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
-    assert_eq!(audited(&app, "hold_record").await[0]["record"], held);
+    await_subscription(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
+    assert_eq!(audit_details(&app, "hold_record").await[0]["record"], held);
     let timeline = app.run(&["events", "show", retrying[1]["eventId"].as_str().unwrap()]);
     assert!(timeline.contains("skipped by an operator"), "{timeline}");
 
-    operate(&app, &format!("inbox retry {held}"));
-    rows(&app, "inbox_hold", 0).await;
+    run_audited(&app, &format!("inbox retry {held}"));
+    await_row_count(&app, "inbox_hold", 0).await;
     assert_eq!(receiver.requests().len(), 7);
     receiver.assert_each_once_in_order();
 }
@@ -141,17 +143,17 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     Receiver::start(Duration::ZERO).subscribe(&app, "complete", "");
     let serving = app.serve();
     append(&app, "order", 4, 4).await;
-    rows(&app, "inbox_consumption", 4).await;
+    await_row_count(&app, "inbox_consumption", 4).await;
     serving.stop().await;
     Billing::subscribe(&app, "start = 'latest'").await;
     let serving = app.serve();
-    rows(&app, "inbox_subscription", 2).await;
+    await_row_count(&app, "inbox_subscription", 2).await;
     append(&app, "order", 3, 3).await;
-    rows(&app, "inbox_consumption", 10).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "inbox_consumption", 10).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
 
-    let preview = operate(&app, "events republish --destination shop-events --dry-run");
-    let id = &texts(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
+    let preview = run_audited(&app, "events republish --destination shop-events --dry-run");
+    let id = &query_column(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
     for text in [
         preview,
         http_get(
@@ -166,6 +168,6 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
             "{text}"
         );
     }
-    let preview = operate(&app, "events republish --aggregate order-3 --dry-run");
+    let preview = run_audited(&app, "events republish --aggregate order-3 --dry-run");
     assert!(!preview.contains("out of order"), "{preview}");
 }

@@ -8,8 +8,8 @@ mod recovery;
 use crate::EXIT_REJECTED;
 use crate::app::{LIMIT, Serving, TestApp, eventually};
 use fixture::{
-    Billing, REASON, RELAY_ONLY, audited, grow, listed, operate, recreate, resend_missed, rows,
-    texts,
+    Billing, REASON, RELAY_ONLY, audit_details, await_row_count, await_subscription, grow,
+    query_column, recreate, resend_missed, run_audited,
 };
 use rdkafka::admin::AdminOptions;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
@@ -73,15 +73,15 @@ async fn fall_behind(app: &TestApp, billing: &Billing) -> (Serving, String) {
     let serving = app.serve();
     app.append(0..5).await;
     billing.receives(5).await;
-    rows(app, "inbox_partition WHERE next_offset = 5", 1).await;
-    rows(app, "outbox_topic", 1).await;
+    await_row_count(app, "inbox_partition WHERE next_offset = 5", 1).await;
+    await_row_count(app, "outbox_topic", 1).await;
     serving.stop().await;
     let relay = app.serve_profile(RELAY_ONLY);
     app.append(5..15).await;
-    rows(app, "outbox_waiting", 0).await;
+    await_row_count(app, "outbox_waiting", 0).await;
     (
         relay,
-        listed(app, json!({})).await["group"]
+        await_subscription(app, json!({})).await["group"]
             .as_str()
             .unwrap()
             .to_owned(),
@@ -95,18 +95,18 @@ async fn reads_a_recreated_topic_from_its_start() {
     let serving = app.serve();
     app.append(repeat_n(1, 20)).await;
     billing.receives(20).await;
-    let old = listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    let old = await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
 
     // First the new log grows past the consumer's position, then it stays short of it.
     for (events, total) in [(50, 70), (3, 73)] {
-        rows(&app, "outbox_waiting", 0).await;
+        await_row_count(&app, "outbox_waiting", 0).await;
         recreate(&app, 1).await;
         app.append(repeat_n(1, events)).await;
         billing.receives(total).await;
     }
     billing.assert_order();
-    let new = listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
-    let audit = audited(&app, "topic_recreated").await;
+    let new = await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    let audit = audit_details(&app, "topic_recreated").await;
     assert_eq!(audit.len(), 2);
     assert_eq!(audit[0]["oldTopicId"], old["topicId"]);
     assert_eq!(audit[1]["topicId"], new["topicId"]);
@@ -123,31 +123,31 @@ async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
     billing.respond(|_| 422);
     let serving = app.serve();
     app.append(repeat_n(1, 5)).await;
-    let old = listed(&app, json!({"held": 1, "stored": 5, "lag": 5})).await;
+    let old = await_subscription(&app, json!({"held": 1, "stored": 5, "lag": 5})).await;
     serving.stop().await;
 
     recreate(&app, 1).await;
     let _serving = app.serve();
     app.append(repeat_n(1, 8)).await;
-    listed(&app, json!({"held": 1, "stored": 13, "lag": 13})).await;
+    await_subscription(&app, json!({"held": 1, "stored": 13, "lag": 13})).await;
     let origins = "SELECT original_topic_id FROM countersign.inbox_hold WHERE original_offset < 5";
     assert_eq!(
-        texts(&app, origins).await,
+        query_column(&app, origins).await,
         [old["topicId"].as_str().unwrap(); 5]
     );
 
     billing.respond(|_| 200);
     let held = app.run(&["inbox", "list"]);
     let (record, _) = held.split_once(' ').unwrap();
-    let attempts = operate(&app, &format!("inbox attempts {record}"));
+    let attempts = run_audited(&app, &format!("inbox attempts {record}"));
     assert!(
         attempts.contains("  422  ") && attempts.contains("billing body"),
         "{attempts}"
     );
-    operate(&app, &format!("inbox retry {record}"));
+    run_audited(&app, &format!("inbox retry {record}"));
     billing.receives(13).await;
     billing.assert_order();
-    rows(&app, "inbox_hold", 0).await;
+    await_row_count(&app, "inbox_hold", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -161,11 +161,11 @@ async fn lists_events_lost_with_a_topic_and_ignores_a_stale_commit() {
 
     let _serving = app.serve_fast();
     billing.receives(13).await;
-    rows(&app, "inbox_consumption", 13).await;
-    rows(&app, "inbox_missed_event", 10).await;
+    await_row_count(&app, "inbox_consumption", 13).await;
+    await_row_count(&app, "inbox_missed_event", 10).await;
     resend_missed(&app).await;
     billing.receives(23).await;
-    rows(&app, "inbox_missed_event", 0).await;
+    await_row_count(&app, "inbox_missed_event", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,8 +194,8 @@ async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
         id.unwrap().value.unwrap().to_vec()
     };
     let first = dead_letter_id().await;
-    operate(&app, &format!("replay count billing --topic {}", app.topic));
-    rows(
+    run_audited(&app, &format!("replay count billing --topic {}", app.topic));
+    await_row_count(
         &app,
         "inbox_replay WHERE matched = 1 AND topic_id IS NOT NULL",
         1,
@@ -231,14 +231,14 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     .await;
 
     let serving = app.serve();
-    listed(&app, json!({"state": "LOG_TRUNCATED", "lag": 10})).await;
+    await_subscription(&app, json!({"state": "LOG_TRUNCATED", "lag": 10})).await;
     serving.logged("LOG_TRUNCATED").await;
     assert_eq!(billing.ids().len(), 5);
     app.run(&reset);
     billing.receives(8).await;
-    listed(&app, json!({"state": "ACTIVE", "lag": 0})).await;
+    await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     assert_eq!(
-        audited(&app, "reset_subscription").await[0]["topics"][0]["truncated"][0]["nextOffset"],
+        audit_details(&app, "reset_subscription").await[0]["topics"][0]["truncated"][0]["nextOffset"],
         5
     );
 }
@@ -250,7 +250,7 @@ async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
     let (_relay, group) = fall_behind(&app, &billing).await;
     commit(&app, &group, 17).await;
     let serving = app.serve();
-    rows(
+    await_row_count(
         &app,
         "inbox_partition WHERE truncated AND next_offset = 17",
         1,
@@ -260,7 +260,7 @@ async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
 
     app.append(15..20).await;
     let serving = app.serve();
-    listed(&app, json!({"state": "LOG_TRUNCATED", "lag": 3})).await;
+    await_subscription(&app, json!({"state": "LOG_TRUNCATED", "lag": 3})).await;
     serving.stop().await;
     assert_eq!(billing.ids().len(), 5);
 
@@ -268,7 +268,7 @@ async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
     let _serving = app.serve();
     billing.receives(20).await;
     assert_eq!(
-        audited(&app, "offset_moved").await,
+        audit_details(&app, "offset_moved").await,
         [json!({"topic": app.topic, "partition": 0, "from": 17, "to": 5})]
     );
 }
@@ -282,7 +282,7 @@ async fn keeps_order_when_partitions_are_added() {
     grow(&app, 6).await;
     app.append((0..20).cycle().take(100)).await;
     relay.logged("HANDOVER_WAITS").await;
-    rows(&app, "outbox_waiting", 100).await;
+    await_row_count(&app, "outbox_waiting", 100).await;
 
     let _serving = app.serve();
     billing.receives(200).await;
@@ -315,22 +315,22 @@ async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced()
     };
     app.append(0..4).await;
     // If nothing had been sent yet, publishing would move these events to the new partitions.
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     grow(&app, 2).await;
     app.append(0..3).await;
     grow(&app, 3).await;
     app.append(0..2).await;
     waits_for("has 4 records left").await;
-    rows(&app, "outbox_waiting", 5).await;
+    await_row_count(&app, "outbox_waiting", 5).await;
 
     commit(&app, &app.topic, 4).await;
     waits_for("has 3 records left").await;
-    rows(&app, "outbox_waiting", 2).await;
+    await_row_count(&app, "outbox_waiting", 2).await;
 
-    operate(&app, "subscriptions force-handover shop-events");
-    rows(&app, "outbox_waiting", 0).await;
+    run_audited(&app, "subscriptions force-handover shop-events");
+    await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(
-        audited(&app, "force_handover").await[0]["handovers"][0]["groups"],
+        audit_details(&app, "force_handover").await[0]["handovers"][0]["groups"],
         json!([app.topic])
     );
 }

@@ -1,7 +1,9 @@
 //! A subscription's lag counts each unread or stored record once; a stored record is one in `inbox_hold`. Operators can
 //! retry or skip held records in bulk, read their failed attempts and replay one contract, within their permissions.
 
-use super::fixture::{Billing, REASON, audited, listed, operate, rows, texts};
+use super::fixture::{
+    Billing, REASON, audit_details, await_row_count, await_subscription, query_column, run_audited,
+};
 use super::{app, client};
 use crate::app::{LIMIT, TestApp, eventually, get};
 use crate::health::enable_metrics;
@@ -130,8 +132,8 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
 
     let _serving = app.serve();
     // Five records and two transaction markers.
-    rows(&app, "inbox_partition WHERE next_offset = 7", 1).await;
-    listed(
+    await_row_count(&app, "inbox_partition WHERE next_offset = 7", 1).await;
+    await_subscription(
         &app,
         json!({"state": "ACTIVE", "unread": 0, "stored": 2, "held": 1, "lag": 2}),
     )
@@ -161,7 +163,7 @@ async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
     produce(&producer, &app, "b", "not an event");
 
     let _serving = app.serve();
-    listed(&app, json!({"unread": 1, "stored": 1, "lag": 2})).await;
+    await_subscription(&app, json!({"unread": 1, "stored": 1, "lag": 2})).await;
     let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
     eventually(metric, async || {
         get(&address, "/metrics")?.contains(metric).then_some(())
@@ -177,7 +179,7 @@ async fn lists_a_record_in_backoff_and_shows_its_attempts() {
         .respond(|_| 500);
     let serving = app.serve();
     app.append([1, 1].into_iter()).await;
-    listed(
+    await_subscription(
         &app,
         json!({"retrying": 1, "held": 0, "stored": 2, "lag": 2}),
     )
@@ -187,7 +189,7 @@ async fn lists_a_record_in_backoff_and_shows_its_attempts() {
         app.run(&["subscriptions", "list"])
             .contains(&format!("retrying {record}, next"))
     );
-    assert!(operate(&app, &format!("inbox attempts {record}")).contains("  500  "));
+    assert!(run_audited(&app, &format!("inbox attempts {record}")).contains("  500  "));
     serving.logged("DELIVERY_RETRIED").await;
 }
 
@@ -205,31 +207,31 @@ async fn replays_one_contract_version() {
         );
     }
     let _serving = app.serve();
-    rows(&app, "inbox_partition WHERE next_offset = 3", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
     for (key, filter, matched) in [
         ("none", "paid", 0),
         ("all", "placed", 3),
         ("v2", "placed --payload-version 2", 2),
     ] {
-        operate(
+        run_audited(
             &app,
             &format!(
                 "replay count billing --topic {} --key {key} --contract shop.order.{filter}",
                 app.topic
             ),
         );
-        rows(
+        await_row_count(
             &app,
             &format!("inbox_replay WHERE replay_id = '{key}' AND matched = {matched}"),
             1,
         )
         .await;
     }
-    texts(&app, "DELETE FROM countersign.inbox_consumption").await;
-    operate(&app, "replay begin v2");
-    rows(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
+    query_column(&app, "DELETE FROM countersign.inbox_consumption").await;
+    run_audited(&app, "replay begin v2");
+    await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
     assert_eq!(
-        texts(
+        query_column(
             &app,
             "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1"
         )
@@ -267,7 +269,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     }
     assert_eq!(exit("inbox retry billing:t:1:0 --dry-run"), Some(2));
 
-    let preview = operate(
+    let preview = run_audited(
         &app,
         "inbox retry --all --subscription billing --failure HANDLER_FAILED --dry-run --key r",
     );
@@ -277,13 +279,13 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         "{preview}"
     );
-    rows(&app, "inbox_hold WHERE released", 0).await;
+    await_row_count(&app, "inbox_hold WHERE released", 0).await;
     // One record fails again after the preview, and another arrives.
     hold(&billing, 2, "a", TroubleClass::HandlerFailed).await;
     hold(&billing, 4, "a", TroubleClass::HandlerFailed).await;
     assert_eq!(exit("bulk apply r"), Some(EXIT_PARTIAL));
-    rows(&app, "inbox_hold WHERE released", 2).await;
-    assert_eq!(audited(&app, "retry_held_record").await.len(), 2);
+    await_row_count(&app, "inbox_hold WHERE released", 2).await;
+    assert_eq!(audit_details(&app, "retry_held_record").await.len(), 2);
 
     assert_eq!(
         exit(
@@ -291,7 +293,7 @@ async fn retries_and_skips_held_records_in_bulk() {
         ),
         Some(EXIT_REJECTED)
     );
-    operate(&app, "bulk approve s");
+    run_audited(&app, "bulk approve s");
     assert_eq!(
         exit("bulk apply s"),
         Some(EXIT_REJECTED),
@@ -320,12 +322,12 @@ async fn retries_and_skips_held_records_in_bulk() {
         )
         .await
         .unwrap();
-    operate(&app, "bulk apply s");
+    run_audited(&app, "bulk apply s");
     assert_eq!(
-        texts(&app, "SELECT consumer_id FROM countersign.inbox_hold").await,
+        query_column(&app, "SELECT consumer_id FROM countersign.inbox_hold").await,
         ["billing"; 5]
     );
-    assert_eq!(audited(&app, "skip_held_record").await.len(), 3);
+    assert_eq!(audit_details(&app, "skip_held_record").await.len(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,16 +339,16 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         .await
         .unwrap();
     let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
-    texts(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
+    query_column(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
     assert!(
         app.run(&["inbox", "list", "--retrying"])
             .starts_with("billing:t:1:0  1 failed")
     );
-    let shown = operate(&app, "--json inbox attempts billing:t:1:0");
+    let shown = run_audited(&app, "--json inbox attempts billing:t:1:0");
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), attempt);
-    assert!(operate(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
-    assert_eq!(audited(&app, "read_failed_attempts").await.len(), 2);
-    rows(
+    assert!(run_audited(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
+    assert_eq!(audit_details(&app, "read_failed_attempts").await.len(), 2);
+    await_row_count(
         &app,
         "failed_attempts('billing', 0, 't', 1, 0) AS unaudited WHERE unaudited IS NULL",
         1,
@@ -388,7 +390,7 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
         ));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }
-    assert_eq!(audited(&app, "denied").await.len(), 6);
+    assert_eq!(audit_details(&app, "denied").await.len(), 6);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -419,7 +421,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
     );
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
 
-    operate(&app, "inbox retry --all --no-input");
+    run_audited(&app, "inbox retry --all --no-input");
     let released = inbox.released("t", 0).await.unwrap();
     let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
     assert_eq!(values, [&b"first"[..], b"second"]);
@@ -428,7 +430,7 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
         .map(|record| String::from_utf8(record.scope()).unwrap())
         .collect();
     assert_eq!(
-        texts(
+        query_column(
             &app,
             "SELECT encode(scope, 'escape') FROM countersign.inbox_hold ORDER BY came"
         )

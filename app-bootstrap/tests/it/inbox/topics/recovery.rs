@@ -2,7 +2,9 @@
 //! it rewinds to the database's checkpoint, `inbox_partition.next_offset`. After a move it finishes the previous topic
 //! first.
 
-use super::fixture::{Billing, RELAY_ONLY, audited, listed, operate, rows};
+use super::fixture::{
+    Billing, RELAY_ONLY, audit_details, await_row_count, await_subscription, run_audited,
+};
 use super::{app, client};
 use crate::app::{LIMIT, TestApp};
 use countersign_consumer::{Configuration, Connection, Consumer, Received};
@@ -27,8 +29,8 @@ impl countersign::Event for OrderPlaced {
 async fn publish_only(app: &TestApp, aggregates: impl Iterator<Item = u32>) {
     let relay = app.serve_profile(RELAY_ONLY);
     app.append(aggregates).await;
-    rows(app, "outbox_waiting", 0).await;
-    rows(app, "outbox_topic", 1).await;
+    await_row_count(app, "outbox_waiting", 0).await;
+    await_row_count(app, "outbox_topic", 1).await;
     relay.stop().await;
 }
 
@@ -53,14 +55,14 @@ async fn posts_events_whose_backoff_was_lost_in_a_restore() {
     let billing = Billing::subscribe(&app, r#"retry-schedule = ["1h"]"#).await;
     let serving = app.serve();
     app.append(0..1).await;
-    rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
     serving.stop().await;
     publish_only(&app, [1, 1, 2].into_iter()).await;
     let backup = Snapshot::take(&app.topic).await;
 
     billing.respond(|_| 500);
     let serving = app.serve();
-    rows(&app, "inbox_partition WHERE next_offset = 4", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 4", 1).await;
     serving.stop().await;
     backup.restore().await;
 
@@ -69,7 +71,7 @@ async fn posts_events_whose_backoff_was_lost_in_a_restore() {
     billing.receives(4).await;
     billing.assert_order();
     assert_eq!(
-        audited(&app, "offset_rewound").await,
+        audit_details(&app, "offset_rewound").await,
         [json!({"topic": app.topic, "partition": 0, "checkpoint": 1, "committed": 4})]
     );
 }
@@ -90,12 +92,12 @@ async fn posts_lost_retries_before_later_events_after_a_failover_under_a_running
     };
     let _serving = app.serve();
     produce(1);
-    rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
     let standby = Snapshot::take(&app.topic).await;
 
     billing.respond(|_| 500);
     (2..=3).for_each(produce);
-    rows(&app, "inbox_partition WHERE next_offset = 3", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
     billing.respond(|_| 200);
     standby.restore().await;
     produce(4);
@@ -108,7 +110,7 @@ async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     let app = app(1).await;
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve();
-    rows(&app, "inbox_partition", 1).await;
+    await_row_count(&app, "inbox_partition", 1).await;
     serving.stop().await;
     publish_only(&app, 0..3).await;
     let topic = move_destination(&app, 1).await;
@@ -120,7 +122,7 @@ async fn ignores_the_previous_topic_when_the_rule_is_disabled_in_sql() {
     app.append(3..4).await;
     let _serving = app.serve();
     let finished = format!("inbox_partition WHERE topic = '{topic}' AND next_offset = 1");
-    rows(&app, &finished, 1).await;
+    await_row_count(&app, &finished, 1).await;
     assert_eq!(billing.ids().len(), 1);
 }
 
@@ -131,7 +133,7 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     billing.respond(|_| 500);
     let serving = app.serve();
     app.append([1, 1, 2].into_iter()).await;
-    rows(&app, "inbox_hold", 3).await;
+    await_row_count(&app, "inbox_hold", 3).await;
     serving.stop().await;
     publish_only(&app, [1, 3, 3].into_iter()).await;
 
@@ -140,7 +142,7 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     app.append(1..=3).await;
     let _serving = app.serve();
     billing.receives(3).await;
-    listed(
+    await_subscription(
         &app,
         json!({"topic": topic, "state": "ACTIVE", "stored": 6, "unread": 0}),
     )
@@ -148,7 +150,7 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     make_retries_due(&app).await;
     billing.receives(9).await;
     billing.assert_order();
-    let moves = audited(&app, "topic_moved").await;
+    let moves = audit_details(&app, "topic_moved").await;
     assert_eq!((moves.len(), &moves[0]["storedRecords"]), (1, &json!(4)));
 }
 
@@ -158,20 +160,20 @@ async fn stops_until_reset_when_the_previous_topic_was_deleted() {
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve();
     app.append(0..1).await;
-    rows(&app, "inbox_partition WHERE next_offset = 1", 1).await;
-    rows(&app, "outbox_topic", 1).await;
+    await_row_count(&app, "inbox_partition WHERE next_offset = 1", 1).await;
+    await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
     let topic = move_destination(&app, 1).await;
     app.kafka().delete().await;
 
     app.append(1..2).await;
     let serving = app.serve();
-    listed(&app, json!({"topic": app.topic, "state": "LOG_TRUNCATED"})).await;
+    await_subscription(&app, json!({"topic": app.topic, "state": "LOG_TRUNCATED"})).await;
     serving.logged("LOG_TRUNCATED").await;
     assert_eq!(billing.ids().len(), 1);
-    operate(&app, "subscriptions reset billing");
+    run_audited(&app, "subscriptions reset billing");
     billing.receives(2).await;
-    listed(&app, json!({"topic": topic, "state": "ACTIVE"})).await;
+    await_subscription(&app, json!({"topic": topic, "state": "ACTIVE"})).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,14 +199,14 @@ async fn a_rust_consumer_in_the_outboxs_database_follows_a_topic_move() {
     app.append(1..=1).await;
     consume(&app.topic, 1).await;
     app.append(2..=2).await;
-    rows(&app, "outbox_waiting", 0).await;
-    rows(&app, "outbox_topic", 1).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
 
     let topic = move_destination(&app, 2).await;
     let _serving = app.serve();
     app.append(3..=3).await;
-    rows(&app, "outbox_waiting", 0).await;
+    await_row_count(&app, "outbox_waiting", 0).await;
     consume(&topic, 3).await;
     assert_eq!(*applied.borrow(), ["order-1", "order-2", "order-3"]);
 }

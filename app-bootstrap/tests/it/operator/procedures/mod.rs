@@ -13,7 +13,10 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use terminal::{Terminal, steps};
 use testkit::server::Server;
-use testkit::service::billing::{Billing, RELAY_ONLY, audited, listed, operate, rows, texts};
+use testkit::service::billing::{
+    Billing, RELAY_ONLY, audit_details, await_row_count, await_subscription, query_column,
+    run_audited,
+};
 
 const ORDER: &str = r#"{"customer": "Ada", "total": "1", "lines": []}"#;
 
@@ -40,7 +43,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     let billing = Billing::subscribe(&app, "").await;
     let relay = app.serve_fast();
     append_orders(&app, &["a-evidence"]).await;
-    rows(&app, "inbox_consumption", 1).await;
+    await_row_count(&app, "inbox_consumption", 1).await;
     relay.stop().await;
     append_orders(&app, &["a-skipped", "a-pending", "gone-erased"]).await;
     terminal.set("SERVER_URL", &testkit::postgres::server());
@@ -51,15 +54,15 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
         &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#),
     );
 
-    operate(&app, "events place-legal-hold a-evidence");
-    operate(&app, "events hold a-skipped");
-    operate(&app, "events skip a-skipped --approval CHG-1");
-    operate(&app, "events erase --aggregate gone --key original");
+    run_audited(&app, "events place-legal-hold a-evidence");
+    run_audited(&app, "events hold a-skipped");
+    run_audited(&app, "events skip a-skipped --approval CHG-1");
+    run_audited(&app, "events erase --aggregate gone --key original");
     approve_erasure(&app, "original").await;
-    operate(&app, "erasures apply original");
+    run_audited(&app, "erasures apply original");
     append_orders(&app, &["b-lost"]).await;
     let relay = app.serve_fast();
-    rows(&app, "inbox_consumption", 3).await;
+    await_row_count(&app, "inbox_consumption", 3).await;
     relay.stop().await;
     terminal.assert_exit(
         0,
@@ -70,7 +73,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     terminal.set("AGGREGATE", "gone");
     for step in steps("database.md", "After a restore or failover") {
         if step.text.contains("Start `serve`") {
-            let holds = texts(&app, "SELECT '' FROM countersign.outbox_legal_hold").await;
+            let holds = query_column(&app, "SELECT '' FROM countersign.outbox_legal_hold").await;
             relay = Some(app.serve_fast());
             append_orders(&app, &["a-later"]).await;
             wait_until_delivered(&app).await;
@@ -108,7 +111,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     });
     let mut relay = Some(app.serve_fast());
     receiver::append(&app, "order", 12, 4).await;
-    listed(&app, json!({"held": 1, "stored": 3})).await;
+    await_subscription(&app, json!({"held": 1, "stored": 3})).await;
     receiver.accepts(9).await;
     receiver.answer(|_, _| "200 OK");
 
@@ -138,7 +141,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
             printed = terminal.assert_exit(0, &step.block);
         }
         if step.text.contains("until it has no stored records") {
-            listed(&app, json!({"stored": 0})).await;
+            await_subscription(&app, json!({"stored": 0})).await;
         }
     }
     receiver::append(&app, "order", 4, 4).await;
@@ -146,7 +149,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
     terminal.verify_recovery("consumers.md").await;
     receiver.assert_each_once_in_order();
     assert_eq!(accepted(&receiver), 20);
-    listed(&app, json!({"name": "invoicing"})).await;
+    await_subscription(&app, json!({"name": "invoicing"})).await;
 }
 
 /// With `is_old`, the lost events are past their requeue horizon, so that `republish` needs a second operator.
@@ -183,7 +186,7 @@ async fn restore_deleted_topic(is_old: bool) {
                     .contains("FENCED")
             );
             approve_bulk(&app, first_word(&preview)).await;
-            operate(&app, &format!("bulk apply {}", first_word(&preview)));
+            run_audited(&app, &format!("bulk apply {}", first_word(&preview)));
             terminal.assert_exit(0, step.block.lines().last().unwrap());
         } else {
             terminal.assert_exit(0, &step.block);
@@ -218,7 +221,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     let staging_terminal = Terminal::open(&staging).await;
     let staged = Billing::subscribe(&staging, "").await;
     let staging_relay = staging.serve_fast();
-    listed(&staging, json!({"state": "ACTIVE"})).await;
+    await_subscription(&staging, json!({"state": "ACTIVE"})).await;
     let terminal = Terminal::open(&production).await;
     let topic = |app: &TestApp| format!("\"{}\"", app.topic);
     production.edit(&topic(&production), &topic(&staging));
@@ -234,7 +237,7 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     append_orders(&production, &["a-3"]).await;
     billing.receives(3).await;
     billing.assert_order();
-    assert!(audited(&production, "detach_outbox").await.is_empty());
+    assert!(audit_details(&production, "detach_outbox").await.is_empty());
 
     staging_relay.stop().await;
     staging.edit(&topic(&staging), &topic(&production));
@@ -257,8 +260,8 @@ async fn a_recreated_schema_delivers_nothing_again() {
     receiver.subscribe(&app, "billing", "");
     let relay = app.serve_fast();
     receiver::append(&app, "old", 12, 12).await;
-    rows(&app, "inbox_consumption", 12).await;
-    let line = listed(&app, json!({"name": "billing"})).await;
+    await_row_count(&app, "inbox_consumption", 12).await;
+    let line = await_subscription(&app, json!({"name": "billing"})).await;
     relay.stop().await;
 
     let table = format!(

@@ -6,7 +6,7 @@
 use super::{PUBLISH, REGISTER, add_destination, add_version, run, use_mock, use_mock_with};
 use crate::app::TestApp;
 use crate::inbox::external::Reader;
-use crate::inbox::topics::fixture::{rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column};
 use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use crate::wire::{append, assert_fails, sql, wait_for_state};
 use serde_json::{Value, json};
@@ -80,7 +80,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     set_production(true);
     app.run(&PUBLISH);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
-    assert_eq!(texts(&app, id).await, ["2"]);
+    assert_eq!(query_column(&app, id).await, ["2"]);
     assert!(!preflight(&app).contains("no longer names"));
 
     let wrong = "ALTER TABLE countersign.outbox_schema_pin DISABLE TRIGGER only_grows; \
@@ -177,7 +177,7 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
         payloads,
         ["checked", "context", "guid", "late"].map(|name| json!({name: 1}))
     );
-    rows(
+    await_row_count(
         app,
         "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'",
         1,
@@ -198,7 +198,7 @@ async fn a_pin_that_does_not_compile_holds_only_its_own_events() {
     app.append(0..1).await;
     let _relay = app.serve();
     wait_for_state(&app, "e-1", "HOLD").await;
-    rows(&app, "outbox_status WHERE state = 'DELIVERY_RECORDED'", 1).await;
+    await_row_count(&app, "outbox_status WHERE state = 'DELIVERY_RECORDED'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,5 +233,5 @@ async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
     set_rule(false);
     app.run(&REGISTER);
     let id = "SELECT schema_id::text FROM countersign.outbox_schema_pin";
-    assert_eq!(texts(&app, id).await, ["7"]);
+    assert_eq!(query_column(&app, id).await, ["7"]);
 }

@@ -5,7 +5,7 @@ use super::{PUBLISH, add_destination, add_version, use_mock, values};
 use crate::app::TestApp;
 use crate::history::erasure::{dump_contains, erase};
 use crate::inbox::external::Reader;
-use crate::inbox::topics::fixture::{Billing, rows, texts};
+use crate::inbox::topics::fixture::{Billing, await_row_count, query_column};
 use crate::status::await_status_problems;
 use crate::wire::append;
 use crate::wire::consumers::{
@@ -42,11 +42,11 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
         status.contains("the schema registry is unavailable"),
         "{status}"
     );
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
 
     registry.restore().await;
     wait_for_offset(app, 5).await;
-    rows(
+    await_row_count(
         app,
         "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'",
         4,
@@ -69,7 +69,7 @@ async fn a_dead_letter_keeps_its_bytes_and_can_be_replayed() {
     reader.send(b"k", Some(TEA), &[]).await;
     let _serving = app.serve();
     assert_eq!(values(app, &dead, 1), [TEA]);
-    rows(app, "inbox_hold", 0).await;
+    await_row_count(app, "inbox_hold", 0).await;
     let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
@@ -97,7 +97,7 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     .await;
     append(&app, "shop.avro", "kept", "b", r#"{"item": "tea"}"#).await;
     let serving = app.serve();
-    rows(&app, "inbox_hold WHERE trouble = 'HANDLER_FAILED'", 2).await;
+    await_row_count(&app, "inbox_hold WHERE trouble = 'HANDLER_FAILED'", 2).await;
     assert_eq!(
         erase(&app, "--aggregate a").await["erased"]["heldRecords"],
         1
@@ -108,8 +108,8 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
     let bodies = accept_and_record_bodies(&billing);
     resolve_held_record(&app, "retry", "HANDLER_FAILED").await;
     let _serving = app.serve();
-    rows(&app, "inbox_hold", 0).await;
-    let stored = texts(
+    await_row_count(&app, "inbox_hold", 0).await;
+    let stored = query_column(
         &app,
         "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event",
     )
@@ -176,7 +176,7 @@ mod release_tier {
         consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
         assert_eq!(
-            texts(
+            query_column(
                 app,
                 "SELECT reason FROM countersign.inbox_hold WHERE reason IS NOT NULL"
             )
@@ -185,7 +185,7 @@ mod release_tier {
         );
         let payloads =
             |all: &[Value]| Value::from_iter(all.iter().map(|one| one["payload"].clone()));
-        let seen = texts(
+        let seen = query_column(
             app,
             "SELECT json_agg(payload ORDER BY place)::text FROM seen",
         )

@@ -5,7 +5,7 @@
 use super::use_mock_with;
 use crate::history::erasure::erase;
 use crate::inbox::external::Reader;
-use crate::inbox::topics::fixture::rows;
+use crate::inbox::topics::fixture::await_row_count;
 use crate::wire::assert_fails;
 use crate::wire::consumers::{accept_and_record_bodies, wait_for_offset};
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ async fn a_tombstone_names_its_entity_only_after_opting_in() {
         [&hash, row, "c-7", "cmF3", product, "plain", "c-8"]
     );
     let held = "inbox_hold WHERE reason LIKE 'cannot decode the key: %schema 1%'";
-    rows(app, held, 1).await;
+    await_row_count(app, held, 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,10 +88,10 @@ async fn erases_stored_records_by_their_decoded_key() {
         reader.send(key, Some(b"{}"), &[]).await;
     }
     let _serving = app.serve();
-    rows(app, "inbox_hold", 4).await;
+    await_row_count(app, "inbox_hold", 4).await;
     let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 2);
-    rows(app, "inbox_hold WHERE record_offset >= 2", 2).await;
+    await_row_count(app, "inbox_hold WHERE record_offset >= 2", 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,7 +103,7 @@ async fn erases_an_oversized_record_whose_key_schema_was_not_cached() {
     let key = b"\0\0\0\0\x02\x06c-7";
     reader.send(key, Some(value.as_bytes()), &[]).await;
     let _serving = app.serve();
-    rows(app, "inbox_hold WHERE reason LIKE '%limit of 8192'", 1).await;
+    await_row_count(app, "inbox_hold WHERE reason LIKE '%limit of 8192'", 1).await;
     let erased = erase(app, "--aggregate c-7").await;
     assert_eq!(erased["erased"]["heldRecords"], 1);
 }

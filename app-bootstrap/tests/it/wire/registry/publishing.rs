@@ -5,7 +5,7 @@ use super::{
     PUBLISH, REGISTER, add_destination, add_version, contract, run, use_mock, use_registry, values,
 };
 use crate::app::TestApp;
-use crate::inbox::topics::fixture::rows;
+use crate::inbox::topics::fixture::await_row_count;
 use crate::wire::{append, assert_fails, resend, sql, wait_for_state, wait_until_delivered};
 use serde_json::json;
 use testkit::server::Server;
@@ -91,7 +91,7 @@ async fn delivers_verifies_and_resends_without_the_registry() {
 
     let _relay = app.serve();
     wait_for_state(&app, "unfit", "HOLD").await;
-    rows(
+    await_row_count(
         &app,
         "outbox_delivery WHERE failure_class = 'INVALID_PAYLOAD' AND reason LIKE '%/item%'",
         1,
@@ -130,13 +130,13 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
         assert_fails(&app, &PUBLISH, expected);
         app.edit(wrong, right);
     }
-    rows(&app, "outbox_contract", 0).await;
+    await_row_count(&app, "outbox_contract", 0).await;
 
     run(&app, "contracts publish --offline");
     assert!(String::from_utf8_lossy(&app.output(&["preflight"]).stdout).contains("not pinned"));
     append(&app, "shop.avro", "unpinned", "a", r#"{"item": "tea"}"#).await;
     let _relay = app.serve();
-    rows(
+    await_row_count(
         &app,
         "outbox_delivery WHERE failure_class = 'INVALID_CONTRACT'",
         1,
@@ -213,7 +213,7 @@ mod release_tier {
             "contracts add --name shop.avro --version 2 --avro order1.avsc",
         );
         assert_fails(&app, &REGISTER, "incompatible with an earlier version");
-        rows(&app, "outbox_contract WHERE payload_version = 2", 0).await;
+        await_row_count(&app, "outbox_contract WHERE payload_version = 2", 0).await;
 
         add_version(&app, "avro", 2);
         app.run(&REGISTER);

@@ -5,7 +5,7 @@
 use super::{REGISTER, add_version, run, use_registry};
 use crate::app::{LIMIT, PARTITIONS, TestApp, consumer};
 use crate::inbox::external::Reader;
-use crate::inbox::topics::fixture::{rows, texts};
+use crate::inbox::topics::fixture::{await_row_count, query_column};
 use crate::status::await_status_problems;
 use crate::wire::consumers::accept_and_record_bodies;
 use crate::wire::{sql, wait_for, wait_until_delivered};
@@ -49,7 +49,7 @@ async fn each_event_takes_effect_once_and_in_order() {
         relays[round % 2].kill();
         relays[round % 2] = shop.serve_fast();
         // Let them all move before the next round, because an append during a move has no defined order.
-        rows(&shop, "outbox_scheduled", 0).await;
+        await_row_count(&shop, "outbox_scheduled", 0).await;
     }
     wait_until_delivered(&shop).await;
     // Four rounds of 300 events.
@@ -68,7 +68,7 @@ async fn each_event_takes_effect_once_and_in_order() {
     let stored = "SELECT event_id FROM countersign.outbox_event ORDER BY countersign.envelope_term(envelope_bytes), position";
     assert_eq!(
         Vec::from_iter(bodies.iter().map(|body| body["eventId"].as_str().unwrap())),
-        texts(&shop, stored).await
+        query_column(&shop, stored).await
     );
     let consumer = consumer(&shop.brokers, topic, PARTITIONS);
     let record = consumer.poll(LIMIT).unwrap().unwrap();

@@ -6,7 +6,7 @@ use super::{PUBLISH, add_destination, run, use_mock_with, values};
 use crate::app::TestApp;
 use crate::inbox::external::Reader;
 use crate::inbox::external_metadata::record_requests;
-use crate::inbox::topics::fixture::{Billing, rows, texts};
+use crate::inbox::topics::fixture::{Billing, await_row_count, query_column};
 use crate::wire::consumers::{resolve_held_record, wait_for_offset};
 use crate::wire::{append, assert_fails};
 use serde_json::{Value, json};
@@ -136,7 +136,7 @@ async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
     );
     let serving = app.serve();
     resolve_held_record(app, "retry", "UNREADABLE").await;
-    rows(app, "inbox_consumption WHERE event_id = 'b'", 1).await;
+    await_row_count(app, "inbox_consumption WHERE event_id = 'b'", 1).await;
     assert_eq!(
         requests("payload"),
         (
@@ -206,7 +206,7 @@ async fn a_hold_names_apicurios_framing() {
     reader.send(b"c", Some(b"{}"), &header).await;
     let _serving = app.serve();
     wait_for_offset(app, 4).await;
-    let reasons = texts(
+    let reasons = query_column(
         app,
         "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset",
     )

@@ -1,4 +1,4 @@
-//! The executor, and the calls that read and cancel operations.
+//! The executor, which runs NATS operations, and the calls that read and cancel them.
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};

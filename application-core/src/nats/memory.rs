@@ -1,4 +1,4 @@
-//! The store of interactions with `state: memory`.
+//! Stores NATS operations in memory, for the interactions that declare `state: memory`.
 
 use super::ports::{Commit, Committed, InteractionStore, ListFilter, Loaded, Summary};
 use super::signal::lock;

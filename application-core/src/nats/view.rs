@@ -1,4 +1,4 @@
-//! An operation as callers see it.
+//! The state and result of a NATS operation, as they are returned to its caller.
 
 use super::cache::{Home, Transaction};
 use domain_core::interaction::{BranchState, CompletionMode, Outcome, Rule, Unit};

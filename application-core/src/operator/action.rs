@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use domain_core::identity::{ActReference, CommandId, ReasonCode, ReasonText};
 use domain_core::permission::Permission;
 
-/// What an action supplies to the pipeline.
+/// The parts of the pipeline that differ between actions.
 #[async_trait]
 pub(crate) trait Action: Sync {
     /// Why the store rejects it.
@@ -23,7 +23,7 @@ pub(crate) trait Action: Sync {
     /// Its name and its subject in the audit log.
     fn audited_as(&self, id: &CommandId) -> (String, String);
 
-    /// What the principal needs. An action that reads its subject for this fails if the principal may not see it.
+    /// The required permissions and approval. An action that reads its subject for this fails if the principal may not see it.
     async fn requirements(
         &self,
         operators: &Operators,
@@ -44,7 +44,7 @@ pub(crate) trait Action: Sync {
     }
 }
 
-/// What a principal needs for one request.
+/// The permissions and approval that one request needs.
 pub(crate) struct Requirements {
     /// The permissions. The audit log names the last.
     pub(crate) permissions: &'static [Permission],

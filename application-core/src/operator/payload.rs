@@ -12,7 +12,7 @@ use domain_core::permission::Permission;
 use serde_json::{Value, json};
 
 /// The action's name in the audit log.
-const ACT: &str = "read_payload";
+const ACTION: &str = "read_payload";
 
 impl Operators {
     /// Returns an event with its payload, exactly as the writer serialized it. The audit entry has the request id.
@@ -27,7 +27,9 @@ impl Operators {
         why: Justification,
     ) -> Result<(EventDetails, String), Denial> {
         let seen = readable(who, self.seen(who, event_id).await);
-        let event = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
+        let event = self
+            .audit_denial(who, ACTION, event_id.as_str(), seen)
+            .await?;
         let details = json!({ "sensitivity": event.sensitivity });
         let entry = audit_entry(who, event_id, id, why, &details);
         let document = self.store.document(event_id, &entry).await?;
@@ -47,7 +49,9 @@ impl Operators {
         why: Justification,
     ) -> Result<(ScheduledEvent, String), Denial> {
         let seen = readable(who, self.scheduled_event(who, event_id).await);
-        let event = self.audit_denial(who, ACT, event_id.as_str(), seen).await?;
+        let event = self
+            .audit_denial(who, ACTION, event_id.as_str(), seen)
+            .await?;
         let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
         let entry = audit_entry(who, event_id, id, why, &details);
         let schedule = self.view.schedule().ok_or(Denial::Unknown)?;
@@ -72,7 +76,7 @@ fn audit_entry(
     details: &Value,
 ) -> AuditEntry {
     let context = why.of(who, Some(Permission::Payload));
-    let mut entry = context.entry(ACT, event_id.as_str(), details);
+    let mut entry = context.entry(ACTION, event_id.as_str(), details);
     entry.command = Some(id.to_string());
     entry
 }

@@ -21,7 +21,7 @@ pub trait BestEffortBroker: Send + Sync {
     ) -> Result<i64, Failure>;
 }
 
-/// What became of the one attempt.
+/// The outcome of the single attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The broker stored the record.

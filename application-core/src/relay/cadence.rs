@@ -38,7 +38,7 @@ pub(super) struct Cadence {
     last_work: Option<MonotonicInstant>,
     /// The durations of the latest cycles that sent events. Other cycles have fewer round trips, and are not comparable.
     samples: VecDeque<Duration>,
-    /// What a busy database adds to the tick.
+    /// The time that a busy database adds to the tick.
     extra: Duration,
 }
 

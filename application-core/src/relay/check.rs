@@ -1,6 +1,6 @@
 //! Whether an event may be sent: its bytes, its contract, its age.
 //!
-//! Invariant: what leaves the outbox is what its writer committed, and satisfies its schema.
+//! Invariant: a published event has the bytes that its writer committed, and satisfies its schema.
 
 use super::render::{UNPINNED, render};
 use crate::relay::ports::{Contracts, OutboxEvent, PendingEvent};

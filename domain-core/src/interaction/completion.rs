@@ -1,4 +1,4 @@
-//! Vote counting and the decision of an operation.
+//! Counts the peers' results of a NATS operation as votes, and decides its outcome.
 
 use super::BranchState;
 use std::collections::BTreeMap;

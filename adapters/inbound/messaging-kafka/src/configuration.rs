@@ -96,15 +96,15 @@ impl Configuration {
             .set("auto.offset.reset", "error")
             .set("isolation.level", "read_committed")
             .set("check.crcs", "true")
-            // Finds added partitions. The cache's lifetime would otherwise shrink to three intervals.
+            // Frequent refreshes find added partitions. The maximum age is set because it defaults to three intervals.
             .set("topic.metadata.refresh.interval.ms", "3000")
             .set("metadata.max.age.ms", "900000")
-            // A crashed member's partitions are reassigned after this time, unless the options set another.
+            // A crashed member's partitions are reassigned after this time, unless `Options::session_timeout` overrides it.
             .set("session.timeout.ms", "10000")
             .set("heartbeat.interval.ms", "2000")
             // The polling thread runs no handlers, so exceeding this means that it has hung.
             .set("max.poll.interval.ms", "120000")
-            // These limit each queue. A member has one for each partition, and sets lower limits.
+            // Prefetch limits per queue. A group member lowers them, because it has one queue for each partition.
             .set("queued.min.messages", "5000")
             .set("queued.max.messages.kbytes", "8192")
             .set("fetch.queue.backoff.ms", "20")

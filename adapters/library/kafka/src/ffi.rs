@@ -184,8 +184,8 @@ impl AdminRequest {
 
     /// Addresses the request to a broker that has just answered a plain Metadata request about `topic`.
     ///
-    /// DescribeTopics aborts the process on `REBOOTSTRAP_REQUIRED`, which the plain request reports as an error. A broker that
-    /// starts to give that answer between the two still aborts it. The plain request also connects with backoff, whereas a
+    /// DescribeTopics aborts the process on `REBOOTSTRAP_REQUIRED`, which the plain request reports as an error. A race remains
+    /// if the broker first returns that error between the two requests. The plain request also connects with backoff, whereas a
     /// pending admin request uses a whole core while connections are refused.
     fn for_live_broker<C: ClientContext>(
         client: &Client<C>,
@@ -413,7 +413,7 @@ unsafe fn settings_of(resource: *const rd_kafka_ConfigResource_t) -> Settings {
 pub(crate) fn every_error_code() -> Vec<Code> {
     let mut table: *const rd_kafka_err_desc = std::ptr::null();
     let mut length = 0_usize;
-    // SAFETY: both out-pointers are valid for the call, which states a static table of `length` entries,
+    // SAFETY: both out-pointers are valid for the call, which returns a static table of `length` entries,
     // some of them blank; an entry with a name holds one of the declared codes.
     unsafe {
         rd_kafka_get_err_descs(&raw mut table, &raw mut length);

@@ -1,4 +1,4 @@
-//! A receiver's private CA and client certificate, and a test of the handshake.
+//! TLS for webhooks: a private CA, a client certificate and a handshake probe.
 
 use crate::Callback;
 use application_core::Cause;
@@ -19,7 +19,7 @@ pub enum HandshakeError {
     /// The receiver did not answer.
     #[error("{0}")]
     Unreachable(String),
-    /// The receiver on this host completed the handshake without the certificate that it asked for.
+    /// The named host requested a client certificate, but completed the handshake without one.
     #[error(
         "{0} asked for a client certificate, and none is set, so it may reject every request; if it requires one, set the subscription's `certificate` and `key`"
     )]
@@ -76,7 +76,7 @@ impl Callback {
     }
 }
 
-/// Describes a TLS error, after the receiver's host.
+/// Describes a TLS error. The caller prepends the receiver's host name.
 pub(crate) fn explain(error: &library_http::Error) -> String {
     format!(
         "failed the TLS handshake: {}. Check the subscription's `ca`, `certificate` and `key`, and the receiver's certificate",

@@ -1,4 +1,5 @@
-//! The executor's [`Transport`] port.
+//! Implements [`Transport`] over Core NATS and JetStream: publishing, request/reply, subscriptions and stream queries.
+//! The executor, which runs NATS operations, sends its requests and receives the workers' results through it.
 
 use crate::Connection;
 use crate::acknowledgement::PublishAck;
@@ -123,6 +124,7 @@ impl Transport for Connection {
         })
     }
 
+    /// Whether the consumer has acknowledged every message that the stream stored up to `time_ms`.
     async fn is_drained(&self, consumer: &Consumer, time_ms: u64) -> Result<bool, Cause> {
         let info = self
             .consumer(consumer)
@@ -259,7 +261,7 @@ impl Connection {
         Ok(self.call(&call, String::new(), &absent).await?.ok())
     }
 
-    /// Calls the JetStream API. An error code in `absent` is an answer, not a failure.
+    /// Calls the JetStream API. An error code in `absent` means "not found", and is returned as `Ok(Err(code))`.
     async fn call<T: DeserializeOwned>(
         &self,
         call: &str,
@@ -303,7 +305,7 @@ fn response(subject: &str, message: Message) -> Response {
     }
 }
 
-/// Whether a stream would refuse a message of its average size. It stops short of `max_bytes`, and -1 means no limit.
+/// Whether a stream would refuse a message of its average size. A full stream stays below `max_bytes`, and -1 means no limit.
 fn is_full(info: &Value) -> bool {
     let [messages, bytes] =
         ["messages", "bytes"].map(|name| info["state"][name].as_u64().unwrap_or(0));

@@ -56,7 +56,7 @@ pub enum Ended {
     Autocommit,
 }
 
-/// What [`Guard::release`] found.
+/// The result of [`Guard::release`].
 #[non_exhaustive]
 pub struct Released {
     /// Whether the handler committed the original transaction.

@@ -1,8 +1,8 @@
 //! Tests new broker addresses before a running relay switches to them.
 //!
 //! Invariant: a relay that can still reach a destination's cluster does not leave it. It records the other cluster as
-//! refused, so that a later outage does not complete a mistaken move. Every other case is decided when the lease is renewed,
-//! as it is for a relay that starts.
+//! refused, so that a later outage does not complete a mistaken move. Otherwise the switch proceeds, and the next
+//! lease renewal checks the cluster id, as it does at startup.
 
 use crate::config::Profile;
 use crate::runtime::process::worker_name;
@@ -20,7 +20,7 @@ pub(super) async fn check(
 ) -> anyhow::Result<()> {
     let candidate = Kafka::start_with(configuration, profile.kafka_options())?;
     if candidate.look().await.is_err() {
-        // After a failure, the brokers get more time.
+        // A probe after a failed one has a longer timeout. `reachable` reports its result.
         let _ = candidate.look().await;
     }
     candidate.reachable().context("kafka.brokers")?;
@@ -31,8 +31,8 @@ pub(super) async fn check(
     let mut errors = Vec::new();
     for recorded in store.destination_clusters().await? {
         let (destination, active) = (&recorded.destination, &recorded.cluster_id);
-        let mut own = profile.destinations.iter();
-        if *active == new || !own.any(|one| one.id.as_str() == destination) {
+        let mut configured = profile.destinations.iter();
+        if *active == new || !configured.any(|one| one.id.as_str() == destination) {
             continue;
         }
         if !recorded.refused_cluster_ids.contains(&new) {

@@ -28,7 +28,7 @@ pub struct Cutover {
     pub committed: bool,
     /// The state that the steps keep.
     pub data: Map<String, Value>,
-    /// What the current step last reported.
+    /// The current step's latest progress message.
     pub progress: Option<String>,
     /// Why the last run stopped.
     pub error: Option<String>,
@@ -55,7 +55,7 @@ pub struct Cutover {
 pub struct PlannedStep {
     /// The step's name.
     pub name: String,
-    /// What it does.
+    /// A description of the step.
     pub description: String,
     /// Whether an abort is impossible after it.
     pub point_of_no_return: bool,

@@ -61,7 +61,7 @@ pub trait ErasureStore: Send + Sync {
     ) -> Result<Vec<ErasureOffset>, StoreError>;
 }
 
-/// What to erase.
+/// The target of an erasure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ErasureSubject {
     /// The aggregates with one id.
@@ -132,9 +132,9 @@ pub struct Erasure {
     pub waiting_for: Option<String>,
     /// The previewed events as tenant, aggregate type and count.
     pub matches: Vec<(String, String, u64)>,
-    /// What the preview found.
+    /// The counts of the preview.
     pub preview: ErasureCounts,
-    /// What has been erased.
+    /// The counts of the data erased so far.
     pub erased: ErasureCounts,
     /// The number of topic records that remain.
     pub offsets: u64,

@@ -1,4 +1,4 @@
-//! What a store knows about an event besides its details and its history.
+//! An event's legal hold and failures, which supplement its details and its history.
 
 use domain_core::failure::Failure;
 use domain_core::instant::DatabaseInstant;

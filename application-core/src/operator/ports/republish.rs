@@ -37,7 +37,7 @@ pub struct RepublishSelection {
     pub rate: u32,
 }
 
-/// What a republish adds to its [`BulkStatus`](crate::operator::ports::BulkStatus).
+/// The fields that a republish adds to its [`BulkStatus`](crate::operator::ports::BulkStatus).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RepublishStatus {
@@ -89,7 +89,7 @@ pub enum RepublishRefusal {
     Action(#[from] Refusal),
 }
 
-/// What decides whether a republish needs a second operator.
+/// The facts that decide whether a republish needs a second operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepublishApproval {
     /// Whether an event is past its requeue horizon now, so that inboxes may have forgotten it.

@@ -19,7 +19,7 @@ pub trait EventSearch: Send + Sync {
     async fn search(&self, filter: &EventQuery, page: PageRequest)
     -> Result<FoundPage, StoreError>;
 
-    /// What the consumers that use this store did with the events at these positions: one entry per event and consumer.
+    /// The outcomes of the events at these positions in the consumers that use this store: one entry per event and consumer.
     async fn outcomes(&self, positions: &[i64]) -> Result<Vec<ConsumerOutcome>, StoreError>;
 
     /// The erasures that removed events with the query's aggregate or event id, oldest first. Only the query's ids,

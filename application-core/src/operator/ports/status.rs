@@ -47,7 +47,7 @@ pub struct ReportedFinding {
     pub destination: Option<String>,
     /// The component, if it is a subscription.
     pub subscription: Option<String>,
-    /// What is wrong and what to do.
+    /// The problem and its remedy.
     pub text: String,
     /// Whether it makes the reporting relay unready.
     pub stops_relay: bool,
@@ -91,7 +91,7 @@ impl From<Finding> for ReportedFinding {
     }
 }
 
-/// What only [`StatusStore`] can tell about a deployment.
+/// The facts about a deployment that only [`StatusStore`] provides.
 #[derive(Debug, Clone, Default)]
 pub struct Deployment {
     /// Its relays, destinations and contracts.

@@ -61,7 +61,7 @@ pub trait CommandTransaction: Send {
     }
 }
 
-/// Changes to a destination or the whole outbox. Each MUST invalidate what relays have fetched before it.
+/// Changes to a destination or the whole outbox. Each MUST invalidate the events that relays have fetched before it.
 #[async_trait]
 pub trait ControlTransaction: CommandTransaction {
     /// The current epoch.
@@ -249,12 +249,12 @@ pub struct StoredEvent {
     pub aggregate_id: String,
 }
 
-/// What decides whether a bulk action can take a step.
+/// The facts that decide whether a bulk action can take a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBulk {
     /// Its state.
     pub state: BulkState,
-    /// What it does to each item.
+    /// The disposition that it applies to each item.
     pub disposition: Disposition,
     /// The operator who approved it.
     pub approver: Option<String>,
@@ -265,7 +265,7 @@ pub struct StoredBulk {
 pub struct RunningBulk {
     /// Its id.
     pub id: CommandId,
-    /// What it does to each item.
+    /// The disposition that it applies to each item.
     pub disposition: Disposition,
     /// Whether its items are held records rather than events.
     pub of_held_records: bool,

@@ -40,7 +40,7 @@ pub trait VerificationReports: Send + Sync {
     ) -> Result<Vec<VerificationItem>, StoreError>;
 }
 
-/// What to verify.
+/// The events to verify.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerificationRequest {
     /// The destination.

@@ -175,7 +175,7 @@ impl OutboxStatus {
     }
 }
 
-/// What was sent in one minute.
+/// The throughput of one minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Minute {
     /// Events whose acknowledgement was recorded.
@@ -228,7 +228,7 @@ pub struct BulkStatus {
     pub disposition: Disposition,
     /// The filter.
     pub filter: Filter,
-    /// Who approved it.
+    /// The approver.
     pub approver: Option<String>,
     /// Events that matched.
     pub matched: u64,

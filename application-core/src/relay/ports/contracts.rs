@@ -1,4 +1,4 @@
-//! What the relay knows of contracts.
+//! The relay's port for looking up contracts and validating payloads.
 
 use crate::store::StoreError;
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub struct PublishedContract {
     pub destination: String,
     /// The kind of aggregate that its events are about.
     pub aggregate: String,
-    /// Whether an event waits for those before it in its scope.
+    /// Whether an event waits for earlier events with the same ordering key.
     pub ordered: bool,
     /// For how long after its append an event may be sent again.
     pub requeue_horizon: Duration,
@@ -37,7 +37,7 @@ pub trait Contracts: Send + Sync {
     /// Checks a payload that was not prevalidated.
     ///
     /// # Errors
-    /// What is wrong, with JSON pointers and without values.
+    /// The schema violations, with JSON pointers and without values.
     fn check(&self, contract_id: &str, version: u32, payload: &str) -> Result<(), String>;
 
     /// Reads the published contracts again, after one was not known.

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use testkit::service::app::TestApp;
-use testkit::service::billing::{rows, texts};
+use testkit::service::billing::{await_row_count, query_column};
 use tokio::sync::oneshot;
 
 /// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
@@ -55,15 +55,15 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
     let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
                                                   '{"customer": "Ada", "total": "1", "lines": []}')"#;
-    texts(&app, schedule).await;
+    query_column(&app, schedule).await;
     app.records(4).await;
     // The reconciliation job creates this row.
-    rows(&app, "outbox_account", 1).await;
+    await_row_count(&app, "outbox_account", 1).await;
 
     drop(stop);
     relay.await.unwrap().unwrap();
     let leases = "SELECT '' FROM countersign.outbox_worker WHERE lease_until > now()";
-    assert!(texts(&app, leases).await.is_empty());
+    assert!(query_column(&app, leases).await.is_empty());
 }
 
 #[tokio::test]

@@ -136,7 +136,7 @@ pub(crate) fn post_token(token: &str, to: &str) -> Response {
 }
 
 /// A page that opens `to`, or reloads itself if that is empty. Unlike an HTTP redirect it starts a new same-site
-/// navigation, to which the policy's `form-action` does not apply.
+/// navigation, to which the Content-Security-Policy's `form-action` does not apply.
 pub(crate) fn redirect(to: &str) -> Response {
     let page = html! {
         (DOCTYPE)
@@ -264,7 +264,7 @@ pub(crate) fn age(from: &str, to: &str) -> String {
     duration((to - from).whole_seconds().max(0).unsigned_abs())
 }
 
-/// A duration in its two largest units.
+/// Formats a duration as `8 s`, `58 min`, `3 h 12 min` or `2 d 1 h`.
 pub(crate) fn duration(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {

@@ -1,4 +1,4 @@
-//! The Rust templates.
+//! Generates Rust source from a checked bundle of NATS contracts.
 
 use super::Generated;
 use super::module::{Module, Part, Template, Token};

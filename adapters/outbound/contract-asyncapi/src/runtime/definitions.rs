@@ -1,4 +1,4 @@
-//! The executor's definitions, from the checked model.
+//! Converts a checked bundle into the definitions from which the executor runs NATS operations.
 
 use super::payload::Validators;
 use crate::documents::Node;

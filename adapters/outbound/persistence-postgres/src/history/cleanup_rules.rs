@@ -1,4 +1,5 @@
-//! Calls of the functions in `R__5_reconciliation_rules.sql`.
+//! Records a topic's retention and compaction settings over time, so that a record that Kafka deleted under them is not
+//! reported as lost. The SQL functions are in `R__5_reconciliation_rules.sql`.
 
 use crate::columns::Columns;
 use crate::store::Statement;
@@ -17,7 +18,7 @@ pub(super) fn retention_millis(cleanup: Cleanup) -> Option<i64> {
         .filter(|millis| *millis < UNLIMITED_MILLIS)
 }
 
-/// Saves what reconciliation has read. Compaction that the profile forbids explains nothing.
+/// Saves the cleanup rules that reconciliation has read. Compaction that the profile forbids does not explain a missing record.
 pub(super) fn record_watched<'q>(
     destination: &str,
     topic: &WatchedTopic<'_>,
@@ -43,7 +44,7 @@ pub(super) fn record_watched<'q>(
         .bind(cleanup.limits_size)
 }
 
-/// Saves what a verification has read, which includes neither the profile nor a size limit's value.
+/// Saves the cleanup rules that a verification has read, which include neither the profile nor a size limit's value.
 pub(super) fn record_verified<'q>(
     report: &str,
     facts: &TopicFacts,

@@ -1,4 +1,5 @@
-//! Applies a batch of events, and decides what each kind of failure means.
+//! Applies a batch of consumed events, and classifies its failure. Transient database errors are retried. If a handler
+//! rolled the transaction back, its event is held instead, because a retry could repeat later writes that committed.
 
 use super::batch::{Batch, BatchError, transaction_limit};
 use super::handle::PostgresInbox;
@@ -50,7 +51,7 @@ pub(super) async fn apply(
             }
             Err(BatchError::Fault(fault)) => return Err(ApplyError::Store(fault.into())),
             Err(BatchError::Full) => return Err(ApplyError::Full),
-            Err(BatchError::Event(trouble)) => return Err(ApplyError::Failed(trouble)),
+            Err(BatchError::Event(failure)) => return Err(ApplyError::Failed(failure)),
             Err(BatchError::Handler(cause)) => cause,
         };
         if let Some(transaction) = batch.guard.owned_transaction(&inbox.store)
@@ -68,7 +69,7 @@ pub(super) async fn apply(
         }
         let code = guard::database_error(&*cause).and_then(|error| error.code());
         let in_autocommit = (code.as_deref() == Some(NO_TRANSACTION)).then_some(Ended::Autocommit);
-        // Later handlers wrote in a replaced transaction, which is rolled back. Single events show which one began it.
+        // A replacement transaction is rolled back, so its events can be retried singly to find the handler at fault.
         if let Some(ended) = cause.downcast_ref().copied().or(in_autocommit)
             && (ended != Ended::Replaced || events.len() == 1)
             && hold_unchecked(inbox, ended, &batch.unchecked)

@@ -164,7 +164,7 @@ impl<'e> Batch<'e> {
                     Some(proof) => proof.fetch_optional(&mut *tx).await?,
                     None => None,
                 }
-                .ok_or_else(|| BatchError::Event(forgotten::trouble()))?;
+                .ok_or_else(|| BatchError::Event(forgotten::failure()))?;
             }
         }
         Ok((tx, answers))

@@ -1,4 +1,5 @@
-//! Delivery to an endpoint outside the database: screen the event, send it, then record it.
+//! Delivers events to an endpoint outside the database, such as a webhook. Each event is *screened* (is it a duplicate,
+//! or blocked behind an earlier record of its key?), then sent, and then recorded in the inbox.
 //!
 //! Invariant: no connection is held while the endpoint works. Concurrent deliveries share their transactions (group
 //! commit), so one connection serves any concurrency. A process has at most one attempt in flight for each event id.
@@ -96,7 +97,7 @@ impl Forwarder {
                 Screening::Deliverable => self.endpoint.send(event).await?,
                 Screening::Answered(answer) => return Ok(answer),
                 Screening::Full => return Err(ApplyError::Full.into()),
-                Screening::Rejected(trouble) => return Err(ApplyError::Failed(trouble).into()),
+                Screening::Rejected(failure) => return Err(ApplyError::Failed(failure).into()),
             }
             lock(&self.unrecorded).insert(identity.clone());
         }
@@ -104,7 +105,7 @@ impl Forwarder {
         lock(&self.unrecorded).remove(&identity);
         match recorded {
             // Another process delivered other content under this id meanwhile, so the receiver may have dropped this one.
-            Screening::Rejected(trouble) => Err(ApplyError::Failed(trouble).into()),
+            Screening::Rejected(failure) => Err(ApplyError::Failed(failure).into()),
             _ => Ok(Answer::Applied),
         }
     }
@@ -131,7 +132,7 @@ impl Forwarder {
     ) -> Result<Screening, StoreError> {
         let queue = self.queue.get_or_init(|| {
             let (queue, requests) = mpsc::unbounded_channel();
-            // Without the forwarder, which would keep its own queue open.
+            // The task must not own the forwarder, whose sender would keep the task alive forever.
             tokio::spawn(serve(
                 PostgresInbox {
                     forwarder: None,
@@ -205,7 +206,7 @@ async fn transact(
                     Screening::Answered(Answer::Duplicate)
                 }
                 (Some(false), _) => Screening::Rejected(event.collision()),
-                _ if is_forgotten => Screening::Rejected(forgotten::trouble()),
+                _ if is_forgotten => Screening::Rejected(forgotten::failure()),
                 (None, Some(false)) => {
                     match tx.execute(holds::store(inbox, &event.record, None)).await? {
                         0 => Screening::Full,

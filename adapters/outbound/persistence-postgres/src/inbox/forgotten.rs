@@ -29,7 +29,7 @@ pub(super) fn never_read<'q>(
     })
 }
 
-pub(super) fn trouble() -> Trouble {
+pub(super) fn failure() -> Trouble {
     let reason = "the record is older than the inbox's retention, so it may have been applied";
     Trouble::new(TroubleClass::Forgotten, reason)
 }

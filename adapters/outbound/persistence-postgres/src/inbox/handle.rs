@@ -32,20 +32,21 @@ pub struct PostgresInbox {
     pub(super) drain_timeout: Duration,
     /// Whether an event's handler owns its transaction, and so may commit it.
     pub(super) may_commit: Arc<dyn Fn(&Received) -> bool + Send + Sync>,
-    /// The contracts whose handlers have committed. Each of their events gets its own transaction.
+    /// The contracts whose handlers have issued COMMIT themselves. Each of their events gets its own transaction.
     pub(super) committing: Arc<Mutex<HashSet<ContractId>>>,
+    /// Events that must be held instead of retried, because their writes may have committed.
     pub(super) pending_holds: Arc<PendingHolds>,
     /// Takes the place of the handler and its pool.
     pub(super) forwarder: Option<Arc<Forwarder>>,
     pub(super) most_stored: i64,
-    /// The epoch in which the consumer resumed its partitions. Writes in any other epoch are rejected.
+    /// The epoch in which the consumer resumed its partitions. A restart, failover or restore changes it, and writes are then rejected.
     pub(super) epoch: Arc<Mutex<Option<DatabaseEpoch>>>,
     /// Whether the subscription was paused when its state was last read.
     pub(super) is_paused: Arc<AtomicBool>,
 }
 
 impl PostgresInbox {
-    /// The default limit of stored records per partition.
+    /// The default limit of held, retrying and blocked records per partition.
     pub const MOST_STORED: u32 = 10_000;
 
     /// Sets the handler's time limit.
@@ -56,7 +57,7 @@ impl PostgresInbox {
         self
     }
 
-    /// Declares how long a stopping consumer waits for its batch.
+    /// Sets how long a stopping consumer waits for its batch.
     #[doc(hidden)]
     #[must_use]
     pub fn with_drain_timeout(mut self, timeout: Duration) -> Self {
@@ -64,7 +65,7 @@ impl PostgresInbox {
         self
     }
 
-    /// Tells which events' handlers may commit their transactions. By default all may.
+    /// Sets which events' handlers may commit their transactions. By default all may.
     #[doc(hidden)]
     #[must_use]
     pub fn allowing_commits(

@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(super) fn store<'q>(
     inbox: &'q PostgresInbox,
     record: &'q Record,
-    trouble: Option<&'q Trouble>,
+    failure: Option<&'q Trouble>,
 ) -> Statement<'q> {
     let Headers {
         id,
@@ -36,8 +36,8 @@ pub(super) fn store<'q>(
         .bind(payload_version)
         .bind(traceparent)
         .bind(tracestate)
-        .bind(trouble.map(|trouble| trouble.class.as_str()))
-        .bind(trouble.map(|trouble| trouble.reason.as_str()))
+        .bind(failure.map(|failure| failure.class.as_str()))
+        .bind(failure.map(|failure| failure.reason.as_str()))
         .bind(inbox.most_stored)
         .bind(Record::sha256_of(&record.value).as_bytes().to_vec())
         .bind(Record::tenant_of(&record.value))
@@ -49,9 +49,9 @@ pub(super) async fn hold(
     mut tx: Tx,
     inbox: &PostgresInbox,
     record: &Record,
-    trouble: &Trouble,
+    failure: &Trouble,
 ) -> Result<HoldOutcome, Fault> {
-    let stored = tx.execute(store(inbox, record, Some(trouble))).await?;
+    let stored = tx.execute(store(inbox, record, Some(failure))).await?;
     tx.commit().await?;
     Ok(if stored == 0 {
         HoldOutcome::Full

@@ -51,9 +51,9 @@ impl Inbox for PostgresInbox {
         }
     }
 
-    async fn hold(&self, record: &Record, trouble: &Trouble) -> Result<HoldOutcome, StoreError> {
+    async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         self.store
-            .run(async |tx| holds::hold(tx, self, record, trouble).await)
+            .run(async |tx| holds::hold(tx, self, record, failure).await)
             .await
     }
 
@@ -75,9 +75,9 @@ impl Inbox for PostgresInbox {
         Ok(forgotten.unsigned_abs())
     }
 
-    async fn dead_lettered(&self, record: &Record, trouble: &Trouble) -> Result<(), StoreError> {
+    async fn dead_lettered(&self, record: &Record, failure: &Trouble) -> Result<(), StoreError> {
         let event_id = record.headers.id.as_deref();
-        let note = async |tx| record_dead_letter(tx, &self.consumer, event_id, trouble).await;
+        let note = async |tx| record_dead_letter(tx, &self.consumer, event_id, failure).await;
         self.store.run(note).await
     }
 

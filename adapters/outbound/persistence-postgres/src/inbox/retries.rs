@@ -1,4 +1,4 @@
-//! Records in backoff, stored in `inbox_hold` beside the held ones.
+//! Stores consumed records that failed, with their next retry time, in `inbox_hold`, and reads back those that are due.
 
 use super::handle::PostgresInbox;
 use super::holds;
@@ -27,13 +27,13 @@ impl RetryStore for PostgresInbox {
     async fn store_failure(
         &self,
         record: &Record,
-        trouble: &Trouble,
+        failure: &Trouble,
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
         self.store
             .run(async |mut tx| {
-                let hold = retry.is_none().then_some(trouble);
+                let hold = retry.is_none().then_some(failure);
                 let stored = tx.execute(holds::store(self, record, hold)).await?;
                 let note = self
                     .record_query(include_str!("sql/note_failure.sql"), record)
@@ -41,7 +41,7 @@ impl RetryStore for PostgresInbox {
                     .bind(retry.map_or(0, |retry| retry.attempts.cast_signed()))
                     .bind(retry.map(|retry| retry.delay.as_secs_f64()))
                     .bind(response.map(|response| i32::from(response.status)))
-                    .bind(&trouble.reason)
+                    .bind(&failure.reason)
                     .bind(response.map(|response| response.excerpt.clone()));
                 if stored > 0 {
                     tx.execute(note).await?;

@@ -15,7 +15,7 @@ pub(super) const HAS_CITUS: &str = "EXISTS (SELECT FROM pg_extension WHERE extna
 /// It reads Citus's catalog, so it can be parsed only where [`HAS_CITUS`] holds.
 pub(super) const UNGUARDED: &str = include_str!("citus_unguarded.sql");
 
-/// A statement that installs what is missing of the guard.
+/// A statement that installs the guard's missing parts.
 pub(super) fn script() -> String {
     include_str!("citus_guard.sql").replace("@UNGUARDED@", UNGUARDED)
 }

@@ -29,7 +29,7 @@ pub struct Platform {
     pub missing_roles: Vec<String>,
 }
 
-/// What a database has of the schema `countersign`.
+/// How much of the schema `countersign` is installed.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SchemaPresence {

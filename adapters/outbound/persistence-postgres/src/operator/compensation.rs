@@ -345,7 +345,7 @@ impl Versions {
         checked.map_err(|findings| findings.to_string())
     }
 
-    /// What decides an event's ordering key and record.
+    /// The settings that determine an event's ordering key and record.
     fn route(&self, version: i32) -> Option<(&str, &str, bool)> {
         let (version, _) = self.0.get(&version)?;
         Some((

@@ -13,7 +13,7 @@ use serde_json::json;
 use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
-/// Locks every lane in ascending order, and invalidates what relays have fetched from them (L6).
+/// Locks every lane in ascending order, and invalidates the events that relays have fetched from them (L6).
 const ALL_LANES: &str = "WITH locked AS MATERIALIZED (SELECT lane FROM countersign.outbox_lane ORDER BY lane FOR NO KEY UPDATE) \
                          UPDATE countersign.outbox_lane l SET revision = revision + 1 FROM locked WHERE l.lane = locked.lane";
 

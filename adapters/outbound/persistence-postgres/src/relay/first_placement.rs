@@ -15,7 +15,7 @@ impl PostgresStore {
     /// [`StoreError`]. Events that were not moved are delivered to the partition that they had.
     pub async fn place_unsent_events(&self, destination: &str) -> Result<(), StoreError> {
         let step = async |mut tx: crate::store::Tx| {
-            // Waits for a batch that is being opened, and invalidates what a relay has fetched.
+            // Waits for a batch that is being opened, and invalidates the events that a relay has fetched.
             let lock =
                 "UPDATE countersign.outbox_lane SET revision = revision + 1 WHERE destination = $1";
             tx.execute(sqlx::query(lock).bind(destination)).await?;

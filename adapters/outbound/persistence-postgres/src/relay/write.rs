@@ -39,7 +39,7 @@ async fn write_locked(
         .zip(&verdicts)
         .filter_map(|(entry, written)| evidence(entry, *written));
     let possible_repeats: Vec<_> = possible_repeats
-        .map(|(window, _)| window.to_vec())
+        .map(|(batch_id, _)| batch_id.to_vec())
         .collect();
     if !possible_repeats.is_empty() {
         let known = stored_batches(&mut tx, possible_repeats).await?;
@@ -86,15 +86,15 @@ async fn stored_batches(
     let query = sqlx::query(include_str!("sql/known_windows.sql")).bind(batches);
     let known = tx.fetch(query).await?;
     let known = known.iter().map(|row| {
-        let window: &[u8] = row.get("window_id")?;
+        let batch_id: &[u8] = row.get("window_id")?;
         let phase = match row.get("phase")? {
             "OPENED" => Phase::Opened,
             _ => Phase::Settled,
         };
-        let window = window.try_into().map_err(|_| {
+        let batch_id = batch_id.try_into().map_err(|_| {
             Fault::Refused("a stored batch id (window_id) is not 16 bytes long".into())
         })?;
-        Ok((window, phase))
+        Ok((batch_id, phase))
     });
     known.collect()
 }
@@ -109,14 +109,14 @@ async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
             failure,
             ..
         } => {
-            let trouble = sqlx::query(include_str!("sql/write_trouble.sql"))
+            let mark_failed = sqlx::query(include_str!("sql/write_trouble.sql"))
                 .bind(lane)
                 .bind(position)
                 .bind(state.as_str())
                 .bind(failure.certainty.as_str())
                 .bind(failure.class.as_str())
                 .bind(&failure.reason);
-            tx.execute(trouble).await?;
+            tx.execute(mark_failed).await?;
         }
         LaneWrite::Park {
             lane, positions, ..

@@ -136,7 +136,7 @@ impl Broker for DevJournal {
                 listener(&event.envelope);
             }
             if let Some(last) = events[..offsets.len()].last() {
-                // The relay reports an outage, and the next batch's mark covers this one.
+                // An error is ignored: the relay reports an outage, and the next batch records a later position.
                 drop(store.mark_journaled(last.position).await);
             }
             PublishResult { offsets, ..written }

@@ -1,4 +1,4 @@
-//! Wires topic verification to PostgreSQL and the profile's broker, with the relay's logins.
+//! Wires topic verification, which compares a topic's records with the outbox, to PostgreSQL and the profile's broker.
 
 use crate::brokers::kafka::login;
 use crate::config::Profile;

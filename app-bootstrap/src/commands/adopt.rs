@@ -1,4 +1,6 @@
-//! Connects `countersign adopt` to the database, Kafka Connect and the cutover runner.
+//! Wires `countersign adopt`, which takes an existing outbox table over from Debezium or a poller. A trigger then
+//! captures its rows, and *quarantines* those that cannot become events. `plan` writes the mapping to files; `apply`
+//! and `revert` run the *handover* as a cutover, a stored sequence of steps that can be resumed.
 
 use super::{cutover, operator};
 use crate::commands::{preflight, publish};
@@ -30,7 +32,7 @@ const DEFAULT_VARIABLE: &str = "DATABASE_URL";
 /// Holds `user:password` for Kafka Connect. It is not a profile key, because `plan` runs before there is a profile.
 const AUTH_VARIABLE: &str = "COUNTERSIGN_CONNECT_AUTH";
 
-// Replaces `inbound_cli::AdoptCommand`, whose enum of subcommands is closed.
+// Replaces `inbound_cli::AdoptCommand`, whose released enum cannot gain subcommands.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "If Kafka Connect requires Basic authentication, set COUNTERSIGN_CONNECT_AUTH to user:password."

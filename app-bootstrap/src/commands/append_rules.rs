@@ -1,4 +1,5 @@
-//! The append rules that the profile and the contract files set.
+//! Reads the optional rules that `append` enforces: a contract can require a sequence, and a destination can require
+//! that a client has validated the payload.
 
 use crate::config::{Profile, keys};
 use application_core::debezium::adopt::CONTRACT_PREFIX;

@@ -1,4 +1,4 @@
-//! Wires `countersign migrate`.
+//! Wires `countersign migrate`: updates the schema, and imports any tables of *layout 1*, the first prototype.
 
 use crate::commands::publish;
 use crate::config::{self, Profile, Secret};

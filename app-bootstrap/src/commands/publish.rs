@@ -52,7 +52,7 @@ pub(crate) async fn publish(
     }
     store.publish_append_rules(&rules).await?;
     store.publish_retention(&retention).await?;
-    // An offline publish assumed one partition.
+    // An offline publish assumes one partition, so spread its unsent events now that the real count is known.
     for old in before.iter().filter(|old| old.partitions == 1) {
         let has_grown = |new: &Destination| new.name == old.name && new.partitions > 1;
         if publication.destinations.iter().any(has_grown) {

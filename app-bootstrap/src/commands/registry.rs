@@ -1,4 +1,5 @@
-//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`.
+//! The schema registry's part in `contracts add`, `contracts publish` and `preflight`. Publishing *pins* a contract
+//! version: it stores the registry's schema id in the database, so that the relay never calls the registry.
 //!
 //! Invariant: the registry is called before the publishing transaction, and only `--register` looks a pinned version up.
 
@@ -75,7 +76,7 @@ pub(super) async fn add(profile: &Profile, add: AddContract) -> anyhow::Result<(
     project.add_registered(add, &schema, derived)
 }
 
-/// The relay runs no rules, so it would send an encrypted field as clear text, for example.
+/// Rejects a subject with registry rules, such as field encryption. The relay runs none, so it would send clear text.
 fn refuse_rules(subject: &str, rules: &RuleSet) -> anyhow::Result<()> {
     match rules.for_writing() {
         None => Ok(()),

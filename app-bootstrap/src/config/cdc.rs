@@ -1,4 +1,4 @@
-//! The `[cdc]` table of a profile.
+//! Reads and validates a profile's `[cdc]` table, which lets a Debezium connector publish the outbox.
 
 use super::values::Validation;
 use super::{Profile, Secret, keys};

@@ -130,7 +130,7 @@ pub(super) fn topic(values: Values<'_>, destination: &str) -> Option<String> {
     Some(StreamSubject { stream, subject }.to_string())
 }
 
-/// Withdraws Kafka's required keys and its default record size where streams replace it.
+/// For JetStream destinations, drops the errors about missing Kafka keys and lowers the default record size.
 pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut Vec<Problem>) {
     let streams = destinations(Values(&*settings)).into_iter();
     let streams: BTreeSet<String> = streams.map(str::to_owned).collect();

@@ -1,7 +1,7 @@
-//! The parts of a profile that a running process can replace.
+//! Groups the settings that `serve` can reload into *parts*, and merges such parts from a newer version of the profile.
 //!
 //! Invariant: a reload never adds or removes a subscription or the CDC monitor, and never changes the environment or the
-//! kind of Kafka login, on which the build's qualification depends.
+//! kind of Kafka login, because only startup checks that the build was tested for those.
 
 use super::{Profile, Setting, jetstream, keys};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! The capability cards and their qualified combinations, as `config/messaging` declares them.
+//! Parses the files in `config/messaging` that are compiled in. A *card* describes a capability and names its required
+//! tests, its *scenarios*. A *tuple* is a combination of cards that is tested together.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Capability cards, which describe this build's features, and the tuples of cards that were qualified together.
+//! Decides whether this build may run a profile in production. The profile's features select capability cards, and a
+//! *tuple*: a combination of cards that is tested together. The *evidence* lists the versions that CI tests.
 //!
 //! Invariant: a profile selects exactly one listed tuple. Production runs only release-eligible cards, and that status
 //! is never declared but derived from the evidence for this build's versions. The only bypass is the feature

@@ -18,7 +18,7 @@ pub(crate) trait ManagedBroker: Send + Sync {
     /// The port that the relay publishes to.
     fn producer(self: Arc<Self>) -> Arc<dyn Broker>;
 
-    /// The ports that notice a recreated topic and complete handovers. `None` for a broker without topics.
+    /// The ports of the jobs that detect recreated topics and start using added partitions. `None` without topics.
     fn topic_watch(&self, _profile: &LiveProfile, _stores: &Stores) -> Option<TopicWatch> {
         None
     }

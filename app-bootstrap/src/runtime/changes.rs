@@ -1,4 +1,4 @@
-//! Decides when changed settings and secrets are tried.
+//! Detects changed settings and secrets by their digests, and tracks whether a reload accepted or rejected them.
 //!
 //! Invariant: only digests of secrets are kept. A change counts once two polls in a row see it, so that a half-written
 //! file is not used.

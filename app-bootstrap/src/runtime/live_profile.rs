@@ -1,6 +1,6 @@
-//! The profile that is in use, for the clients that are rebuilt after a reload.
+//! Shares the current profile, and tells clients to rebuild when a `Part` (a group of settings) that they use reloads.
 //!
-//! Invariant: a client reads all its secrets again when it is rebuilt, so it is not told to while one of them is rejected.
+//! Invariant: a rebuild reads all of a client's secrets again, so it is delayed while one of them does not work.
 
 use crate::config::{Part, Profile};
 use std::collections::BTreeMap;

@@ -1,4 +1,6 @@
-//! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`.
+//! Wires a profile's `[nats]` table to the NATS executor, for `countersign operation` and `serve`. A change of its
+//! *policy* (peer groups, revoked peers, and signed evidence of NATS permissions) applies to the running executor. Any
+//! other change starts a new one.
 
 use crate::config::{Environment, Nats, Secret, keys};
 use crate::runtime::Host;

@@ -1,4 +1,5 @@
-//! Reloads secrets, addresses and destinations while `serve` runs.
+//! Reloads secrets, addresses and destinations while `serve` runs. A *part* is a group of settings that is tested and
+//! replaced together, such as the database URL or the Kafka login.
 //!
 //! Invariant: each [`Part`] reloads by itself and without its old value, so a part that is broken or rejected neither
 //! blocks its own repair nor that of another part.

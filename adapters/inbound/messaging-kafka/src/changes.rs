@@ -1,4 +1,5 @@
-//! Lets a periodic poll of the store skip its turn while the store's heartbeat shows no change.
+//! Skips a periodic database poll while nothing has changed. The store's *heartbeat* is an opaque value that changes
+//! whenever the consumer's checkpoints, stored records, group, topics or replays do.
 
 use crate::checkpoints::store_of;
 use application_core::inbox::ports::Inbox;

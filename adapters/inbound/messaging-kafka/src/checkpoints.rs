@@ -1,7 +1,8 @@
-//! Saves a session's offsets in the database before they are committed to Kafka.
+//! Saves a consumer's offsets in the database, as *checkpoints*, before they are committed to Kafka. After a database
+//! restore, the consumer can then resume from the restored offsets instead of Kafka's later ones.
 //!
-//! Invariant: only saved offsets are offered for a commit. After a conflict nothing more is saved and the session ends,
-//! so that the next one resumes from what the database holds.
+//! Invariant: only saved offsets are committed. After a conflict (the database was restarted or restored, or the
+//! subscription was reset) nothing more is saved, and the consumer rejoins its group at the database's offsets.
 
 use crate::sync::lock;
 use application_core::inbox::ports::{
@@ -15,8 +16,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The start of a stamp, and of one whose offset was saved as a checkpoint first. Every release parses the sign as part
-/// of the revision number.
+/// The prefixes of a *stamp*, the metadata of a Kafka commit. A `+` marks an offset that was saved as a checkpoint
+/// first. Older releases still parse such a stamp, because they read the `+` as the sign of the number that follows.
 const STAMP: &str = "countersign:";
 const CHECKPOINTED_STAMP: &str = "countersign:+";
 
@@ -26,7 +27,7 @@ pub(crate) struct Checkpoints {
     /// The saved offset of each owned partition, and whether Kafka has it.
     pub(crate) saved: Mutex<Ownership>,
     grants: Mutex<BTreeMap<i32, Grant>>,
-    /// Set by the first assignment. The lock also keeps a save from overlapping an assignment.
+    /// Identifies the database as of the first assignment. The lock also keeps a save from overlapping an assignment.
     epoch: tokio::sync::Mutex<Option<DatabaseEpoch>>,
     conflict: AtomicBool,
 }

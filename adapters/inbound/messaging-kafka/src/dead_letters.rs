@@ -1,7 +1,7 @@
-//! The dead-letter topic of one subscription.
+//! Sends records that cannot be applied to the dead-letter topic, with headers that give their source and failure.
 //!
 //! Invariant: this producer sends to that topic and nowhere else. A record counts as sent once the broker has
-//! acknowledged it; sent again, it has the same identity.
+//! acknowledged it. A resent record keeps its dead-letter id.
 
 mod producer;
 
@@ -94,7 +94,7 @@ impl DeadLetters for DeadLetterTopic {
         let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
             explain("the brokers did not report a cluster id, which is needed to identify dead letters")
         })?;
-        // The first incarnation adds nothing, so identities are stable across an upgrade.
+        // Offsets can repeat after a reset, so the id then includes the reset. Other ids stay as in earlier releases.
         let id = match self.session.incarnation(record.partition) {
             Some(incarnation) => {
                 identity(&format!("{cluster}/{incarnation}"), &self.consumer, record)

@@ -1,4 +1,4 @@
-//! Warns before Kafka's retention reaches the position of a paused subscription.
+//! Warns before Kafka's retention deletes records that a paused subscription has not read.
 
 use crate::member::Member;
 use crate::membership::Client;

@@ -1,11 +1,11 @@
-//! One partition's records, released once they are known to come from the session's topic and there is memory for them.
+//! Hands one partition's prefetched records to its worker, once the topic is verified and there is memory for them.
 //!
-//! librdkafka follows a recreated topic at its old position and reports nothing. So each record waits for an identity
-//! check that was sent after the record was fetched. The same check reads the contracts of the other members, if this one
-//! may filter the record out.
+//! librdkafka silently follows a recreated topic at its old offset. So each record waits for a check of the topic id
+//! that started after the fetch; its *ticket* is that check's number. If this member may filter the record out, the
+//! check also reads the contracts of its *peers*, the group's other members, which can differ during a rolling deploy.
 //!
-//! Invariant: nothing is released past a truncation, or from a record on that only another member accepts. A released record
-//! is charged, with its decoded form, until the worker reports that it is gone.
+//! Invariant: the feed stops if the log was truncated, and at a record that only a peer accepts. A record counts
+//! against the memory budget until the worker has dropped it.
 
 use crate::memory::{Account, Buffer};
 use crate::shared::{Shared, Wait};
@@ -29,7 +29,7 @@ pub(crate) struct Feed {
     ready: Arc<Notify>,
     fetched: Account,
     stored: Account,
-    /// The size of the last stored record, as an estimate for the next ones.
+    /// The size of the last *stored* record (one kept in the inbox for a retry), as an estimate for the next ones.
     stored_size: usize,
 }
 
@@ -57,7 +57,7 @@ impl Feed {
         self.take_within(most, Account::request)
     }
 
-    /// Like [`Self::take`], for a stuck batch that needs other keys as probes. It may use any memory that is free.
+    /// Like [`Self::take`], but may use all free memory. A failing batch calls it to test whether other keys fail too.
     pub(crate) fn look_ahead(&mut self, most: usize) -> Vec<Record> {
         self.take_within(most, Account::free)
     }
@@ -183,7 +183,7 @@ impl Feed {
         records.max(usize::from(self.stored.is_empty()))
     }
 
-    /// Prepares and charges a stored record. Returns `false` if it has to stay stored for now.
+    /// Prepares a stored record and counts its memory. Returns `false` if it must stay in the inbox for now.
     pub(crate) fn admit_stored(&mut self, record: &mut Record) -> bool {
         let is_admitted = self.stored.request(self.shared.share.stored()) > 0
             && self.shared.admit(record).is_ok();

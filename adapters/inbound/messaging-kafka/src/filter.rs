@@ -1,6 +1,6 @@
-//! Tells the store which contracts this member accepts. A record that is filtered out leaves no other trace, so
-//! reconciliation needs this to tell it from a lost one. During a rolling deploy, the other members need it to leave this
-//! one's records alone.
+//! Records this group member's *filter*, the contracts that it accepts, in the database. A filtered record leaves no
+//! inbox row, so reconciliation needs the filter to tell it from a lost one. During a rolling deploy, each member also
+//! reads the filters of the others, its *peers*, so that it does not skip records that only they accept.
 //!
 //! Invariant: a member records its filter before it joins its group, and again while it runs.
 
@@ -54,7 +54,7 @@ impl Member {
         state: &TopicState,
     ) -> Result<(), AttachError> {
         let (_, partitions) = inspector.identify().await.map_err(AttachError::Transient)?;
-        // A commit that disagrees with the checkpoint is a rewind or a skip, and the filter covers both.
+        // Prefer the checkpoint (the offset saved in the database), then Kafka's commit, then the start of the log.
         let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
         let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
         let offsets = inspector

@@ -1,4 +1,4 @@
-//! Reads a topic's identity and a group's offsets without joining the group.
+//! Reads a topic's identity (its cluster id and topic id) and a group's offsets without joining the group.
 //!
 //! Invariant: its clients fetch no records, and each request has a thread of its own. A request therefore waits neither
 //! behind a consumer's long poll, nor for another subscription, nor on the async runtime.

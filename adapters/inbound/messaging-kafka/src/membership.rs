@@ -1,4 +1,6 @@
-//! Group membership: starts a worker for each assigned partition, stops it on revocation, and commits offsets.
+//! Group membership: starts a worker for each assigned partition, stops it on revocation, and commits offsets. Offsets
+//! are first saved in the database, as *checkpoints*. Each commit carries a *stamp* with the topic id, so that it is
+//! ignored if the topic is recreated. Ending the *session* makes the consumer rejoin with a new client.
 //!
 //! Invariant: everything here runs on the polling thread. A partition's queue is split off before its first record is
 //! fetched. A revoked partition gets a grace period to finish its batch, and later progress changes no offset.

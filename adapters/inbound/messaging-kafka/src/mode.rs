@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// How a partition is consumed.
 pub(crate) enum Mode {
     Batched,
-    /// In batches, leaving stored records to the live consumer's scheduler.
+    /// A replay in batches. Records that it stores for a retry are delivered by the live consumer, key by key.
     BesideScheduler,
     ByKey(Arc<Keyed>),
 }

@@ -1,7 +1,7 @@
 //! Follows a destination to a new topic: reads each previous topic to its end, then the configured one.
 //!
-//! Invariant: a previous topic is finished only when the checkpoints of all its partitions, whichever members own them,
-//! have reached the end of the log, or when an operator has accepted that the topic is gone.
+//! Invariant: a previous topic is finished only when the checkpoints (the offsets saved in the database) of all its
+//! partitions have reached the end of the log, or when an operator has accepted that the topic is gone.
 
 use crate::changes::Changes;
 use crate::configuration::Configuration;

@@ -1,4 +1,5 @@
-//! The task that processes one partition's records, in order and batch by batch.
+//! The task that processes one partition: it applies batches in order, or feeds the scheduler that delivers by key.
+//! Between batches it retries *released* records, which the inbox held until an operator asked for a retry.
 //!
 //! Invariant: the next batch is taken from the queue only after the previous one is finished, which frees its memory.
 //! A stopped worker finishes its batch or rolls it back.
@@ -28,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 /// How long such a poll waits while other partitions retry their released records.
 const RELEASE_WAIT: Duration = Duration::from_millis(50);
-/// The records that are read ahead at once in search of a probe.
+/// How many records a failing batch reads ahead at once, to test whether other keys fail too.
 const LOOKAHEAD: usize = 10;
 /// How long an aborted worker may take to end.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(2);

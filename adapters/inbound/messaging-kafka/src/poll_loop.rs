@@ -1,4 +1,5 @@
-//! Runs one session's Kafka client: creates it, and polls it on a thread of its own until the session ends.
+//! Runs one *session*, the life of one Kafka client in the consumer group: creates the client, and polls it on a thread
+//! of its own until the consumer stops or must rejoin.
 
 use crate::checkpoints::Checkpoints;
 use crate::dead_letters::DeadLetterTopic;

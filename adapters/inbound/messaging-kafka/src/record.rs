@@ -24,7 +24,7 @@ pub(crate) struct Origin {
 /// A copied message. Copying must keep up with the network, so the slower decoding is a separate step.
 pub(crate) struct Copied {
     record: Record,
-    /// Until a record that is not the relay's envelope has been decoded.
+    /// Set until the record is decoded. The relay's own envelopes usually need no decoding.
     raw: Option<Raw>,
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         return Copied { record, raw: None };
     }
     let mut headers = all_headers(message);
-    // A consumer's own dead letter keeps the position at which it was first read.
+    // Record where the message was read. The consumer's own dead letter keeps the position of its first read instead.
     if last_header(message, header::DEAD_LETTER_CONSUMER)
         != Some(origin.consumer.as_str().as_bytes())
     {

@@ -1,4 +1,6 @@
-//! The state shared by everything that reads one incarnation of a topic under one revision.
+//! The state of a *session*: the life of one Kafka client in the consumer group. Its *stamp* holds the cluster id, the
+//! topic id and the *revision*, which counts the subscription's offset resets. Fetched records wait for an *identity
+//! check*, a metadata request that shows that the topic was not recreated meanwhile.
 //!
 //! Invariant: a session's stamp never changes. When the topic or the revision does, the session ends and the consumer
 //! rejoins its group with a new client.
@@ -28,7 +30,7 @@ pub(crate) struct Session {
     pub(crate) waiting_for_peer: Mutex<BTreeSet<i32>>,
     /// The records that were filtered out since the last checkpoint.
     pub(crate) filtered: AtomicU64,
-    /// Whether the id rule has identified a record, and whether the store knows that.
+    /// Whether the `id` setting has given a record its event id, and whether the store has made that rule permanent.
     id_rule_used: AtomicBool,
     id_rule_saved: AtomicBool,
     checks: Mutex<Checks>,
@@ -65,7 +67,7 @@ impl Session {
         }
     }
 
-    /// A commit's offset, unless it belongs to another incarnation or predates the partition's reset.
+    /// A commit's offset, unless it was made for another topic id or before the partition's reset.
     pub(crate) fn valid_offset(&self, partition: i32, commit: &Commit) -> Option<i64> {
         let reset_revision = lock(&self.state).reset_revision_of(partition);
         commit.offset_in(&self.stamp.identity, reset_revision)

@@ -1,4 +1,5 @@
-//! The state that the polling thread shares with the partitions' tasks.
+//! The state that the polling thread shares with the partitions' tasks. It also decides whether a record must wait, and
+//! periodically saves finished offsets in the database as *checkpoints*, after which they may be committed to Kafka.
 
 use crate::changes::Changes;
 use crate::checkpoints::{CheckpointError, Checkpoints};
@@ -31,11 +32,11 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(2);
 /// What a record waits for before it can be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wait {
-    /// A request that is in progress.
+    /// A schema that is being fetched, or the subscription's `id` setting that is being saved.
     Short,
     /// The end of a schema registry's outage.
     Registry,
-    /// Another member, which alone accepts it.
+    /// Another member of the group, which accepts the record's contract while this one does not.
     Peer,
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct Shared {
     pub(crate) watch: Arc<ClientWatch>,
     pub(crate) share: Share,
     pub(crate) prefetcher: Wakeup,
-    /// The memory of the records that the workers have, by their origin.
+    /// The memory that workers use for records fetched from Kafka, and for those read back from the inbox for a retry.
     pub(crate) fetched: Arc<Mutex<Pool>>,
     pub(crate) stored: Arc<Mutex<Pool>>,
     /// Limits the batched partitions that have released records in memory.

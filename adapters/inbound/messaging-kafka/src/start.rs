@@ -1,7 +1,8 @@
-//! The settings that a subscription fixes when it first reads a topic: its first offsets, id rule and union format.
+//! The settings that become permanent when a subscription first reads a topic: its first offsets, the rule that gives
+//! other producers' records an event id, and whether Avro unions are unwrapped.
 //!
-//! Invariant: the first offsets are resolved once. They are stored as checkpoints and then committed, so that the group
-//! shows a start that the database has lost.
+//! Invariant: the first offsets are resolved once. They are saved in the database and also committed to Kafka, so that
+//! after a database restore the commits still show that the subscription had started.
 
 use crate::checkpoints::{checkpointed_stamp, store_of};
 use crate::configuration::{Configuration, ConfigurationError};

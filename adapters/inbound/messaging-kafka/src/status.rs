@@ -68,8 +68,8 @@ struct State {
 }
 
 impl State {
-    /// Other keys can succeed while a slow one holds the offset back. The partitions also share the handler, so queued
-    /// records only wait for their turn, unless an attempt can hang.
+    /// Restarts the no-progress timer of a partition that finished a record, even if a slow key holds its offset back.
+    /// Partitions that wait for memory, or for the shared handler if that has a timeout, count as progressing too.
     fn progressed(&mut self, partition: i32) {
         self.waiting
             .retain(|other, _| *other != partition && !self.without_memory.contains(other));
@@ -180,7 +180,7 @@ impl ConsumerStatus {
             let open = state.open_transactions.get(partition);
             (open.filter(|first| *first <= next), partition, next)
         });
-        // A partition that no transaction blocks sorts first, because it pages.
+        // Prefer a partition that no open transaction blocks, because only that case pages an operator.
         Some(match causes.min()? {
             (None, partition, next) => format!(
                 "partition {partition} has unread records from offset {next}, and has finished none for over {limit:?}. \

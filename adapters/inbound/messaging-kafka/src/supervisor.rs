@@ -1,4 +1,6 @@
-//! Runs a consumer as a series of sessions: attaches to the topic, watches it, and starts over when it changes.
+//! Runs a consumer as a series of *sessions*, each with a new Kafka client. It *attaches* first: the store compares the
+//! topic's identity (cluster id and topic id) with the one that the saved offsets belong to. It then rechecks that
+//! identity and reports lag, and starts over if the topic changes or the subscription is reset, paused or resumed.
 //!
 //! Invariant: the consumer joins its group only after the store has accepted the topic's identity.
 
@@ -67,7 +69,7 @@ impl Member {
         }
     }
 
-    /// Whether the subscription's position is its checkpoints rather than its commits.
+    /// Whether the subscription resumes from checkpoints (offsets saved in the database) instead of Kafka's commits.
     fn has_checkpoints(&self) -> bool {
         self.topic_store()
             .is_some_and(|store| store.checkpoints().is_some())
@@ -273,7 +275,7 @@ impl Member {
                     Ok(_) if self.is_paused() != session.is_paused => return Ok(()),
                     Ok(state) => {
                         self.status.checkpointed(&state);
-                        // A renewal also closes the filters of stopped members, for which partitions may be waiting.
+                        // Recording our accepted contracts also expires those of stopped members, which can block us.
                         let is_due = filter_recorded.elapsed() >= RENEWAL_INTERVAL
                             || !lock(&session.peers).contracts.is_empty();
                         if is_due && self.record_filter(store, inspector, &state).await.is_ok() {

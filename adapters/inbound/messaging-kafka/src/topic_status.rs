@@ -1,6 +1,6 @@
-//! The part of a consumer's status that concerns its topic.
+//! Records and logs the problems of a consumer's topic, such as a recreation, another cluster or a truncated log.
 //!
-//! Invariant: a truncated partition stays stopped for the rest of the session.
+//! Invariant: a *truncated* partition, whose next offset has left the log, stays stopped until the consumer rejoins.
 
 use crate::log::report;
 use crate::status::ConsumerStatus;

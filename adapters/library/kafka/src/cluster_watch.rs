@@ -1,7 +1,8 @@
 //! Finds out which cluster a list of brokers leads to, independently of the clients that use it.
 //!
 //! A running client follows whichever brokers answer it, so only a fresh one can tell. One thread per list asks through
-//! such a client: rarely while all is well, and every two seconds while any client fails.
+//! such a client: rarely while all is well, and every two seconds while any client fails. *Listed* addresses are the
+//! configured bootstrap servers, and *advertised* ones come from the cluster's metadata.
 //!
 //! Invariant: only the listed addresses establish or change the cluster id, and they change it only if no advertised
 //! address still answers with the old one.
@@ -217,7 +218,7 @@ impl ClusterWatch {
         if known.is_none() || listed.as_ref().is_some_and(is_same_cluster) {
             return listed;
         }
-        // One address a round limits the connections during an outage. Leaving the cluster takes all of them.
+        // During an outage, try one address per round. Before accepting another cluster's id, try them all.
         let tries = if listed.is_some() {
             advertised.len()
         } else {

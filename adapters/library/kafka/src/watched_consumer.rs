@@ -1,4 +1,5 @@
-//! A client that reads metadata, offsets or records without joining a group.
+//! A client that reads metadata, offsets or records without joining a group. It verifies that answers came from the
+//! expected cluster, because another one can take over a broker's address.
 
 use crate::client_watch::ClientWatch;
 use crate::connection::Connection;

@@ -1,4 +1,6 @@
 //! Checks that the database is not a copy of one that is in service, and reports subscriptions that no process serves.
+//! A copy, such as a staging clone, would publish events again. It is *refused* if its consumer groups have members of
+//! the original database.
 //!
 //! Invariant: the relay starts only after the consumer groups were inspected. From then on, the database itself closes
 //! the lanes while it is refused.

@@ -1,4 +1,4 @@
-//! Checks the topics that have other producers' records, before a destination first writes to them.
+//! Before a destination first writes to a topic, samples its records and warns of another format, key or partitioner.
 
 use super::login;
 use crate::config::Profile;

@@ -1,4 +1,5 @@
-//! Names the subscriptions' consumer groups, and connects the topic watch to Kafka with the right login for each group.
+//! Names the subscriptions' consumer groups, and gives the *topic watch* its Kafka clients. That job detects recreated
+//! topics and completes *handovers*: added partitions are used only once the groups have read the earlier events.
 
 use crate::brokers::kafka::login::connection;
 use crate::brokers::kafka::producer::{KafkaBroker, configuration};

@@ -1,6 +1,6 @@
 //! `countersign dev`: the relay, the webhook subscriptions and the console on PostgreSQL alone, without Kafka.
 //!
-//! Invariant: it relays only from a database with the development mark, and never writes to the contract folder.
+//! Invariant: it relays only from a database that is marked for development, and never writes to the contract folder.
 
 mod blocked;
 mod reload;

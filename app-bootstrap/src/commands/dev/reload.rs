@@ -100,7 +100,7 @@ impl Reloader {
         }
         let rules = crate::commands::append_rules::configured(&profile, &loaded)?;
         let edited = std::mem::take(&mut publication.contracts);
-        // Only `serve` could complete a handover.
+        // Without Kafka there are no consumer groups to wait for after a change of partitions.
         publication.handover_groups.clear();
         self.store
             .publish_catalog(&publication, &formats, &profile.destination_options())

@@ -159,7 +159,7 @@ async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
     }
 }
 
-/// Reads each declared group's offsets, as a handover does. Only a handover needs them, so a failure is a warning.
+/// Checks that each declared group's offsets are readable. Only adding partitions needs them, so a failure only warns.
 async fn consumer_groups(
     profile: &Profile,
     destination: &config::Destination,

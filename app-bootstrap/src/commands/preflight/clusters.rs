@@ -1,4 +1,5 @@
-//! Compares the profile's Kafka cluster with the one that each of its destinations is served on.
+//! Compares the profile's Kafka cluster id with the one that the database has recorded for each destination, so that
+//! two relays do not split a destination's events between clusters.
 
 use super::Findings;
 use crate::config::Profile;

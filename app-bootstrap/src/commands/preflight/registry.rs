@@ -1,4 +1,5 @@
-//! Checks that each pinned schema id still names its schema. Delivery does not need the registry, so an outage only warns.
+//! Checks that each *pinned* schema id, which `contracts publish` stored for a contract version, still names its schema
+//! in the registry. The relay sends the stored id without calling the registry, so an outage only warns.
 
 use super::Findings;
 use crate::commands::registry::{pinned_rules, registrations};

@@ -1,4 +1,4 @@
-//! The `[nats]` table of a profile. A profile with that table and no outbox needs no database or Kafka.
+//! Loads a profile's `[nats]` table for the NATS executor. A profile without an outbox needs no database or Kafka.
 
 pub(super) mod connection;
 pub(super) mod rules;

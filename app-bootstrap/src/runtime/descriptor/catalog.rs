@@ -1,4 +1,4 @@
-//! The part of the descriptor that is stored in the database and can change while the relay runs.
+//! Reads the part of `countersign describe` that comes from the database: contract hashes, bindings and the authority.
 
 use crate::release::evidence::digest;
 use application_core::operator::ports::OperatorView as _;

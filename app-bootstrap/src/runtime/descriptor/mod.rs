@@ -49,7 +49,7 @@ pub(crate) struct Descriptor {
     settings_digest: String,
     /// The topic of each destination.
     destinations: BTreeMap<String, String>,
-    /// `R2` for a stamped build whose selected cards are all release-eligible, otherwise `R1`.
+    /// `R2` for a release build whose selected cards are all allowed in production, otherwise `R1`.
     readiness_level: &'static str,
     #[serde(flatten)]
     evidence: Status,

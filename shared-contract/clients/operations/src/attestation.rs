@@ -1,4 +1,5 @@
-//! The evidence in force, which can be replaced while the executor runs.
+//! Verifies and holds the *evidence*: a signed statement that NATS permissions let only the right peer publish to each
+//! result subject. Without it, any client could answer for any peer. It can be replaced while the executor runs.
 
 use application_core::nats::Error;
 use application_core::nats::ports::Evidence;

@@ -19,7 +19,8 @@ use shared_contract::json;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Row as _, Sqlite, SqliteConnection};
 
-/// Allocates the event's position and reads the gate, which cannot change while this transaction holds the write lock.
+/// Allocates the event's position from the outbox's one control row, and reads whether appends are frozen and whether
+/// the relay publishes (`ours`). Neither can change while this transaction holds the write lock.
 const ALLOCATE_POSITION: &str = "UPDATE outbox_gate SET position = position + 1 \
      RETURNING position, admission = 'FROZEN' AS frozen, authority = 'POLLING_V2' AS ours, \
                strftime('%Y-%m-%dT%H:%M:%fZ', coalesce($1 / 1000.0, unixepoch('subsec')), 'unixepoch') AS occurred_at";

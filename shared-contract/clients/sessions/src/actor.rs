@@ -1,6 +1,7 @@
-//! An actor: its commands, their handlers, and who may use its sessions.
+//! Builds an *actor*, a kind of session: its command handlers, input checks and access rule. Its *profile* is the URI
+//! and version that name this set of commands, and has nothing to do with the configuration file.
 //!
-//! Invariant: a command is admitted only if it has a handler and its input deserializes into the handler's type.
+//! Invariant: a command is admitted (saved for execution) only if it has a handler whose input type it matches.
 
 use crate::calls::RunningCalls;
 use crate::error::{Declined, classify};

@@ -1,4 +1,5 @@
-//! Tracks the external handlers that are running in this process.
+//! Tracks the running handlers of *external* commands, whose effects lie outside the database, so that this process
+//! never runs two calls for one command at once.
 //!
 //! A handler that blocks its thread outlives its timeout and its lease. Its effect is unknown until it returns.
 

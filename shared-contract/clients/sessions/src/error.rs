@@ -54,7 +54,7 @@ impl std::error::Error for Cancelled {
     }
 }
 
-/// An output, update or state that DASP cannot carry, such as one with a fraction.
+/// An output, update or state that the session protocol cannot carry, such as one with a fractional number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {}", .0.0)]
 pub struct InvalidOutput(#[source] BrokenRule);

@@ -1,4 +1,5 @@
-//! Connects actors to the database, the HTTP endpoint and a worker.
+//! The session service: serves its *actors* (kinds of session, each with its command handlers) over HTTP, and runs the
+//! worker that claims saved commands under a lease and executes them.
 //!
 //! Invariant: all state is in the database, so any number of processes can serve and run the same sessions.
 
@@ -22,7 +23,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Connections for requests, followers and leases.
+/// The database connections for requests, update streams and lease renewals.
 const CONNECTIONS: u32 = 8;
 /// Between polls for commands that another process admitted, or whose backoff has ended.
 const POLL: Duration = Duration::from_millis(250);

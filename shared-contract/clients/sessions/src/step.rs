@@ -1,4 +1,6 @@
-//! Calls a handler or a reconciliation hook, whatever it does to its transaction and its thread.
+//! Runs a *step* of application code on its own thread: a command's handler, or the hook that checks whether an
+//! interrupted command took effect outside the database. `Evidence` is its result, and a `Guard` detects whether the
+//! step ended the transaction that it was given.
 //!
 //! Invariant: a step's result counts only if its transaction is still open, or was committed by a step that owns it.
 
@@ -107,7 +109,7 @@ impl UserStep {
         }
     }
 
-    /// `calls` is given for the steps of an external command.
+    /// Wraps the step for the executor. With external effects, `calls` keeps two calls for a command from overlapping.
     pub(crate) fn into_step(
         self,
         store: &PostgresStore,

@@ -1,4 +1,6 @@
-//! `countersign cdc`: generates and verifies connectors, runs a shadow, and repairs gaps.
+//! `countersign cdc`: manages the Debezium connector that can publish the outbox instead of the relay. A *shadow*
+//! connector rehearses that on a separate topic. An event is *confirmed* once it is found in the topic, and a *gap*
+//! means that the connector may have missed events.
 
 use crate::command::{Database, SecretRef};
 use crate::{Exit, print_line, print_stderr};

@@ -48,7 +48,7 @@ pub async fn describe<B: AsRef<[u8]>>(
     Ok(if ready { Exit::Done } else { Exit::NotReady })
 }
 
-/// Discrepancies leave a process ready, because restarting it would repair nothing. It is not healthy, though.
+/// Whether reconciliation reports no problem. One fails this command but not readiness, as a restart would not fix it.
 fn is_accounted_for(descriptor: &Value) -> bool {
     let mut reasons = descriptor["reasons"].as_array().into_iter().flatten();
     !reasons.any(|reason| {

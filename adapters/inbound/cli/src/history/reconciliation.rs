@@ -1,4 +1,5 @@
-//! `countersign reconciliation`: how far the events are accounted for, and those that are not.
+//! `countersign reconciliation`: prints the *accounts* (the totals of each destination and subscription) and the
+//! *discrepancies*: missing events, and *unexplained* records, which are in a topic but have no event in the outbox.
 
 use crate::Exit;
 use crate::operator::session::Session;

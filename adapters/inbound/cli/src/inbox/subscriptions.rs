@@ -1,4 +1,4 @@
-//! `countersign subscriptions list`. The group's actions are built from their descriptors.
+//! `countersign subscriptions list`. `operator::described` generates the other subcommands.
 
 use super::render;
 use crate::Exit;

@@ -1,4 +1,4 @@
-//! The arguments and output of `countersign migrate`.
+//! The arguments and output of `countersign migrate`. *Layout 1* is the first prototype's schema, which it can import.
 
 pub(crate) mod script;
 

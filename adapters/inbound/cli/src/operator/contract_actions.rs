@@ -1,4 +1,5 @@
-//! Adds `list` and the operator actions to the `contracts` command, whose released enum cannot grow.
+//! Adds `list` and generated operator actions, such as `retire`, to the `contracts` command. They are parsed here
+//! because a new variant in its released enum would break programs that match on it.
 
 use super::described::{self, Described, descriptors};
 use super::group::{Commands, EXIT_CODES, Endpoint, Group};

@@ -1,4 +1,5 @@
-//! The subcommands of the actions that have a descriptor.
+//! Generates and runs a subcommand from an operator action's *descriptor*, which declares its command name, its API
+//! route, its *subject* (the object that it acts on) and its options.
 
 use super::action::{Justification, with_retry_hint};
 use super::session::{Session, segment};

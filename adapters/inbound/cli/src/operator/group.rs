@@ -1,4 +1,5 @@
-//! A group of operator commands, such as `outbox`: its hand-written subcommands, and those built from descriptors.
+//! Parses and runs a group of operator commands, such as `outbox`. Its subcommands are either hand-written or generated
+//! from a *descriptor*, the core's declaration of an action's name, route and options.
 
 use super::described::{self, Described, descriptors};
 use super::session::Session;

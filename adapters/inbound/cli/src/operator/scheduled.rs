@@ -1,4 +1,4 @@
-//! `countersign scheduled`. Cancelling and sending now are built from their descriptors.
+//! `countersign scheduled`: reads the events that enter the outbox later. `described` generates the actions on them.
 
 use super::action::Justification;
 use super::events::payload;

@@ -1,7 +1,7 @@
 //! `countersign contracts check --require`: fails on an incompatible contract version.
 //!
-//! `ContractsCommand::Check` is released without fields, so the root command carries these options. It carries
-//! `contracts publish --register` for the same reason.
+//! Adding fields to the released `ContractsCommand` would break programs that use it, so the root command parses these
+//! options, and `contracts publish --register` too.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches, ValueEnum};
 use contracts::command::{Direction, EncodingRules, require_compatibility_with};

@@ -1,4 +1,4 @@
-//! The Kafka client that all inspectors with one login share.
+//! Shares one metadata client among all `Inspector`s with the same login, and replaces it when it becomes stale.
 
 use crate::sync::{DropOffThread, lock};
 use library_kafka::{Connection, WatchedConsumer};
@@ -59,7 +59,7 @@ impl SharedClient {
         Arc::clone(&lock(&self.current).client)
     }
 
-    /// A client keeps a deleted topic's leader epochs, and would ignore the leaders of a new one with that name.
+    /// Replaces the client if the topic was recreated: it keeps the old leader epochs and would ignore the new leaders.
     pub(super) fn note_topic_id(&self, client: &WatchedConsumer, topic: &str, id: &str) {
         self.replace_if(client, |current| {
             current
@@ -69,14 +69,14 @@ impl SharedClient {
         });
     }
 
-    /// This is the only sign of a recreated topic if the brokers report no ids.
+    /// Replaces a client that cannot reach a topic's leaders. Without topic ids, nothing else shows a recreated topic.
     pub(super) fn note_leader_failure(&self, client: &WatchedConsumer) {
         self.replace_if(client, |current| {
             current.created_at.elapsed() >= MIN_LIFETIME
         });
     }
 
-    /// Blocks for a second or two.
+    /// Checks the client after a failed request, and replaces it if necessary. Blocks for a second or two.
     pub(super) fn note_failure(&self, client: &WatchedConsumer, topic: &str) {
         let is_outdated = client.is_outdated(topic);
         self.replace_if(client, |_| is_outdated);

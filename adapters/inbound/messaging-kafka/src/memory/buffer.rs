@@ -1,4 +1,5 @@
-//! The records of one partition that are copied out of the Kafka client, and that its worker has not taken yet.
+//! The records of one partition that are copied out of the Kafka client, and that its worker has not taken yet. The
+//! worker borrows the first record to decode it outside the lock (`lend`), then takes it (`release`) or returns it.
 
 use crate::record::Copied;
 use application_core::inbox::ports::Record;
@@ -9,7 +10,7 @@ use std::time::Instant;
 
 pub(crate) struct Prefetched {
     pub(crate) record: Copied,
-    /// The identity check that must pass before the record is used.
+    /// The number of the topic id check that must pass before the record is used; see `feed`.
     pub(crate) ticket: u64,
     /// Whether that check also reads the other members' contracts.
     pub(crate) checks_peers: bool,
@@ -22,7 +23,7 @@ pub(crate) struct Buffer {
     records: VecDeque<Prefetched>,
     is_lent: bool,
     pub(super) bytes: usize,
-    /// Set, with its ticket, if the offset after these records is not in the log.
+    /// Set if the offset after these records is not in the log. The value is the check that must pass to report that.
     pub(crate) out_of_range: Option<u64>,
     /// The offset after the last record that the worker has taken.
     pub(super) taken_to: Option<i64>,

@@ -1,8 +1,9 @@
-//! Keeps a backlog in Kafka instead of in memory.
+//! Divides the consumers' memory budget, so that a backlog stays in Kafka instead of in memory.
 //!
 //! The process has one budget, of which each consumer gets an equal [`Share`]. Half of a share holds prefetched records,
 //! which `prefetch` can drop and fetch again. The rest holds the records that the partitions' workers have taken, and is
-//! divided by `pool`. A part of it is reserved for stored records, because delivering those frees storage.
+//! divided by `pool`. An eighth of the share is reserved for *stored* records, which are read back from the inbox for a
+//! retry, because delivering those frees storage.
 //!
 //! Invariant: a worker never gives a record back, so a rewind repeats no record that is finished or in flight.
 

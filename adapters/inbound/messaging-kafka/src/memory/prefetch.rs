@@ -1,6 +1,7 @@
 //! Empties the Kafka client's partition queues into bounded buffers, and pauses the partitions that have no room.
 //!
 //! librdkafka limits only each partition's queue, and one queued record keeps its whole fetch response in memory.
+//! Paused partitions therefore take *turns*: each resumes with an allowance of bytes, which `turns` assigns.
 //!
 //! Invariant: one thread reads all queues, and never waits for a handler. A paused partition resumes with a seek to the first
 //! record that was dropped, and the client's own position means nothing until then.
@@ -285,7 +286,7 @@ impl<C: Context> Partition<C> {
         Ok(bytes)
     }
 
-    /// The client discards the partition's queue.
+    /// Pauses the partition until it is resumed at `next`. librdkafka discards its queued records.
     fn pause(&mut self, client: &BaseConsumer<C>, next: Position) -> KafkaResult<()> {
         lock(&self.buffer).pause(next);
         self.resumed_at = None;

@@ -1,7 +1,8 @@
 //! Decides which paused partitions may fetch again, and which stuck ones must give their buffers back.
 //!
-//! A turn is the amount that a partition with a backlog can count on. Pausing wastes a fetch, so a few partitions get whole
-//! turns instead of all getting a little. For the same reason a partition may exceed its turn while memory is spare.
+//! A *turn* is the buffer space, in bytes, that a resumed partition is promised. Pausing wastes a fetch, so a few
+//! partitions get whole turns instead of all getting a little, and may exceed them while memory is spare. A partition
+//! is *stuck* if its worker has stopped taking buffered records, and *starving* if it is paused and its worker is idle.
 //!
 //! Invariant: a buffer is dropped only for a worker that has nothing to do, so a dead receiver causes no traffic.
 
@@ -16,7 +17,7 @@ pub(super) struct Usage {
     pub(super) starving_since: Option<Instant>,
 }
 
-/// Indices of partitions.
+/// The indices of the partitions that drop their buffers to refetch them later, and of those that resume.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Changes {
     pub(super) rewind: Vec<usize>,

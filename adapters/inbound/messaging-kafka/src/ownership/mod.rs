@@ -1,4 +1,6 @@
-//! Keeps a copy of the database out of its original's consumer group. See [`GroupStore`] for the rule.
+//! Keeps a copy of the database, such as a staging clone, from joining the original's group and taking its records. A
+//! database gets a *rank*, a timestamp, when it first joins a group, and its members carry that in their client id. The
+//! lowest rank owns the group, and a copy inherits none; see [`GroupStore`].
 //!
 //! Invariant: a consumer reads records, also for a replay, only while its database has a rank in its group.
 

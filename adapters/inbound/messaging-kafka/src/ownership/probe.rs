@@ -1,4 +1,5 @@
-//! Lists a consumer group's members without joining it.
+//! Lists a consumer group's members without joining it, to detect a copy of the database. Each member's client id has
+//! the *rank* of its database: the time at which that first joined the group.
 //!
 //! librdkafka's `DescribeConsumerGroups` frees its request twice if a broker lacks the API or the connection drops
 //! (confluentinc/librdkafka#4605), which aborts the process. The probe therefore uses the older `list_groups`.
@@ -43,7 +44,7 @@ pub(super) enum Members {
 
 /// Why a group could not be inspected.
 pub(super) enum ProbeError {
-    /// They rejected the login, or the principal lacks Describe on the group.
+    /// The brokers rejected the login, or the principal lacks Describe on the group.
     Denied(String),
     Unavailable(String),
 }

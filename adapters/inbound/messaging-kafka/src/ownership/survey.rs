@@ -1,4 +1,5 @@
-//! Inspects every group that could show that the database is a copy.
+//! Lists the members of a database's consumer groups and records them in the store. Members that belong to another
+//! database show that this one is a copy, such as a restored backup whose original is still in service.
 //!
 //! Invariant: a survey succeeds only if each such group was inspected, or cannot be inspected with the login given.
 
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 /// How long a group that could not be inspected is left alone.
 const SKIP: Duration = Duration::from_mins(1);
 
-/// Keeps its Kafka clients only for groups that must be inspected again.
+/// Inspects several groups in parallel. It keeps Kafka clients only for groups that may be inspected again.
 #[doc(hidden)]
 pub struct GroupSurvey {
     topic: String,

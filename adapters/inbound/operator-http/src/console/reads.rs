@@ -1,4 +1,5 @@
-//! The results of audited reads. They have no URL, so each is the response to its form.
+//! Renders a payload or a webhook's responses. Reading them is an audited action, so each page answers a form's POST
+//! and has no URL of its own.
 //!
 //! Invariant: a payload or a response body is shown as text, whatever its content type.
 

@@ -1,4 +1,5 @@
-//! Identifies the person behind a token. With some providers, `sub` depends on the client or on the kind of token.
+//! Identifies the person behind a token, so that nobody can approve their own action through a second client. `sub` is
+//! not enough: it can depend on the kind of token, and a provider with *pairwise* subjects gives each client its own.
 
 use super::{Authenticator, Claims, Tokens, claim};
 use application_core::operator::ports::identity::OperatorIdentity;

@@ -1,4 +1,5 @@
-//! The parts of an API request that need more of its token than the principal.
+//! Middleware that reads a verified token's claims: it records who takes each step of an action that needs two people,
+//! and names the limiting roles in a `BEYOND_ROLE` error.
 
 use super::{Authenticator, Claims, Tokens, claim, named};
 use crate::api::{ApiError, Code};

@@ -1,7 +1,7 @@
 //! Streams session updates over Server-Sent Events and WebSocket.
 //!
 //! Invariant: a client receives every update after its starting point, in order, until the connection ends. Updates are
-//! read only when the client can accept them, so a slow client builds up no buffer. The profile authorizes every read.
+//! read only when the client can accept them, so a slow client builds up no buffer. Every read is authorized again.
 //! Connections have a limited lifetime, which bounds access after a token has expired.
 
 use super::Endpoint;
@@ -150,7 +150,7 @@ struct Attachment {
 }
 
 impl Attachment {
-    /// An outcome usually follows soon after its admission.
+    /// Polls again at once, because a command's outcome usually follows soon after it was accepted.
     fn poll_soon(&mut self) {
         (self.due, self.pause) = (Instant::now(), FIRST_POLL);
     }

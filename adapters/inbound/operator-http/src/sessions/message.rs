@@ -1,4 +1,4 @@
-//! Parses and validates a request: one CloudEvent, within the limits of the DASP draft.
+//! Parses and validates a session request: one CloudEvent, within the limits of DASP, the draft session protocol.
 //!
 //! Invariant: ambiguous JSON is rejected before schema validation. Every other error is reported under the request's id.
 

@@ -1,4 +1,5 @@
-//! Sessions over HTTP, following the DASP draft: posted messages, Server-Sent Events and WebSocket.
+//! Serves sessions in DASP, the draft session protocol, over HTTP POST, Server-Sent Events and WebSocket. An *update*
+//! is a numbered entry in a session's history, an *actor* is a kind of session, and its *profile* names its commands.
 //!
 //! Invariant: all transports make the same calls on one host, so they behave alike. Requests are authenticated before
 //! they reach this module.
@@ -54,7 +55,7 @@ pub(crate) fn sessions(host: Host) -> Router {
 struct Endpoint {
     host: Host,
     places: Arc<Semaphore>,
-    /// For the `failure` that reports an unavailable store.
+    /// The last CloudEvents `source`, which identifies the database. Replies use it while the database is unavailable.
     last_source: Arc<Mutex<String>>,
 }
 

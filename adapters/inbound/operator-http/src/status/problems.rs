@@ -14,7 +14,7 @@ use domain_core::inbox::Resume;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 use maud::{Markup, html};
 
-/// The pages, tickets and notices in that order, or nothing if there are none.
+/// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices. Empty without any.
 pub(crate) fn section(who: &Principal, status: &DeploymentStatus) -> Markup {
     let mut problems = Vec::from_iter(&status.problems);
     problems.sort_by_key(|one| one.severity.as_deref() == Some("ticket"));

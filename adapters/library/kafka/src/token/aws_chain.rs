@@ -28,7 +28,7 @@ impl ProvideCredential for Chain {
             .no_ecs()
             .no_imds();
         let web_identity = AssumeRoleWithWebIdentityCredentialProvider::default();
-        // Each source has the variable that selects it, if reqsign would skip it when its other variable is missing.
+        // Name, provider, and two variables that belong together: reqsign silently skips a source with only the first.
         let sources: [(&str, Source, Option<[&str; 2]>); 6] = [
             (
                 "environment",

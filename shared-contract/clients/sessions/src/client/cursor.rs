@@ -1,4 +1,5 @@
-//! Decides whether an update may be applied. This module does no I/O.
+//! Decides, without I/O, whether a client may apply an *update*, a numbered entry in a session's history. The cursor
+//! keeps the hashes of the latest ones, to tell a harmless duplicate from a history that a database restore changed.
 //!
 //! Invariant: a cursor is immutable, and the only way to the next one is a valid update with the next sequence number.
 

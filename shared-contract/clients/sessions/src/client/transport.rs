@@ -86,7 +86,7 @@ impl Client {
         }
         let mut answer = reply["data"].take();
         match decode::<Option<HostError>>(&answer["error"])? {
-            // A host that cannot read its database may not know its source.
+            // `source` identifies the host's database, so a host that cannot read it may not know the value.
             Some(error) if error.code == "unavailable" => return Err(error.into()),
             _ if reply["source"] != self.source => return Err(Violation::OtherHost.into()),
             Some(error) => return Err(error.into()),

@@ -1,4 +1,5 @@
-//! The files of an adoption: the plan, one contract for each topic, and the profile's destinations.
+//! Reads and writes the files for *adopting* an outbox table from Debezium or a poller: the *plan*, which maps its rows
+//! to Kafka records, the connector's table filters (*table lists*), a contract per topic, and its destination.
 //!
 //! Invariant: only the plan and its table lists are ever overwritten. An existing profile is appended to.
 

@@ -1,4 +1,6 @@
-//! `countersign adopt plan`.
+//! `countersign adopt plan`: prepares to take over an outbox table from Debezium or a poller. It turns the connector's
+//! settings, or a view, into a *plan* that maps rows to the same Kafka records. A *remark* reports a difference, and a
+//! blocking one prevents the plan.
 
 use super::providers::{self, Syntax};
 use super::{AdoptFiles, NewProfile, connector_file};
@@ -184,7 +186,7 @@ async fn follow_rename(
     let Some((adopted_as, current)) = replication.renamed_table(&request.table).await? else {
         return Ok(None);
     };
-    // The connector was stopped before the rename, so it has skipped nothing.
+    // Add the new name so that the table counts as captured: the connector was stopped before the rename.
     if let Some(list) = request.config.0.get_mut("table.include.list") {
         *list += &format!(
             ",{}",

@@ -1,6 +1,7 @@
 //! Resolves the config providers and variables in a connector's settings from this machine's environment and files.
 //!
-//! Invariant: only settings that shape the plan are resolved, so credentials are never looked up.
+//! Invariant: only settings that `adopt plan` needs to reproduce the connector's records are resolved, so credentials
+//! are never looked up.
 
 use super::properties;
 use application_core::debezium::adopt::Remark;

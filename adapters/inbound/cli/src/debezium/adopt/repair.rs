@@ -1,4 +1,5 @@
-//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`.
+//! `countersign adopt acknowledge`, `capture-mode` and `undo-rename`: repairs for an *adopted* table, an application's
+//! own outbox table whose rows a trigger captures for the relay.
 
 use crate::{CutoverJustification, Exit, print_line, print_stderr};
 use application_core::debezium::adopt::{Lock, Repairs};

@@ -1,4 +1,4 @@
-//! The parts that all commands which run a cutover share: audit arguments, the result and the exit code.
+//! The audit arguments, output and exit codes of the commands that run a *cutover*, a change of the publishing system.
 
 use super::render;
 use crate::{Exit, print_line, print_stderr};

@@ -1,4 +1,4 @@
-//! The available actions, shared by a page's buttons and their forms.
+//! Describes an operator action for the console, and builds its form fields, API request and equivalent CLI command.
 //!
 //! Invariant: this module only describes actions. The API decides whether one is allowed.
 

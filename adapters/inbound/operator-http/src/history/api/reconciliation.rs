@@ -1,4 +1,5 @@
-//! The results of continuous reconciliation. Its two actions have descriptors.
+//! The read routes of reconciliation, the job that looks for missing events and for records without an event. An
+//! *account* is its progress and totals for one destination or subscription.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

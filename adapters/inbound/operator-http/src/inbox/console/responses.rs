@@ -1,4 +1,4 @@
-//! The audited read of a stored record's response excerpts.
+//! The form that shows a webhook's responses to a record's failed attempts. They can quote payloads, so it is audited.
 
 use crate::console::action::{Action, missing_or_limited, quoted};
 use crate::console::context::{Context, Form, segment, url};

@@ -1,4 +1,5 @@
-//! The route and the OpenAPI operation of each action that has a descriptor.
+//! Generates a route and an OpenAPI operation from an operator action's *descriptor*, which declares its path, its
+//! *subject* (the object named in that path), its options and its permissions.
 
 use super::actions::{rejected, respond};
 use crate::api::problem::{ApiError, Code};

@@ -1,4 +1,4 @@
-//! Scheduled events. Cancelling one and sending one now have descriptors.
+//! The read routes for events that are scheduled to enter the outbox later. `described` generates their action routes.
 
 use crate::api::Api;
 use crate::api::problem::ApiError;

@@ -1,4 +1,4 @@
-//! The Controls page: rarely needed actions that affect the whole outbox, and those that have a descriptor.
+//! The Controls page: rarely needed actions on the whole outbox, followed by the recovery and maintenance actions.
 
 use super::described::buttons_of;
 use super::outbox_actions::controls;

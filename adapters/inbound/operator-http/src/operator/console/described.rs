@@ -1,4 +1,5 @@
-//! The list and the forms of the actions that have a descriptor.
+//! Generates the console's button and form from an operator action's *descriptor*, which declares its route, its
+//! *subject* (the object that it acts on), its options and its permissions.
 
 use crate::console::action::{Action, FLAG, Field, field, missing, quoted};
 use crate::console::context::{Context, Form, Params, segment, url};

@@ -1,4 +1,5 @@
-//! Actions on one event.
+//! Describes the console's actions on one event. Each state change carries `seen`, the `GENERATION.VERSION` that the
+//! operator saw, so that the API rejects it if the event has changed since.
 
 use crate::api::view::EventDetails;
 use crate::console::action::{Action, field, missing};
@@ -36,7 +37,7 @@ pub(crate) fn actions_on_event(
         .collect()
 }
 
-/// Reads the payload of an event in an API collection, which has a CLI command group.
+/// The action that reads a payload. `collection` is the event's API path, and `group` its CLI command.
 pub(crate) fn payload(
     who: &Principal,
     (collection, group): (&str, &str),

@@ -1,4 +1,4 @@
-//! The remedy that keeps failed events which a requeue cannot send.
+//! A notice for invalid or expired events: it offers to append them again as new events instead of skipping them.
 
 use crate::console::context::url;
 use application_core::operator::Principal;

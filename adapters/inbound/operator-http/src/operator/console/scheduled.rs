@@ -1,4 +1,4 @@
-//! The Scheduled page.
+//! The console page that lists and filters the events that are scheduled to enter the outbox later.
 
 use crate::console::action::{missing_or_limited, quoted};
 use crate::console::context::{Context, Params, segment};

@@ -17,7 +17,7 @@ use serde::de::IgnoredAny;
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let Some(event) = find(&context, &id).await? else {
-        // The relay has usually just moved it, and its page continues there.
+        // It has probably just entered the outbox, so redirect to its event page.
         let moved = context
             .find::<IgnoredAny>(&format!("/outbox/{}", segment(&id)))
             .await?;

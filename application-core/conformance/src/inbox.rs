@@ -1,4 +1,10 @@
-//! An in-memory reference implementation of the inbox. Its effects are the event ids, in the order of application.
+//! An in-memory reference implementation of the inbox. Its handler only appends the event's id to `effects`.
+//!
+//! A failed record is *held*: it is stored, and later records of its ordering key (`scope`) are stored behind it. An
+//! operator's retry *releases* it, and the consumer then applies the key's stored records in order of arrival.
+//!
+//! `forget` purges old inbox rows, and its cutoff time is the *purge horizon*. An unknown event from before that time
+//! fails as `Forgotten`, because the row that would show it to be a duplicate may be gone.
 //!
 //! Invariant: a batch works on a copy of the tables, which replaces the original only on success.
 
@@ -26,12 +32,14 @@ pub struct FakeInboxes {
 
 #[derive(Default, Clone)]
 struct Tables {
+    /// The inbox rows: (consumer, tenant, event id) to (envelope hash, time of application).
     applied: BTreeMap<(Consumer, String, String), ([u8; 32], DatabaseInstant)>,
     /// By consumer: the time up to which inbox rows were purged. An unknown event older than that may be a duplicate.
     purge_horizon: BTreeMap<Consumer, DatabaseInstant>,
     effects: Vec<String>,
     /// The number of records stored so far.
     arrival: usize,
+    /// Failed records and those queued behind them, by (consumer, partition, offset).
     stored: BTreeMap<(Consumer, i32, i64), Stored>,
     /// The number of upcoming calls that fail because the store is unavailable.
     unavailable_calls: u32,
@@ -42,7 +50,9 @@ struct Tables {
 #[derive(Clone)]
 struct Stored {
     record: Record,
+    /// Why it was held; `None` if it is only queued behind another record, or in backoff.
     trouble: Option<Trouble>,
+    /// Whether an operator has requested a retry since it was held.
     released: bool,
     version: i64,
     /// The record's rank in order of arrival.
@@ -72,7 +82,8 @@ impl FakeInboxes {
         Arc::new(Self { time, bad, tables })
     }
 
-    /// Events whose handler fails.
+    /// The ids of the events whose handler fails. An id that starts with `late` simulates an unavailable dependency
+    /// (`ApplyError::Later`); any other simulates a failure caused by the event.
     pub fn bad(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.bad.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -138,6 +149,7 @@ impl FakeInbox {
         matches!(self.apply_one(&mut copy, event), Ok(Answer::Applied))
     }
 
+    /// Stores a record unless its partition is full. With `trouble`, it also holds the record.
     fn store(
         &self,
         tables: &mut Tables,
@@ -145,6 +157,7 @@ impl FakeInbox {
         trouble: Option<&Trouble>,
     ) -> HoldOutcome {
         let key = (self.consumer.clone(), record.partition, record.offset);
+        // A recreated topic reuses offsets. The old record moves to a unique negative offset, so that both are kept.
         if tables
             .stored
             .get(&key)
@@ -182,6 +195,7 @@ impl FakeInbox {
         HoldOutcome::Stored
     }
 
+    /// Queues the event if its key has a held or earlier stored record. Otherwise deduplicates and applies it.
     fn apply_one(&self, tables: &mut Tables, event: &Received) -> Result<Answer, ApplyError> {
         let record = &event.record;
         let first = tables.first(&self.consumer, &record.scope());
@@ -266,12 +280,14 @@ impl Inbox for FakeInbox {
         });
         let mut free: Vec<_> = free.map(|(_, stored)| stored).collect();
         free.sort_by_key(|stored| stored.arrival);
+        // Interleave the keys, so that a long queue delays no other: each key's first record, then each second one.
         let mut scopes = BTreeMap::new();
         free.sort_by_cached_key(|stored| {
             let before = scopes.entry(stored.record.scope()).or_insert(0);
             *before += 1;
             *before
         });
+        // A stored record has no timestamp, so an operator's retry is not rejected by the purge horizon again.
         let released = free.into_iter().map(|stored| Record {
             timestamp: None,
             ..stored.record.clone()
@@ -343,6 +359,8 @@ impl FakeInboxes {
             .stored
             .get_mut(&(consumer.clone(), *partition, *offset));
         let skips = request.how == Resume::Skip;
+        // Releasing raises the version. A second retry with the old version must get `NotHeld`, because a version
+        // mismatch (`HeldAnew`) would tell the operator that the record has failed again.
         let held = stored.filter(|stored| {
             stored.trouble.is_some()
                 && (skips || !stored.released || stored.version == request.row_version)
@@ -357,6 +375,7 @@ impl FakeInboxes {
         }
         let record = held.record.clone();
         if request.how == Resume::Skip {
+            // Remove the record and its stored copies. The inbox row below makes any later copy a duplicate.
             tables.stored.retain(|(owner, ..), other| {
                 let other = &other.record;
                 owner != consumer || other.scope() != record.scope() || other.value != record.value

@@ -134,7 +134,7 @@ impl Executor {
         }
     }
 
-    /// The part of an admission that follows from the invocation alone.
+    /// Starts an admission (the operation's immutable data) with the fields that need no lookup of peers.
     pub(super) fn draft(
         &self,
         invocation: &Invocation,
@@ -161,8 +161,8 @@ impl Executor {
         }
     }
 
-    /// The record of the interaction whose messages carry `wire_id`. A supplied id gets a record
-    /// of its own, because the operation that published the requests may be in the same store.
+    /// The store and record id of the interaction whose messages carry the operation id `wire_id`. A caller-supplied id
+    /// maps to a different record id, because the operation that published the requests may be in the same store.
     pub(super) fn key_of(&self, name: &str, interaction: &Interaction, wire_id: &str) -> Key {
         let id = match interaction.takes_operation_id() {
             true => operation_id(

@@ -38,7 +38,7 @@ pub(super) struct Slot {
     pub(super) confirmations: Mutex<Vec<Confirmation>>,
     /// Cloned for as long as a publication is in flight.
     pub(super) publishing: Arc<()>,
-    /// Raised when the operation reaches its `waitFor` point.
+    /// Raised when the operation is decided or, with `waitFor: settled`, when all its work has ended too.
     pub(super) completed: Signal,
     /// When renewing the leases last worked again after a failure; `u64::MAX` while it fails.
     pub(super) recovered_ms: AtomicU64,
@@ -155,7 +155,7 @@ impl Executor {
         Ok(None)
     }
 
-    /// The admission of an operation that this executor may change; `None` if there is none.
+    /// The operation's immutable start data; `None` if it has not started. Fails if it began under other contract files.
     pub(super) fn admission(
         &self,
         transaction: &Transaction,

@@ -1,4 +1,5 @@
 //! The executor, which runs NATS operations, and the calls that read and cancel them.
+//! An operation is *admitted* when stored, *decided* when it has an outcome, and *settled* when all its work has ended.
 
 use super::adapters::{Access, Allowed, Context, find};
 use super::cache::{Cache, Home, Key};
@@ -36,7 +37,7 @@ pub struct Executor {
     pub(super) subscribed: Mutex<BTreeSet<Source>>,
     pub(super) lifecycle: Lifecycle,
     pub(super) rereads: Rereads,
-    /// The scheduled operations that only wait for a reply, and so need no slot.
+    /// The operations that only wait for a reply, and so do not count towards the concurrency limit.
     pub(super) awaiting_reply: Mutex<BTreeSet<Key>>,
     pub(super) contact: Mutex<Option<Contact>>,
     /// The interactions that can only fail, each with the reason.
@@ -69,7 +70,7 @@ pub struct Setup {
     pub schemas: Arc<dyn Schemas>,
     /// Evidence of the deployment's permissions.
     pub evidence: Arc<dyn Evidence>,
-    /// Waits.
+    /// The timer for polls and timeouts.
     pub timer: Arc<dyn Timer>,
     /// Receives events for logs and metrics; `Arc::new(())` ignores them.
     pub observer: Arc<dyn Observer>,

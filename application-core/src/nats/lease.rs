@@ -43,7 +43,7 @@ impl Executor {
                 return self.observe(Event::Failed(&error));
             }
         };
-        // JetStream or an adapter can be unavailable without a reconnection.
+        // `u64::MAX` marks a failed check. The first success replaces it with `now`, and leases then count from there.
         let recovered_ms = recovered_ms.fetch_min(now, Relaxed).min(now);
         let may_expire = self.connected_ms(run).await >= ownership.lease_ms;
         if all {
@@ -77,7 +77,7 @@ impl Executor {
         if let Some(elapsed) = contact.and_then(|it| run.context.now_ms.checked_sub(it.since_ms)) {
             return elapsed;
         }
-        // The transaction's own time may precede the reconnection.
+        // Loading the empty id reads the store's clock. The transaction's own time may precede the reconnection.
         if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
             let since_ms = contact.map_or(loaded.now_ms, |it| it.since_ms.min(loaded.now_ms));
             *lock(&self.contact) = Some(Contact {

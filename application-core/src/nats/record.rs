@@ -17,13 +17,13 @@ use std::sync::Arc;
 /// that it cannot read would block its operation for ever.
 pub(super) const MAX_DEPTH: usize = 64;
 
-/// The immutable part of an operation, which is set at admission.
+/// The immutable part of an operation, which is set when it starts (is admitted).
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Admission {
     pub(super) name: String,
     /// Whether the operation is a pipeline or a single sending operation.
     pub(super) pipeline: bool,
-    /// The id derived from the key.
+    /// The id derived from the caller's idempotency key.
     pub(super) invocation: String,
     /// The id that messages carry. It differs from the record's if the caller supplied it.
     pub(super) operation_id: String,
@@ -55,7 +55,7 @@ pub(super) struct Decision {
     #[serde(with = "StoredOutcome")]
     pub(super) outcome: Outcome,
     pub(super) at_ms: u64,
-    /// The units that had succeeded.
+    /// How many peers or branches, whichever the contract counts, had succeeded.
     pub(super) succeeded: u64,
     pub(super) reason: Option<String>,
     pub(super) output: Option<Value>,
@@ -135,7 +135,7 @@ pub(super) struct BranchRecord {
     /// The request, until its publication is confirmed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) payload: String,
-    /// Whether a publication of any attempt had another outcome than a refusal.
+    /// Whether the peer may have received a request: some publication was acknowledged or had an unknown outcome.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) sent: bool,
     /// Stored as text, so that numbers and nesting survive unchanged.
@@ -377,7 +377,7 @@ impl Record {
             && !self.branches.iter().any(|branch| branch.at.state.is_open())
     }
 
-    /// Whether the operation has reached its `waitFor` point.
+    /// Whether a caller can stop waiting: the operation is decided or, with `waitFor: settled`, settled.
     pub(super) fn is_complete(&self) -> bool {
         let settles = self
             .admission

@@ -1,4 +1,5 @@
 //! The NATS executor's main loop: receives results, polls the stores for due operations, and advances them.
+//! `Home` selects the in-memory or the durable store. Loading the empty id only probes a store and reads its clock.
 
 use super::cache::{Home, Key};
 use super::contain::contain;

@@ -1,4 +1,5 @@
-//! The state and result of a NATS operation, as they are returned to its caller.
+//! The state and result of a NATS operation, as they are returned to its caller. A branch is one peer's part of the
+//! work. Each successful branch or peer is a vote towards the number that the operation needs to succeed.
 
 use super::cache::{Home, Transaction};
 use domain_core::interaction::{BranchState, CompletionMode, Outcome, Rule, Unit};

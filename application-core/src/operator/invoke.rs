@@ -1,4 +1,5 @@
-//! Runs the actions that have a descriptor.
+//! Authorizes and runs an `Invocation`: a validated request for one of the operator actions in `actions/`. Each has a
+//! descriptor, which declares the permissions and the approval that it needs.
 
 use super::access::covers_destination;
 use super::action::{Action, Requirements};

@@ -1,4 +1,4 @@
-//! Whether an event may be sent: its bytes, its contract, its age.
+//! Validates an event before the relay sends it. A corrupt or invalid one goes to HOLD, an expired one to EXHAUSTED.
 //!
 //! Invariant: a published event has the bytes that its writer committed, and satisfies its schema.
 
@@ -12,8 +12,8 @@ use domain_core::identity::SYSTEM_SCOPE;
 use domain_core::trouble::State;
 use std::time::Duration;
 
-/// An event is given up after three quarters of its requeue horizon, so that an operator still has the
-/// last one to decide: numerator and denominator.
+/// The fraction of the requeue horizon, as numerator and denominator, after which a pending event becomes EXHAUSTED.
+/// The remaining quarter leaves an operator time to requeue it.
 pub const GIVE_UP_AFTER: (u32, u32) = (3, 4);
 
 /// The record of an event that has a wire format, or the state and failure of a rejected event.
@@ -52,7 +52,7 @@ pub(super) fn validate(
     let (record, scope) = match rendered {
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
-        // A derived contract names every wrong field, and an encoder only the first.
+        // Encoding with the registry schema (the pin) stops at the first bad field. The contract's check lists them all.
         Some(Err(error))
             if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
         {
@@ -82,7 +82,7 @@ pub(super) fn validate(
     Some(Ok(record))
 }
 
-/// The document, when hash and identity of the row are the document's own.
+/// Parses the stored envelope, and checks it against the row's hash and event id.
 fn read(event: &OutboxEvent) -> Result<Envelope<'_>, IntegrityError> {
     if envelope_sha256(&event.envelope).as_bytes() != &event.envelope_sha256 {
         return Err(IntegrityError::Hash);
@@ -122,7 +122,7 @@ fn hold(class: FailureClass, reason: String) -> Verdict {
     ))
 }
 
-/// It may have been sent before without an answer, so nothing is claimed about acceptance.
+/// The failure of an expired event. It is indeterminate, because an unacknowledged send may have reached the broker.
 fn too_old(age: Duration) -> Failure {
     let hours = age.as_secs() / 3600;
     let reason = format!(

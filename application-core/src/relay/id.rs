@@ -28,7 +28,7 @@ impl Position {
 }
 
 impl BatchId {
-    /// Needs no randomness of its own: the token is unique to a run, and the number within it.
+    /// Joins a hash of the worker's token, which is new at every start, with the worker's batch counter.
     pub(super) fn new(token: ClaimToken, number: u64) -> Self {
         let mut id = [0; 16];
         id[..8].copy_from_slice(&token.digest().as_bytes()[..8]);

@@ -128,7 +128,7 @@ impl ActiveLane {
         self.backlog = read.is_some_and(full);
     }
 
-    /// Whether the lane sends through the isolated producer.
+    /// Whether the lane sends through a producer that healthy lanes do not use, so that its failures affect no other.
     pub(super) fn is_isolated(&self) -> bool {
         self.pace.alone()
     }
@@ -202,7 +202,7 @@ impl ActiveLane {
         while let Some((_, Some(_))) = self.in_flight.front()
             && let Some((batch, Some(published))) = self.in_flight.pop_front()
         {
-            // A batch behind an incomplete one says nothing about the lane.
+            // A batch behind an incomplete one cannot succeed, so it must not change the batch size or the backoff.
             let next = match self.state.is_draining() {
                 true => Next::Go,
                 false => self.pace.ended(

@@ -1,4 +1,4 @@
-//! The status of the whole deployment: its parts, and its problems with their next steps.
+//! Builds the report of `countersign status`: the deployment's components, and its problems with their next steps.
 //!
 //! Invariant: a problem is a finding of [`crate::health`]. Findings that the store can show are derived when the status
 //! is read, so they need no running relay. The others are those that the live relays have saved with [`report_findings`].
@@ -51,7 +51,8 @@ impl Operators {
 }
 
 impl Status {
-    /// Subscriptions, adopted tables and paused aggregates mix destinations and tenants, so a limited principal sees none.
+    /// Hides data outside a restricted principal's destinations, including accounts (reconciliation counts). It hides
+    /// all subscriptions, adopted tables and paused aggregates, because those mix destinations and tenants.
     fn limit_to(&mut self, who: &Principal) {
         if !who.is_limited() {
             return;

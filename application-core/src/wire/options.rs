@@ -1,22 +1,24 @@
-//! A destination's optional settings, and the capability level that keeps older relays from serving newer settings.
+//! A destination's optional settings, which `contracts publish` copies from the profile to the database.
+//! Some raise the destination's *capability level*. A relay serves only destinations up to its own level, so during an
+//! upgrade an older relay cannot send records that ignore a newer setting.
 
 use domain_core::lane::Partitioner;
 use std::collections::BTreeMap;
 
-/// The highest capability level of a destination that this release can serve. Level 1 has declared headers, and level 2
-/// the registry formats.
+/// The highest capability level that this release's relay can serve. A destination needs level 1 if it declares extra
+/// headers, and level 2 if it uses a schema registry format.
 pub const CAPABILITY_LEVEL: i32 = 2;
 
-/// How a destination's records fit a topic that others use too.
+/// Settings that make a destination's records match the conventions of a topic's other producers and consumers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DestinationOptions {
     /// Assigns record keys to partitions.
     pub partitioner: Partitioner,
-    /// The declarations of a [`HeaderSet`](super::HeaderSet).
+    /// Extra record headers: each name with its source, which is a constant, an envelope field or a payload field.
     pub headers: BTreeMap<String, String>,
-    /// Whether an append replaces an invalid correlation or causation id instead of failing.
+    /// Whether an invalid correlation or causation id becomes a readable prefix plus a hash, or fails the append.
     pub normalizes_request_ids: bool,
-    /// The schemas to pin, if the destination has a registry format.
+    /// For a schema registry format: the schemas and registry ids to store (pin) for encoding each contract version.
     pub new_pins: Vec<super::SchemaPin>,
 }

@@ -29,8 +29,8 @@ impl<'a> OnCall<'a> {
         }
     }
 
-    /// Runs the first problem's steps until `status` exits with 0. It waits while they only show progress, and for a
-    /// problem whose steps it has just run to clear.
+    /// Runs the steps of the first problem that `status` prints, until it exits with 0. Keeps polling instead if the
+    /// steps only display progress, or are the ones that it has just run.
     async fn resolve(&mut self) {
         let (app, mut done) = (self.app, Vec::<String>::new());
         loop {
@@ -147,7 +147,7 @@ async fn a_deleted_topic_is_restored_with_the_printed_commands() {
     let broken = await_status_problems(&app, &["DESTINATION_MISSING", "CONSUMER_WAITS"]).await;
     assert_eq!(broken["destinations"][0]["state"], "STALLED");
     await_subscription(&app, json!({"state": "STALLED"})).await;
-    // A Rust consumer has only this way to report it.
+    // The stall's reason must be in the database too, since a Rust consumer can report it nowhere else.
     await_row_count(&app, "inbox_partition WHERE reason IS NOT NULL", 1).await;
 
     OnCall::new(&app).resolve().await;
@@ -172,7 +172,8 @@ async fn a_restored_database_is_resolved_with_the_printed_commands() {
     append_all(&app, 3..=4).await;
     let (server, backup) = (testkit::postgres::server(), format!("{}_backup", app.topic));
     testkit::postgres::create(&server, &backup, &app.topic).await;
-    // The receiver is down meanwhile, so these four events are stored only in the database that is lost.
+    // The receiver is down, so the subscription reads e-3 to e-6 and saves them in `inbox_hold` for a retry. The
+    // backup lacks those four inbox rows, and its outbox lacks e-5 and e-6, whose records become `UNEXPLAINED`.
     billing.respond(|_| 503);
     append_all(&app, 5..=6).await;
     let serving = app.serve_fast();

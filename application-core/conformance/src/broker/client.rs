@@ -47,7 +47,7 @@ struct Producers {
 
 type SharedResult = Shared<BoxFuture<'static, PublishResult>>;
 
-/// One generation of a producer. A failure ends it for all lanes.
+/// An idempotent producer. After one failed send it is closed for all lanes, and a new one (generation) replaces it.
 struct Producer {
     number: u64,
     name: Arc<str>,

@@ -1,4 +1,4 @@
-//! The fake broker's partitions and network.
+//! The fake Kafka cluster: partitions that deduplicate by producer sequence number, and a network with seeded faults.
 
 use crate::suite::Arrived;
 use crate::time::Time;
@@ -58,6 +58,7 @@ struct State {
     draws: u64,
     producers: u64,
     partitions: BTreeMap<i32, Partition>,
+    /// The requests in transit, by (arrival time, request id).
     wire: BTreeMap<(MonotonicInstant, u64), RecordBatch>,
     answers: BTreeMap<u64, Result<i64, Rejection>>,
 }
@@ -148,7 +149,7 @@ impl Cluster {
 }
 
 impl State {
-    /// SplitMix64: small, and the same everywhere.
+    /// A pseudo-random number below `bound`. SplitMix64 gives a seed the same sequence on every platform.
     fn draw(&mut self, bound: u64) -> u64 {
         self.draws = self.draws.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.draws;

@@ -98,6 +98,7 @@ impl RetryStore for FakeInbox {
         Ok(())
     }
 
+    /// Ends the holds of records whose handler failed during the last `outage`, so that they are retried.
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {

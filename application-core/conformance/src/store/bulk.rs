@@ -22,7 +22,9 @@ pub(super) struct Bulk {
     audit: AuditEntry,
     canary: u64,
     rate: u64,
+    /// The time up to which the rate limit's allowance is spent. At most `SAVED_UP` of unused time carries over.
     paced_to: DatabaseInstant,
+    /// The position of the last processed event.
     done_to: i64,
     pub(super) status: BulkStatus,
 }

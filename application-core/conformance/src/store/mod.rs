@@ -93,7 +93,7 @@ struct Tables {
     /// Where each command was admitted.
     admissions: BTreeMap<String, (SessionId, i64)>,
     pending: BTreeMap<(SessionId, i64), PendingCommand>,
-    /// For [`StoreBug::ReadsForward`] alone.
+    /// By lane: the last fetched position and the number of fetches. Only [`StoreBug::ReadsForward`] reads it.
     read_to: BTreeMap<i32, (i64, u32)>,
 }
 

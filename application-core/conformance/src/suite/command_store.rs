@@ -1,4 +1,6 @@
-//! Cases for the [`CommandStore`] port, named after the conformance cases in the DASP draft.
+//! Cases for the [`CommandStore`] port: a command is stored (admitted) once, leased to one worker, and has one outcome.
+//! The number in `Accepted(1)` or `Saved(2)` is the sequence number of that update in its session. The case
+//! names come from the draft of DASP, the protocol that sessions follow.
 
 use super::StoreSubject;
 use super::helpers::command;

@@ -1,4 +1,6 @@
 //! Cases for the [`Inbox`] port, and for operator actions on held records.
+//! The handler records each event's id as its effect, and fails for the id `bad` until `mend` is called. A held record
+//! is *released* by an operator's retry. The *purge horizon* is the time up to which `forget` has deleted inbox rows.
 
 use super::InboxSubject;
 use super::helpers::{action_context, command};

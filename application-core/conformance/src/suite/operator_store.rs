@@ -1,4 +1,5 @@
-//! Cases for operator actions and queries.
+//! Store cases for operator actions: state transitions, pauses, freezes, changes of authority and retention.
+//! `subject.acts()` counts the audit log's rows, and `subject.pass()` simulates elapsed time.
 
 mod audit;
 mod bulk;

@@ -1,4 +1,6 @@
-//! Cases for the relay's store: leases, fetches and writes.
+//! Cases for the relay's store: leases, fetches and writes. A write is `Fenced` if its worker has lost the lease, and
+//! `Stale` if the lane has changed since the fetch. The number passed to `open`, `settle` and `deliver` is a batch id,
+//! and `settle` reports offsets from 100.
 
 use super::helpers::{
     LEASE, Worker, commit, commit_one, dispose, event_details, exhaust, find, open,

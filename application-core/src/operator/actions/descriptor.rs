@@ -97,7 +97,7 @@ impl Format {
         }
     }
 
-    /// Completes "must be".
+    /// The expected syntax, worded to follow "must be" in an error message.
     pub fn expected(self) -> &'static str {
         match self {
             Self::Destination => "the name of a destination, such as shop-events",

@@ -73,7 +73,7 @@ pub(super) async fn select<T: BulkTransaction>(
         return Ok(Err(Refusal::State(State::Hold)));
     }
     Ok(match tx.create_bulk(id, selection).await? {
-        // Admission will report the concurrent command as a duplicate or a conflict.
+        // A concurrent request has used this id. The idempotency check that follows reports a duplicate or a conflict.
         None => Ok(None),
         Some([0, ..]) => Err(Refusal::NoEvent),
         Some(counts) => Ok(Some(selection.outcome(id, counts))),

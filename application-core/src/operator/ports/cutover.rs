@@ -1,4 +1,5 @@
-//! The stored form of a cutover. It is defined here because [`OperatorView`](super::OperatorView) returns it.
+//! The stored form of a cutover: a planned, resumable change of the publishing system, such as from the relay to CDC.
+//! It is defined here because [`OperatorView`](super::OperatorView) returns it.
 
 use domain_core::cutover::CutoverState;
 use serde::{Deserialize, Serialize};

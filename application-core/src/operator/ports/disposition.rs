@@ -7,12 +7,12 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::{Disposition, State};
 use serde_json::{Value, json};
 
-/// Explains the rejection of a requeue with `Refusal::State(State::Hold)`, which has no other cause.
+/// The message for a requeue that gets `Refusal::State(State::Hold)`. That happens only if the payload is invalid.
 #[doc(hidden)]
 pub const FUTILE_REQUEUE: &str = "A requeue cannot help: it sends the same bytes, which would fail again with INVALID_PAYLOAD. \
     Publish a contract version that accepts the payload and compensate the event, or skip it.";
 
-/// A disposition for one event.
+/// An operator's request to change one event. It is rejected if the event has changed since the operator read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DispositionRequest {
     /// The event.
@@ -21,7 +21,7 @@ pub struct DispositionRequest {
     pub generation: i64,
     /// The row version that the operator saw; 0 for an event that never failed.
     pub row_version: i64,
-    /// The disposition.
+    /// The action to take, such as requeue or skip.
     pub disposition: Disposition,
     /// The event that takes its place, for [`Disposition::Compensate`]: it MUST be in this outbox, and name
     /// this one as its cause.
@@ -33,8 +33,8 @@ pub struct DispositionRequest {
 pub struct Selection {
     /// The events to select.
     pub filter: Filter,
-    /// The disposition. [`Disposition::Compensate`] is rejected, because it needs a contract version; `bulk compensate`
-    /// creates that bulk action.
+    /// The action to take on each event. [`Disposition::Compensate`] is rejected, because it needs a contract version;
+    /// `bulk compensate` creates that bulk action.
     pub disposition: Disposition,
     /// Pause after this many events; 0 for no pause.
     pub canary: u32,

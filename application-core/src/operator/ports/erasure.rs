@@ -165,7 +165,7 @@ pub struct ErasureOffset {
     pub number: i64,
     /// The topic.
     pub topic: String,
-    /// The topic's incarnation.
+    /// The topic's id, which changes if the topic is recreated.
     pub topic_id: Option<String>,
     /// The partition, if it is known.
     pub partition: Option<i32>,
@@ -208,7 +208,7 @@ impl ErasureSubject {
         })
     }
 
-    /// The command by which a repetition is recognized.
+    /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(Self::ACTION).expect("a valid literal");
         context.command(id, name, id.as_str(), &self.outcome(id))
@@ -225,7 +225,7 @@ impl ErasureStepCommand {
         }
     }
 
-    /// The command by which a repetition is recognized.
+    /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(self.name()).expect("a valid literal");
         context.command(id, name, self.erasure.as_str(), &json!({}))

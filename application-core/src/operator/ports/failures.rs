@@ -89,7 +89,7 @@ fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
     Some((steps.collect(), problem))
 }
 
-/// The validator hides other names too, but not in every release.
+/// Whether a name looks like a field name rather than data. Errors stored by some releases contain unredacted names.
 fn is_identifier(name: &str) -> bool {
     let legal = |one: char| one.is_alphanumeric() || "_-$".contains(one);
     let digits = name.bytes().filter(u8::is_ascii_digit).count();

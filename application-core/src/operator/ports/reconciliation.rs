@@ -53,7 +53,7 @@ pub struct WatchedTopic<'a> {
 pub struct LogBounds {
     /// When the first request for them was sent.
     pub read_at: Instant,
-    /// The incarnation that they belong to.
+    /// Identifies the topic that the offsets belong to. A recreated topic has another identity.
     pub identity: TopicIdentity,
     /// The first retained offsets, or 0 if the brokers do not report the topic's retention.
     pub starts: Vec<i64>,

@@ -152,7 +152,7 @@ impl RepublishSelection {
         json!({ "events": self.filter.facts(), "canary": self.canary, "rate": self.rate })
     }
 
-    /// The command by which a repetition is recognized.
+    /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(Self::ACTION).expect("a valid literal");
         context.command(id, name, id.as_str(), &self.arguments())
@@ -160,7 +160,8 @@ impl RepublishSelection {
 }
 
 impl RepublishStatus {
-    /// Decodes a row with the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys` and `blocked`.
+    /// Decodes the columns `filter`, `selected`, `past_horizon`, `needs_approval`, `open_keys`, `out_of_order` and
+    /// `blocked`.
     ///
     /// # Errors
     /// A column is missing or invalid.

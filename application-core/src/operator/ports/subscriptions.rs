@@ -69,7 +69,7 @@ pub struct SubscriptionStatus {
     pub topic: String,
     /// The Kafka group.
     pub group: String,
-    /// The incarnation that its offsets belong to.
+    /// Identifies the topic that its offsets belong to. A recreated topic has another identity.
     pub identity: TopicIdentity,
     /// `ACTIVE`, `STALLED`, `PAUSE_PENDING`, `PAUSED`, `INACTIVE`, `LOG_TRUNCATED` or `CLUSTER_CHANGED`.
     pub state: String,
@@ -259,7 +259,7 @@ impl SubscriptionAction {
         }
     }
 
-    /// The command by which a repetition is recognized.
+    /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(self.name()).expect("a valid literal");
         context.command(id, name, self.subject(id), &self.arguments())

@@ -9,7 +9,7 @@ use domain_core::instant::DatabaseInstant;
 use domain_core::verification::{Absence, VerificationState};
 use serde_json::json;
 
-/// The operators' side. Each method MAY fail with any [`StoreError`].
+/// The store's port for requesting verifications and reading their reports. Each method MAY fail with a [`StoreError`].
 #[async_trait]
 pub trait VerificationReports: Send + Sync {
     /// Creates a pending verification once per id, and audits it.
@@ -109,7 +109,7 @@ impl VerificationRequest {
     /// The action's name in the audit log.
     pub const ACTION: &'static str = "verify_topic";
 
-    /// The command by which a repetition is recognized.
+    /// The request as it is stored under its idempotency key, to detect duplicates.
     pub fn command(&self, id: &CommandId, context: &ActionContext) -> Command {
         let name = CommandName::parse(Self::ACTION).expect("a valid literal");
         let arguments = json!({ "since": self.since.map(DatabaseInstant::epoch_micros) });

@@ -18,14 +18,14 @@ pub struct PublishedContract {
     pub ordered: bool,
     /// For how long after its append an event may be sent again.
     pub requeue_horizon: Duration,
-    /// How its payload is to be handled.
+    /// The sensitivity level of its payload, such as `internal`.
     pub sensitivity: String,
     /// The exact text of its schema.
     pub schema: String,
 }
 
-/// The longest requeue horizon of any contract. An inbox remembers an event for as long after its record left the topic,
-/// so that whatever is sent again is known.
+/// The longest requeue horizon of any contract. An inbox keeps an event's id for this long after its record has left
+/// the topic, so that it recognizes a resent event as a duplicate.
 pub const LONGEST_HORIZON: Duration = Duration::from_hours(30 * 24);
 
 /// The published contracts, by name and version.

@@ -33,8 +33,9 @@ pub trait RelayStore: Send + Sync {
     /// [`StoreError`]. The worker MAY then hold lanes that it does not know about.
     async fn lease(&self, lease: &LeaseRequest) -> Result<Vec<Lane>, StoreError>;
 
-    /// Like [`Self::lease`], but only for the destinations in `routes` that are served on its cluster. The relay calls
-    /// this method if its broker has routes. The default implementation ignores them, so a wrapper MUST forward it.
+    /// Like [`Self::lease`], but only for the destinations that `routes` lists and whose active cluster is the one that
+    /// `routes` names. The relay calls this method if `Broker::routes` returns a value. The default implementation
+    /// ignores `routes`, so a wrapper MUST forward this method.
     ///
     /// # Errors
     /// Those of [`Self::lease`].
@@ -180,7 +181,7 @@ pub struct EventRef {
     pub position: i64,
     /// The size of its envelope.
     pub bytes: usize,
-    /// The start of its [age](PendingEvent::age), if that is not its append.
+    /// The time from which its [age](PendingEvent::age) counts after a requeue; `None` to count from its append.
     pub since: Option<DatabaseInstant>,
 }
 

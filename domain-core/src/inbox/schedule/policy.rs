@@ -11,11 +11,11 @@ pub struct Policy {
     pub concurrency: usize,
     /// Attempts per second.
     pub rate_limit: Option<NonZeroU32>,
-    /// The delay after each transient failure of an event. One more failure gives the event up.
+    /// The delay before each retry after a transient failure. If the last retry fails too, automatic retries end.
     pub retry_schedule: Vec<Duration>,
     /// How long a revoked partition waits for attempts in flight.
     pub drain_timeout: Duration,
-    /// The time after which the handler ends an attempt by itself, if it does. A stall is reported that much later.
+    /// The handler's own timeout for one attempt, if it has one. It is added to the wait before a stall is reported.
     pub attempt_timeout: Option<Duration>,
 }
 

@@ -1,4 +1,8 @@
 //! Crash recovery of sessions: a service process is killed at each store write, and a new process takes over.
+//!
+//! The steps are before and after the command is stored (`admission`, `admitted`), after a worker has leased it
+//! (`dispatched`), and before and after its outcome is saved (`printed`, `ended`). A command never prints twice: if it
+//! was leased and has no outcome, it ends as `uncertain`.
 
 use crate::sessions::client::{Events, call, message, open, print, start_request};
 use crate::sessions::printing::{LIMIT, Service, ServiceStorage, on_both_stores};

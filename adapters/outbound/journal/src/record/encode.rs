@@ -1,4 +1,5 @@
-//! Encodes a journal record and chains it to the previous one, the *head*.
+//! Encodes a journal record in Polymorph Data Encoding (`pde`), and chains it to the previous record, the *head*.
+//! Its fields are its checksum, the head's checksum, the sequence, the event type, the version and the payload.
 //!
 //! Invariant: the first field, the checksum, is filled in last, with the hash of the other five exactly as encoded.
 

@@ -1,4 +1,5 @@
-//! The members' delivery counts, written and read with the least privileges.
+//! Each process (member) of a subscription saves running totals of applied events and failed attempts per minute.
+//! The history sums the members over 60 minutes, with the current one at index 59, and older counts are deleted.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{CheckpointStore as _, DeliveryCount};

@@ -1,4 +1,4 @@
-//! The backlog counts behind the outbox metrics.
+//! The backlog counts behind the outbox metrics. Counting stops at 10,000 events per lane, but the oldest age is exact.
 
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, run};

@@ -1,4 +1,5 @@
-//! The append gate at every isolation level: no append commits past a freeze or an epoch change (A6).
+//! At every isolation level, no append commits after a freeze or under an outdated epoch or binding. It fails with
+//! SQLSTATE CS002 (frozen), or with 40001 (serialization failure) if its snapshot is too old to show the change.
 
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::operator::ports::{

@@ -198,7 +198,7 @@ async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
 fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
     run(async |test_db| {
         let (proxy, mut worker) = counted_worker(test_db).await;
-        // The last two are a long queue that is expected, and one that is not.
+        // The last two cases have a long queue. Many events in flight let the store predict that and save a round trip.
         for (events, in_flight, round_trips) in [(3, 0, 3), (3, 1, 3), (300, 100, 5), (300, 0, 6)] {
             append(test_db, events).await;
             let request = |lane| FetchRequest {

@@ -1,4 +1,4 @@
-//! Prefetching (L3): a fetch also lists the positions after its batch. That list comes from one snapshot, and is valid
+//! Prefetching: a fetch also lists the positions after its batch. That list comes from one snapshot, and is valid
 //! until the lane's revision changes.
 
 use crate::relay::Worker;
@@ -119,7 +119,7 @@ fn prefetched_events_load_without_scanning_the_queue() {
     });
 }
 
-/// This includes a restore that keeps the fetched events and loses only a prefetched one (L6, L8).
+/// The second change simulates a restore that keeps the fetched events and reuses a prefetched event's position.
 #[test]
 fn prefetched_events_are_stale_after_an_action_or_restore() {
     for change in [

@@ -49,7 +49,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
-    // The format of an adopted row, whose record need not have its id.
+    // Make e-4 look like a row of an adopted Debezium table. Its record may lack the event id, so it is undecidable.
     let adopted =
         "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
     sql(&app, adopted).await;

@@ -233,7 +233,7 @@ async fn reports_a_full_account_and_a_consumer_on_an_old_topic() {
     app.run(&["contracts", "publish"]);
     sql(&app, &append_events_sql(2, 2)).await;
     sql(&app, age).await;
-    // The subscription stays on the old topic while no process has it.
+    // Remove `billing` from the profile. No process then serves it, so it stays on the old topic.
     app.edit("[subscriptions.billing]", "[subscriptions.other]");
     let serving = app.serve_fast();
     await_finding(&app, Some("RECONCILIATION_STALLED")).await;

@@ -10,7 +10,7 @@ use crate::wire::{add_contract, append, sql, wait_for};
 use sqlx::Executor as _;
 use testkit::snapshot::Snapshot;
 
-/// Logs every discrepancy, so that one that ends by itself is noticed too.
+/// Copies each new discrepancy to `public.alarm`, so that the test also sees one that is resolved moments later.
 async fn log_alarms(app: &TestApp) {
     let log = "CREATE TABLE public.alarm (text text); \
                CREATE FUNCTION public.alarm() RETURNS trigger LANGUAGE plpgsql AS \
@@ -62,7 +62,7 @@ async fn accounts_for_a_late_start_and_a_widened_filter() {
     add_contract(&app, "shop.order.paid", "");
     app.run(&["contracts", "publish"]);
     let billing = Billing::subscribe(&app, "").await;
-    // Nothing is examined before the filter has changed.
+    // An open transaction keeps reconciliation from examining any event until the contract filter has changed.
     let mut writer = open_writer(&app, 99).await;
     sql(&app, &append_events_sql(1, 3)).await;
     let _relay = app.serve_profile(RELAY_ONLY);
@@ -144,7 +144,7 @@ async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let serving = app.serve_fast();
     await_reconciled(&app, 1).await;
     assert_eq!(serving.stop().await, Some(0));
-    // The events were sent after the old topic's last sighting, so their times fit either topic.
+    // Pretend that the relay last observed the old topic before it sent the events, so they could be in either topic.
     let unseen = "UPDATE countersign.outbox_topic SET last_seen_tick = first_seen_tick";
     sql(&app, unseen).await;
     move_topic(&app).await;
@@ -190,8 +190,9 @@ async fn a_removed_contract_is_not_owed_after_the_topic_is_recreated() {
     await_row_count(&app, "outbox_waiting", 0).await;
     await_row_count(&app, "outbox_topic", 1).await;
     serving.stop().await;
-    // The event got offset 0 between the last sighting of the old topic and the first of the new one. In the old one, that
-    // offset was read while the subscription still had the contract.
+    // Simulate a recreated topic. The event got offset 0 after the relay last observed the old topic, so it could be in
+    // either one. `inbox_filter` is the history of the subscription's contracts: it read the event's contract only up
+    // to offset 9 of the old topic (row 1), and dropped it before the recreation (rows 2 and 3).
     let history = "SET search_path = countersign;
         UPDATE outbox_topic SET topic_id = 'old', first_seen_tick = 1, last_seen_tick = 3;
         INSERT INTO outbox_topic (destination, incarnation, topic, topic_id) SELECT destination, 2, topic, 'new' FROM outbox_topic;

@@ -34,7 +34,7 @@ pub(super) async fn backdate_deliveries(app: &TestApp, by: &str) {
     sql(app, &age).await;
 }
 
-/// Moves the destination to a new topic with copies of those of the first `count` records, from 1, that `keeps` accepts.
+/// Moves the destination to a new topic, and copies there each of records 1 to `count` whose number `keeps` accepts.
 async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> bool) {
     let records = read(app, &app.topic, count);
     app.topic = move_topic(app).await;
@@ -73,7 +73,7 @@ async fn a_recreated_topic_owes_its_older_events_too() {
 async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     let app = app().await;
     deliver(&app, &append_events_sql(1, 5)).await;
-    // No offset shows this difference.
+    // Make e-3 differ from its record. The topic's offsets are unchanged, so only `outbox verify` finds this.
     sql(
         &app,
         "UPDATE countersign.outbox_event SET envelope_sha256 = sha256('') WHERE event_id = 'e-3'",
@@ -134,7 +134,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
         &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10"),
     )
     .await;
-    // Each of ten keys keeps one record. For the key of e-121, that is an earlier one, which explains nothing.
+    // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction cannot explain it.
     move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
     let _serving = app.serve_fast();
@@ -222,7 +222,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     assert!(!unchecked().contains("without usable evidence"));
     assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
-    // A known loss stays one.
+    // Events already reported as missing stay listed, even if a later verification counts them as unknown.
     backdate_deliveries(&app, "2 days").await;
     let json = app.output(&[&VERIFY[..], &["--json"]].concat()).stdout;
     assert!(String::from_utf8(json).unwrap().contains(r#""unknown":2"#));

@@ -1,4 +1,7 @@
-//! Recovery from invalid payloads on PostgreSQL, as the operator role and without a relay.
+//! Bulk compensation re-appends invalid events under a newer contract version, and expired ones under new ids. Each
+//! replacement takes the original's place in the queue, so its aggregate stays in order.
+//!
+//! The tests run on PostgreSQL as the operator role. No relay runs, so `park` simulates its failures in SQL.
 
 use super::console::{get_page, respond, signed_in};
 use super::database::{OperatorDatabase, with_database};
@@ -68,6 +71,7 @@ async fn start(database: &OperatorDatabase, bulk: &str) {
     }
 }
 
+/// Approves and starts a bulk action, processes its items, and returns its status.
 async fn run(database: &OperatorDatabase, bulk: &str) -> Value {
     start(database, bulk).await;
     database.finish_bulk_actions().await;
@@ -344,7 +348,7 @@ async fn rejects_a_futile_requeue_and_an_invalid_or_foreign_compensation() {
         }
         assert_eq!(database.audited("compensate").await, [""; 0]);
         assert_eq!(compensate("valid").await["state"], "COMPENSATED");
-        // That audit row belongs to another transaction.
+        // The function returns envelopes only to a transaction that has written an audit row, and this one has not.
         let unaudited = "SELECT 'shown' FROM \
                          countersign.envelopes_to_validate(ARRAY(SELECT position \
                          FROM countersign.outbox_event))";
@@ -461,7 +465,7 @@ async fn a_compensated_event_stays_in_the_time_range_of_its_append() {
         publish(database).await;
         append(database, "failed", "a", COUPON, "").await;
         park(database, "", "").await;
-        // The failed event moves to another range of the history index.
+        // Leave a gap in the positions, so that compensation moves the failed event to another history index range.
         let skip = "SELECT setval('countersign.outbox_position', \
                     nextval('countersign.outbox_position') + 2000)";
         let earlier = format!("UPDATE countersign.outbox_event \

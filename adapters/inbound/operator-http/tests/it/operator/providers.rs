@@ -1,4 +1,7 @@
 //! Sign-in and two-person approval with a mock provider whose tokens are shaped like Entra ID's, Okta's and Cognito's.
+//!
+//! A `pairwise` provider gives one person a different `sub` in the console and the CLI. The *person claim* (`oid`,
+//! `uid` or a configured one) is the same in both, and keeps that person from approving their own action.
 
 use super::console::{FORM, respond};
 use super::database::{OperatorDatabase, with_database};
@@ -18,7 +21,7 @@ fn key_pair() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
 }
 
-/// A provider on loopback, by its issuer.
+/// A mock OIDC provider on loopback. The field is its issuer URL.
 struct Provider(String);
 
 impl Provider {

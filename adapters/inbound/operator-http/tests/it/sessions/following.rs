@@ -1,4 +1,5 @@
-//! Following a session's updates, on both stores. The `run_*` tests are named after the DASP draft's conformance cases.
+//! A client that follows a session by WebSocket or Server-Sent Events gets every update once and in order, on
+//! PostgreSQL and SQLite. The `run_*` tests are named after the conformance cases of DASP, the session protocol.
 
 use crate::harness::action_body;
 use crate::sessions::client::{

@@ -1,4 +1,8 @@
-//! Submitting commands to sessions, on both stores. The `run_*` tests are named after the DASP draft's conformance cases.
+//! A command that is submitted to a session runs at most once and has one outcome, on PostgreSQL and SQLite. The
+//! `run_*` tests are named after the conformance cases of DASP, the session protocol.
+//!
+//! The test service is a printer that fails for 0 pages, panics for 13 and hangs for 14. Its session `copies` has room
+//! for two commands. `gate` blocks store calls just before (`admission`) or after (`admitted`) a command is stored.
 
 pub(crate) mod client;
 mod envelopes;

@@ -1,4 +1,5 @@
-//! Records blocked behind a held record add no cost to other inbox operations.
+//! Records blocked behind a held record add no cost to other inbox operations. Triggers keep their number in
+//! `inbox_hold_count`, which must stay correct under concurrent writes without making them wait.
 
 use super::{NO_AUTOVACUUM, PLANS, assert_true, execute};
 use crate::test_db::{Login, TestDatabase, run};
@@ -20,6 +21,7 @@ async fn session(test_db: &TestDatabase, login: Login) -> PgConnection {
     session
 }
 
+/// The statement that stores a record of key `k`, unless `limit` records are stored already.
 fn hold(offset: u32, limit: u32) -> String {
     format!(
         "EXECUTE hold('a', 0, 't', 0, {offset}, 'k', 'k', 'v', 'e', NULL, NULL, NULL, NULL, NULL, NULL, {limit}, 'h', 'system', NULL, NULL)"

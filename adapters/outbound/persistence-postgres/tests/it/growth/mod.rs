@@ -1,4 +1,5 @@
-//! The cost of each step stays bounded as the number of stored events grows.
+//! No query or background job step may read more than twice the buffers when the outbox has ten times the events.
+//! `seed.sql` creates the events. Each case in `cases.sql` has setup statements and a measured step that returns true.
 
 mod blocked;
 

@@ -1,4 +1,5 @@
-//! Tokens, permissions and limited roles.
+//! The API requires a valid token and the action's permission. A role that is limited to some destinations or tenants
+//! gets the same response for another's event as for one that does not exist.
 
 use super::path;
 use crate::harness::{
@@ -234,7 +235,7 @@ async fn rejects_a_compensating_event_that_the_role_cannot_see() {
         let (_, problem) = call(&acme, post(&path(&event, "/dispositions"), "k", &body)).await;
         codes.push(problem["code"].clone());
     }
-    // The last one is a valid replacement, although the event has not failed.
+    // The role can see the last event, so that request passes this check, whatever else it is rejected for.
     assert_eq!(codes[..2], ["NO_COMPENSATION"; 2]);
     assert_ne!(codes[2], "NO_COMPENSATION");
 }

@@ -1,4 +1,5 @@
-//! The README's demo and its test command share their compiled dependencies.
+//! Checks Cargo features. The README's demo and its test command must enable the same ones in their dependencies, so
+//! that those compile only once, and the demo must not enable the tests' `qualification` feature.
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,4 +1,5 @@
-//! Checks the case registries and capability cards against the tests and server versions that they name.
+//! Checks that every test named in a case registry (a `*-cases.md` page that maps required cases to tests) or a card
+//! (a capability and its required tests) exists, and that a card claims only server or driver versions that are tested.
 #![forbid(unsafe_code)]
 
 use std::path::Path;

@@ -155,7 +155,7 @@ impl Executor {
         Ok(None)
     }
 
-    /// The operation's immutable start data; `None` if it has not started. Fails if it began under other contract files.
+    /// The operation's immutable start data; `None` before its start. Fails if it began under other contract files.
     pub(super) fn admission(
         &self,
         transaction: &Transaction,

@@ -52,7 +52,7 @@ pub(super) fn validate(
     let (record, scope) = match rendered {
         None => (None, None),
         Some(Ok(rendered)) => (Some(rendered.record), rendered.scope),
-        // Encoding with the registry schema (the pin) stops at the first bad field. The contract's check lists them all.
+        // Encoding with the registry schema (the pin) stops at the first bad field. The contract's check lists all.
         Some(Err(error))
             if format.is_some_and(|format| format.destination.format.pin().is_some()) =>
         {

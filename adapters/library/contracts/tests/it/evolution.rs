@@ -1,4 +1,5 @@
-//! Starting a contract leniently, and changing it.
+//! A contract can start *open* (accepting undeclared fields) or without a schema. A later version is backward
+//! compatible if it accepts all payloads of the previous one, and forward compatible if the reverse holds.
 
 use contracts::command::{Direction, Origin, add, check, require_compatibility};
 use serde_json::{Value, json};

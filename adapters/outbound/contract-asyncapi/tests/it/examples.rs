@@ -1,4 +1,5 @@
-//! Documents that were not written for this profile.
+//! The bundle reader accepts the official AsyncAPI 3.1.0 examples, except that they lack the NATS *profile*: the
+//! extension fields that Countersign requires in a contract.
 
 use crate::plant::findings;
 use outbound_contract_asyncapi::{Bundle, code};

@@ -1,4 +1,4 @@
-//! Tests the rules against bundles on disk.
+//! Tests checking, code generation and loading of NATS contract bundles, mostly on edited copies of the example bundle.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod codes;

@@ -1,4 +1,5 @@
-//! Valid interactions that differ from the example's.
+//! The bundle checker accepts the dispatch, delivery and completion modes that the example bundle does not use.
+//! `Plant` is a temporary copy of that bundle, and `["P", old, new]` replaces text in its planner's contract.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::Options;
@@ -129,7 +130,7 @@ fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
     ]);
 }
 
-/// Otherwise the operation would have no messages, and its link would pass trivially.
+/// If another channel's message were ignored, the operation would have none, and its message checks would pass.
 #[test]
 fn operation_messages_must_belong_to_its_channel() {
     const ASK: &str = "sendAsk: {action: send, channel: {$ref: '#/channels/ask'}";

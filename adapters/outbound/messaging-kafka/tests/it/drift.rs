@@ -1,4 +1,4 @@
-//! Topics that change or disappear under a running adapter.
+//! The adapter follows added partitions, stops a lane while its topic is missing or unsafe, and never creates a topic.
 
 use crate::brokers::BROKER_TIMEOUT;
 use crate::harness::configuration;

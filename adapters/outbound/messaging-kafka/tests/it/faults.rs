@@ -305,7 +305,8 @@ async fn continues_after_a_topic_is_expanded_or_recreated() {
     harness.assert_delivered(brokers, &[]).await;
 }
 
-/// The signed evidence file names this topic and the test cluster's id.
+/// Provisioning evidence is a signed statement of a topic's settings, and a probe fails while the brokers report
+/// others. The golden file names this topic and the test cluster's id.
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_provisioning_evidence_against_the_brokers() {
     const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../library/kafka/golden");

@@ -1,4 +1,5 @@
-//! Records that a broker rejects: the reported failure, and the producer afterwards.
+//! A rejection that the record caused ends its batch as `Refused`, which can fail the event. One with another cause,
+//! such as the relay's clock, ends it as `Failed`, which is retried. Sending continues after a fatal producer error.
 
 use crate::harness::configuration;
 use crate::sending::event;

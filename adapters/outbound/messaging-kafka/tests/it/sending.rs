@@ -1,4 +1,8 @@
 //! How a batch is sent: its records on the wire, partial sends, and the choice of producer.
+//!
+//! A batch ends as `Short` if some events were left unsent without an error. `follows` names the previous batch in
+//! flight, and `alone` selects the isolated producer. A producer's first record to a partition is sent by itself,
+//! because the broker accepts any first sequence number and could not detect a gap before it.
 
 use crate::brokers::{Brokers, Listener};
 use crate::harness::configuration;

@@ -1,4 +1,6 @@
-//! Every reader of stored records agrees with the subscription simulation's model, on states that the simulation reached.
+//! Loads snapshots from the subscription simulation into `inbox_hold`, and checks that PostgreSQL's counts, lists and
+//! health figures equal the simulation's. A stored record is `Retrying` (in backoff), `Held` (waiting for an operator),
+//! `Released` (retried by an operator) or `Queued` (behind another record of its key).
 
 #[expect(dead_code, reason = "only the samples are used here")]
 #[path = "../../../../../application-core/conformance/tests/it/sim"]
@@ -159,7 +161,7 @@ impl SampleDatabase {
     }
 }
 
-/// Keys that were held after a 422, one at each interval.
+/// A store with `keys` records, each of its own key, that were held after an HTTP 422, `interval` apart.
 fn held(keys: usize, interval: Duration) -> Store {
     let row = |key: usize| Row {
         event: key,

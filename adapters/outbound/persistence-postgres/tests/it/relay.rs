@@ -308,7 +308,7 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
 }
 
 /// A failover or restore can lose the latest commits. New events then reuse their positions, so the relay's earlier
-/// fetches must not apply to them (L8).
+/// fetches must not apply to them.
 #[test]
 fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
     run(async |test_db| {

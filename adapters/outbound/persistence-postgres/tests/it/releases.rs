@@ -1,4 +1,4 @@
-//! One release's code on another release's schema.
+//! The store keeps working on a newer release's schema, as during an upgrade, and reports an older one as not migrated.
 
 use crate::test_db::{ADD_COLUMNS, Login, run};
 use application_core::operator::ports::{AuditFilter, OperatorView as _};

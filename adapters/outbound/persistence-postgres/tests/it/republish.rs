@@ -1,4 +1,5 @@
-//! Republishing: event selection, order per key, approval, and concurrent delivery and retention.
+//! A republish resends each ordering key from its first selected event through its latest, ahead of pending events, so
+//! that an old event is never a key's last record. Also covers its approval, its rate, and races with retention.
 
 use crate::gate::action_context;
 use crate::relay::Worker;
@@ -333,7 +334,8 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         let lanes = outbox.worker.lanes().await;
         let fetched = outbox.worker.read(&lanes).await.expect("fetched");
         outbox.worker.exhaust_first(&fetched[0]).await;
-        // The horizon is seven days. The aggregate is paused, so its republished events are parked first.
+        // Events 1 and 3 are past the horizon of 168 hours, and event 2 is just within it. A parked row at position 0
+        // pauses aggregate `a`, so its republished events are parked first.
         let age = "UPDATE outbox_event SET created_at = now() - interval '1 hour' * CASE position WHEN 2 THEN 167 ELSE 200 END; \
                    INSERT INTO outbox_parked SELECT partition_key_text, 0, true FROM outbox_event WHERE position = 1";
         outbox.sql(age).await;

@@ -1,4 +1,6 @@
-//! Several statements insert events, and `append` has its own copy of the partitioner. This keeps them all in step.
+//! An event can enter the outbox by several *routes*: `append`, `append_many`, a schedule, or a row of an adopted
+//! (Debezium) table. They do not share one INSERT or one copy of the partitioner, so this checks that all store the
+//! same rows.
 
 use crate::scheduling::{execute, text};
 use crate::test_db::{Login, run};

@@ -1,4 +1,6 @@
-//! Schedule keys, and scheduled events beside concurrent calls, appends, publishing and retirement.
+//! Scheduled events stay consistent under concurrent schedules, cancels, appends and contract changes. A *schedule key*
+//! is a caller's name for one scheduled event: scheduling under it again replaces that event. `release_scheduled` moves
+//! the due events to the outbox.
 
 use crate::test_db::{Login, TestDatabase, run};
 use sqlx::postgres::PgDatabaseError;

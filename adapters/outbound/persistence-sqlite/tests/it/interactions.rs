@@ -1,4 +1,4 @@
-//! The store of NATS operations.
+//! SQLite passes the conformance suite for storing NATS operations, and several executors can create its file at once.
 
 use outbound_persistence_sqlite::{SqliteInteractions, SqliteStore};
 

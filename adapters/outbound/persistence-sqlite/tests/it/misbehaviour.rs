@@ -1,4 +1,6 @@
-//! Every misbehaviour of a handler. The oracle is the effects table against the answers.
+//! The handler of event `x` misbehaves in each known way, such as committing the inbox's transaction or ignoring an
+//! error. Every other event of the batch must have exactly one row in `effect`. Event `x` must either be applied once,
+//! or be left for an operator (`Stored`) with at most one row.
 
 use application_core::inbox::ports::{ApplyError, Handler, Inbox as _};
 use conformance::suite::inbox::{consumer, event};

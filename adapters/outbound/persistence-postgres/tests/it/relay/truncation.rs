@@ -1,4 +1,7 @@
-//! Truncation of the queue table beside open transactions.
+//! Maintenance (`tidy`) removes the queue's dead rows by truncation, without blocking or losing open transactions.
+//!
+//! `outbox_waiting` has eight table partitions, and an event goes to number `position >> 16 & 7`. *Rotation* advances
+//! the position sequence to another partition, so that the previous one can be truncated once it has drained.
 
 use super::{Worker, append, scalar};
 use crate::test_db::{Login, run};

@@ -174,7 +174,7 @@ cards:
       - "shared-contract/clients/rust/tests/it/golden.rs::every_invalid_append_is_refused_by_name"
       - "shared-contract/clients/rust/tests/it/golden.rs::rejects_a_schema_violation_on_the_client"
       - "shared-contract/src/bounded/tests.rs::validation_is_bounded"
-      - "shared-contract/src/json.rs::what_two_readers_could_understand_differently_is_refused"
+      - "shared-contract/src/json.rs::rejects_json_that_parsers_could_read_differently"
       - "adapters/library/contracts/tests/it/evolution.rs::a_wider_version_is_backward_but_not_forward_compatible"
     runbookIds: ["INVALID_CONTRACT", "INVALID_PAYLOAD", "NOTHING_PUBLISHED", "RECORD_INTEGRITY"]
     owner: "library-contracts"

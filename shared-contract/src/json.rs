@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_two_readers_could_understand_differently_is_refused() {
+    fn rejects_json_that_parsers_could_read_differently() {
         for (text, rule) in [
             (&b""[..], "EOF"),
             (br#"{"a":1,"a":1}"#, "twice"),

@@ -80,7 +80,7 @@ fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
 }
 
 #[test]
-fn everything_that_is_wrong_is_told_at_once_with_line_key_and_bound() {
+fn reports_all_errors_at_once_with_line_key_and_limit() {
     let text = r#"environment = "production"
 database = "postgres://u:hunter2@db/x"
 relay.lease = "5"

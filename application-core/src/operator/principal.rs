@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_add_up_and_so_do_limits() {
+    fn combines_the_permissions_and_the_limits_of_roles() {
         let name = OperatorId::parse("ada").expect("a name");
         let roles = [
             role(Permission::Read, &[]),

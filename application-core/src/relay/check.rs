@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_its_writer_committed_may_go() {
+    fn accepts_an_unchanged_valid_event() {
         let good = waiting(1, r#"{"total":1}"#);
         assert_eq!(verdict(&good), None);
         assert_eq!(

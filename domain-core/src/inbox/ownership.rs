@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offsets_only_grow_and_belong_to_who_owns_the_partition() {
+    fn offsets_only_grow_and_belong_to_the_partitions_owner() {
         let mut ownership = Ownership::default();
         let first = ownership.assign(3);
         assert!(ownership.take().is_empty(), "nothing is done with");

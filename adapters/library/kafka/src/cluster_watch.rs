@@ -28,7 +28,7 @@ const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
 /// How long the fresh client waits for metadata before its errors are read.
 const POLL: Duration = Duration::from_millis(100);
 
-/// By listed addresses. A watch outlives its last client for a minute, because clients are replaced.
+/// By listed addresses. A watch outlives its last use by two minutes, because clients are replaced.
 static WATCHES: Mutex<BTreeMap<Vec<String>, Arc<ClusterWatch>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]

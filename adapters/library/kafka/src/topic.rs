@@ -271,7 +271,7 @@ mod tests {
     };
 
     #[test]
-    fn a_topic_that_differs_says_all_of_it() {
+    fn reports_every_setting_of_a_topic_that_differs() {
         assert_eq!(BINDING().check(&topic(&[])), Ok(()));
         let changed = topic(&[
             ("max.message.bytes", "1000"),

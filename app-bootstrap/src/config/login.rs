@@ -59,7 +59,7 @@ pub struct Login {
     pub kind: LoginKind,
     /// The narrowest table that sets any of them, such as `subscriptions.billing.kafka`.
     pub table: String,
-    /// By their key within the table.
+    /// The settings, by their key within the table. Those of a narrower table replace those of `[kafka]`.
     settings: BTreeMap<String, Setting>,
 }
 
@@ -88,7 +88,7 @@ impl LoginKind {
         }
     }
 
-    /// `None` if `kafka.mechanism` is invalid.
+    /// The configured mechanism, or else the one that the credentials imply. `None` if `kafka.mechanism` is invalid.
     pub(super) fn of(values: Values<'_>) -> Option<Self> {
         let has = |wanted: &[&str]| {
             values

@@ -32,7 +32,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) struct Reloader {
     live: LiveProfile,
     parts: Vec<(Part, Changes)>,
-    /// The reason why the profile's file cannot be used; empty if it can.
+    /// Tracks a digest of the error from loading the profile, so that only an error that persists is reported.
     file_error: Changes,
     /// The file's changes that no reload applies, as last logged.
     needs_restart: BTreeSet<String>,

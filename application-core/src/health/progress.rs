@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// How long a lane or a subscription with work may go without a success.
 pub const DELIVERY_LIMIT: Duration = Duration::from_mins(2);
-/// The same for a background job.
+/// How long a background job may go without a success.
 pub(crate) const JOB_LIMIT: Duration = Duration::from_mins(10);
 /// The relay notices an outage within this time of a job's failure.
 const OUTAGE_DELAY: Duration = Duration::from_secs(2);
@@ -154,7 +154,7 @@ impl Progress {
             .collect()
     }
 
-    /// A lane is sent from its first pending event, so an unchanged one means no progress, whichever process owns the lane.
+    /// Samples each lane's first pending event. An unchanged one means no progress, whichever process owns the lane.
     pub(super) fn set_lanes(
         &mut self,
         heads: Vec<LaneHead>,

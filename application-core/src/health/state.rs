@@ -23,7 +23,7 @@ const LOG_DELAY: Duration = Duration::from_secs(1);
 const SLOW_START: Duration = Duration::from_secs(30);
 /// How long a relay with lanes may go without polling or recording a delivery.
 const SILENCE: Duration = Duration::from_secs(10);
-/// The source of throttling findings, which explain a silence.
+/// The key of throttling findings in `external`. While there is one, an inactive relay is not reported as SILENT.
 pub(super) const QUOTA: &str = "quota";
 /// Up to this many failed events of one kind get a log line each; more share one line.
 const LOGGED_SINGLY: usize = 3;
@@ -45,6 +45,7 @@ pub struct HealthState {
     started: bool,
     cdc_active: bool,
     lanes: BTreeMap<i32, LaneHealth>,
+    /// When the relay last showed activity, such as a poll. `SILENCE` is measured from here.
     active: Option<MonotonicInstant>,
     recorded: u64,
     store_outage: Option<(MonotonicInstant, String)>,
@@ -223,7 +224,7 @@ impl HealthState {
         self.failed_since = (count > 0).then(|| self.failed_since.unwrap_or(now));
     }
 
-    /// A lower bound until the store counts again.
+    /// The number of failed events. The two counts may overlap, so the larger one is used as a lower bound.
     fn failed_events(&self) -> usize {
         self.failed_in_store.max(self.failed_here.len())
     }
@@ -351,7 +352,6 @@ impl HealthState {
             })
     }
 
-    /// Updates and returns the readiness of each role.
     fn update_readiness(
         &mut self,
         now: MonotonicInstant,

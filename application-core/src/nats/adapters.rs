@@ -21,19 +21,19 @@ pub(super) const PULLING: &str = "pulling.v1";
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Adapters {
-    /// Kind `audience`.
+    /// Adapters of kind `audience`, which list the peers to address.
     pub audiences: BTreeMap<String, Arc<dyn AudienceResolver>>,
-    /// Kind `authorization`.
+    /// Adapters of kind `authorization`, which decide which peers may take part.
     pub authorizers: BTreeMap<String, Arc<dyn Authorizer>>,
-    /// Kind `result-verifier`.
+    /// Adapters of kind `result-verifier`, which accept or reject a peer's result, or ask for a retry.
     pub verifiers: BTreeMap<String, Arc<Verifier>>,
-    /// Kind `aggregation`.
+    /// Adapters of kind `aggregation`, which compute the output from the results.
     pub aggregators: BTreeMap<String, Arc<Aggregator>>,
-    /// Kind `transform`.
+    /// Adapters of kind `transform`, which turn a pipeline step's output into the next step's input.
     pub transforms: BTreeMap<String, Arc<Transform>>,
-    /// Kind `selection`.
+    /// Adapters of kind `selection`, which pick the peer for `one-eligible` dispatch.
     pub selectors: BTreeMap<String, Arc<Selector>>,
-    /// Kind `ownership`. `pulling.v1` is built in.
+    /// Adapters of kind `ownership`, which decide whether a peer's lease is renewed. `pulling.v1` is built in.
     pub owners: BTreeMap<String, Arc<dyn LeaseRenewer>>,
     /// The versions of kind `delivery` that the executor's transport implements.
     pub deliveries: BTreeSet<String>,
@@ -73,7 +73,7 @@ pub struct Context {
     pub policy_revision: String,
     /// The store's clock.
     pub now_ms: u64,
-    /// `None` before admission.
+    /// The operation's deadline; `None` before it is admitted.
     pub deadline_ms: Option<u64>,
 }
 

@@ -18,7 +18,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// An admitted interaction, for the length of one transaction.
+/// A running interaction's definition, start data and current time, for one load and commit of its record.
 pub(super) struct Run<'a> {
     pub(super) interaction: &'a Interaction,
     pub(super) admission: Arc<Admission>,
@@ -235,7 +235,7 @@ impl Executor {
         Ok(run)
     }
 
-    /// Decides if possible, and commits.
+    /// Decides the outcome if the branches determine it, and commits the record with its next due time.
     pub(super) async fn finish(
         &self,
         run: &Run<'_>,

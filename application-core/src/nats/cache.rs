@@ -36,7 +36,7 @@ pub(super) struct Slot {
     record: Arc<AsyncMutex<Record>>,
     /// Publish outcomes that the next commit records. Losing them only repeats a publication.
     pub(super) confirmations: Mutex<Vec<Confirmation>>,
-    /// Cloned for as long as a publication is in flight.
+    /// Each publication in flight holds a clone, so the reference count shows whether there is one.
     pub(super) publishing: Arc<()>,
     /// Raised when the operation is decided or, with `waitFor: settled`, when all its work has ended too.
     pub(super) completed: Signal,

@@ -189,9 +189,9 @@ pub struct Audience {
     pub resolver: Adapter,
     /// Authorizes the peers.
     pub authorization: Adapter,
-    /// `includeSender`.
+    /// Whether the sending peer may be in its own audience (`includeSender`).
     pub include_sender: bool,
-    /// `offline: include`.
+    /// Whether peers that are offline are addressed too (`offline: include`).
     pub include_offline: bool,
 }
 
@@ -225,9 +225,9 @@ pub enum Dispatch {
 /// Durability, retries and ownership.
 #[derive(Debug, Clone)]
 pub struct Delivery {
-    /// `state: durable`.
+    /// Whether operations are stored durably (`state: durable`) instead of in memory.
     pub durable: bool,
-    /// From 1 to 16.
+    /// The most attempts for one branch, from 1 to 16.
     pub max_attempts: u32,
     /// The delay between attempts.
     pub retry_backoff_ms: u64,
@@ -265,7 +265,7 @@ pub struct Results {
     pub verifier: Adapter,
     /// A pointer into the result, and the value there that means success.
     pub success: (String, Value),
-    /// `waitFor: settled`.
+    /// Whether a caller waits until every branch has ended (`waitFor: settled`), and not only for the decision.
     pub wait_for_settled: bool,
     /// Set for `remaining: cooperative`.
     pub cancellation: Option<Cancellation>,

@@ -21,7 +21,7 @@ const RESEND_MS: u64 = 2_000;
 /// Messages to publish after the commit, each with its branch, its attempt and whether it cancels.
 #[derive(Default)]
 pub(super) struct Batch {
-    /// See [`Batches`](super::record::Batches).
+    /// The batch's number within its operation, which shows later whether every batch's outcome was recorded.
     number: u64,
     messages: Vec<Outgoing>,
     origins: Vec<(usize, u32, bool)>,

@@ -29,13 +29,17 @@ pub(super) const POLL: Duration = Duration::from_millis(100);
 /// ones, in any other that shares the store.
 pub struct Executor {
     pub(super) setup: Setup,
+    /// A *slot* for each recently used operation, with its state and a completion signal. A `Transaction` locks that
+    /// state within this process and refreshes it from the store; it is not a database transaction.
     pub(super) cache: Cache,
-    /// Operations to advance now.
+    /// The operations that the main loop should advance next. Raising `wakeup` makes it check this set.
     pub(super) woken: Mutex<BTreeSet<Key>>,
     pub(super) wakeup: Signal,
-    /// The sources that have a subscription.
+    /// The subjects and JetStream consumers from which this executor is receiving results now.
     pub(super) subscribed: Mutex<BTreeSet<Source>>,
+    /// Tracks the calls in progress and whether the process is stopping, so that it begins only steps it can finish.
     pub(super) lifecycle: Lifecycle,
+    /// Requests to read results from their stream again, because a shared consumer can lose them.
     pub(super) rereads: Rereads,
     /// The operations that only wait for a reply, and so do not count towards the concurrency limit.
     pub(super) awaiting_reply: Mutex<BTreeSet<Key>>,
@@ -44,7 +48,8 @@ pub struct Executor {
     pub(super) unrunnable: BTreeMap<String, String>,
 }
 
-/// When an executor first renewed leases over its current connection.
+/// Measures the age of the NATS connection: `since_ms` is the store's time at the first lease renewal over it.
+/// `connection` is the transport's count of connects, so a reconnect invalidates the measurement.
 #[derive(Clone, Copy)]
 pub(super) struct Contact {
     pub(super) connection: u64,
@@ -54,11 +59,11 @@ pub(super) struct Contact {
 /// An executor's configuration and ports.
 #[derive(Clone)]
 pub struct Setup {
-    /// The application.
+    /// The interactions, pipelines and requests that the application's AsyncAPI contract declares.
     pub contract: Contract,
-    /// The caller and the deployment.
+    /// The principal, peer id and NATS account under which operations run.
     pub identity: Identity,
-    /// The adapter implementations.
+    /// The hooks that the contract names, such as authorizers, result verifiers and aggregators.
     pub adapters: Adapters,
     /// Holds durable interactions, pipelines and requests.
     pub store: Arc<dyn InteractionStore>,
@@ -68,7 +73,7 @@ pub struct Setup {
     pub transport: Arc<dyn Transport>,
     /// The contract's schemas.
     pub schemas: Arc<dyn Schemas>,
-    /// Evidence of the deployment's permissions.
+    /// Checks that NATS permissions keep others from publishing a peer's results or replies.
     pub evidence: Arc<dyn Evidence>,
     /// The timer for polls and timeouts.
     pub timer: Arc<dyn Timer>,
@@ -286,7 +291,6 @@ impl Executor {
         }
     }
 
-    /// Validates a value against a schema, if one is declared.
     pub(super) fn validate(&self, schema: Option<&SchemaId>, value: &Value) -> Result<(), String> {
         schema.map_or(Ok(()), |schema| self.setup.schemas.validate(schema, value))
     }
@@ -324,6 +328,7 @@ impl Executor {
 }
 
 impl Interaction {
+    /// Which store holds this interaction's operations: the durable or the in-memory one.
     pub(super) fn home(&self) -> Home {
         Home::of(self.delivery.durable)
     }

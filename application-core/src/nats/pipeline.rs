@@ -22,7 +22,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// When another executor first checks on a step.
+/// How long after a step's commit the pipeline is due again, so that any executor can check on the step.
 const CHECK_MS: u64 = 1_000;
 
 impl Step {
@@ -70,7 +70,7 @@ impl Executor {
             self.begin_step(&admission, &steps, &mut transaction)
                 .map_err(|error| Error::Input(error.to_string()))?;
             if defers {
-                // The step was begun only to validate it.
+                // A running executor must begin this step to get its response. Here it was begun only to validate it.
                 transaction.record.progress = Progress::default();
             }
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
@@ -381,7 +381,7 @@ impl Executor {
                 Action::Send(name, _) => self.run_send(name, key, &current).await?,
             };
             let Some(end) = end else { return Ok(()) };
-            // A reply or a Core publication cannot be repeated, so its outcome waits for the store.
+            // A reply or a Core publication cannot be repeated, so retry saving its outcome if the store fails.
             let mut retries = MARGIN_MS / CHECK_MS;
             begun = loop {
                 match self.end_step(key, &current, &steps, &end).await {

@@ -85,7 +85,7 @@ pub(super) struct Progress {
     pub(super) steps: Vec<StepRecord>,
     /// The current step, until it ends. An undecided pipeline without one waits for an executor to begin the next.
     pub(super) attempt: Option<StepAttempt>,
-    /// The last step's output.
+    /// The output of the pipeline's previous step, kept until the next step takes it as its input.
     pub(super) stage: Option<Value>,
     /// The scope and policy revision of a pipeline's last interaction.
     pub(super) inherited: Option<(String, String)>,
@@ -103,7 +103,7 @@ pub(super) struct Batches {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct StepRecord {
     pub(super) name: String,
-    /// The interaction's operation.
+    /// The id of the child operation, if the step is an interaction.
     pub(super) operation: Option<String>,
     pub(super) state: String,
 }
@@ -122,6 +122,7 @@ pub(super) struct StepAttempt {
 pub(super) struct BranchRecord {
     pub(super) id: String,
     pub(super) peer: String,
+    /// The branch's state, with the number and fencing token of its latest attempt.
     #[serde(with = "StoredBranch")]
     pub(super) at: Branch,
     /// The end of the backoff while waiting, and of the lease while in flight.
@@ -138,7 +139,7 @@ pub(super) struct BranchRecord {
     /// Whether the peer may have received a request: some publication was acknowledged or had an unknown outcome.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) sent: bool,
-    /// Stored as text, so that numbers and nesting survive unchanged.
+    /// The peer's accepted result. It is stored as text, so that numbers and nesting survive unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) result: Option<String>,
     /// `requested`, or the peer's answer to the cancel request.
@@ -208,7 +209,7 @@ pub(super) struct Record {
     decision: Option<Decision>,
     branches: Vec<BranchRecord>,
     by_id: HashMap<String, usize>,
-    /// The entries and branches logged since the last snapshot.
+    /// The entries and branch changes logged since the last snapshot. The count decides when the next one is due.
     logged: usize,
     saved: Saved,
 }
@@ -297,7 +298,6 @@ impl Record {
         self.by_id.get(branch_id).copied()
     }
 
-    /// The positions of the branches that meet a condition.
     pub(super) fn select(&self, wanted: impl Fn(&BranchRecord) -> bool) -> Vec<usize> {
         (0..self.branches.len())
             .filter(|index| wanted(&self.branches[*index]))
@@ -332,7 +332,6 @@ impl Record {
         Ok(branch)
     }
 
-    /// Applies an event to every branch that accepts it.
     pub(super) fn apply_to_all(&mut self, event: BranchEvent) {
         for index in 0..self.branches.len() {
             self.apply(index, event).ok();
@@ -444,7 +443,6 @@ impl Record {
         self.mark_saved();
     }
 
-    /// Discards the uncommitted changes.
     pub(super) fn roll_back(&mut self) {
         if self.admission.is_some() != self.saved.admitted {
             *self = Self::default();

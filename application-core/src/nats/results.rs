@@ -25,10 +25,10 @@ use std::time::Duration;
 const REDELIVERY: Duration = Duration::from_secs(5);
 /// The operations of one batch that are committed concurrently.
 const CONCURRENCY: usize = 8;
-/// A violation can quote field names that the peer chose.
+/// Validation errors are cut to this length, because they can quote field names that the peer chose.
 const MAX_VIOLATION_CHARS: usize = 300;
 
-/// One kind of message that an interaction receives.
+/// The results, or the cancellation answers, of the interaction `name`, and where they arrive.
 #[derive(Clone, Copy)]
 pub(super) struct Route<'a> {
     name: &'a str,
@@ -51,7 +51,7 @@ struct Candidate<'a> {
     stored_ms: Option<u64>,
 }
 
-/// The correlation fields of a candidate.
+/// The attempt that a message claims to answer. `fence` is a fencing token, which grows with each new attempt.
 struct Attempt<'a> {
     branch: &'a str,
     peer: &'a Value,
@@ -126,7 +126,7 @@ impl Executor {
         routes
     }
 
-    /// Returns the disposition of each message.
+    /// Groups messages by operation and commits each group. Returns whether to acknowledge or redeliver each one.
     pub(super) async fn admit_batch(
         &self,
         routes: &[Route<'_>],

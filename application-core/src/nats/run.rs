@@ -19,7 +19,7 @@ use std::time::Duration;
 const CONCURRENCY: usize = 64;
 /// The largest batch of results.
 const BATCH: usize = 1024;
-/// How long a due operation is left to the executor that took it.
+/// Taking a due operation postpones it by this long, so that other executors do not take it too.
 const POSTPONE_MS: u64 = 1_000;
 /// The pause after a failure.
 pub(super) const BACKOFF: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ impl Executor {
         ReleasedSlot(self, key)
     }
 
-    /// Advances woken operations until `producers` has ended and nothing is left.
+    /// Advances woken operations, until the receivers and pollers in `producers` have ended and no work is left.
     async fn schedule(&self, producers: impl Future<Output = ()>) {
         let mut producers = pin!(producers.fuse());
         let mut running = FuturesUnordered::new();

@@ -265,7 +265,8 @@ async fn dispose<T: ActionTransaction>(
     )))
 }
 
-/// Identifies the event even after retention has removed it. It is kept permanently, so it has no aggregate id.
+/// Builds the audited outcome, with enough to identify the event after retention has removed it. The outcome is kept
+/// permanently, so it has no aggregate id.
 async fn disposition_outcome<T: EventTransaction>(
     tx: &mut T,
     request: &DispositionRequest,

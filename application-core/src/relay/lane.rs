@@ -62,8 +62,9 @@ pub(super) struct Prefetched {
 pub(super) struct ActiveLane {
     pub(super) lane: Lane,
     state: LaneState,
+    /// Adapts the batch size and the backoff to the outcomes of earlier batches.
     pace: Pace,
-    /// Each batch has its outcome once it has ended, until the batches before it have ended too.
+    /// The batches in sending order. One that has ended waits here with its outcome until the earlier ones end.
     in_flight: VecDeque<(InFlightBatch, Option<PublishResult>)>,
     /// Acknowledged events that the store still lists as pending.
     unrecorded: Vec<i64>,

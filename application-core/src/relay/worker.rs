@@ -51,19 +51,21 @@ struct FailedEvent {
 /// The in-memory state of one run. Losing it loses no event.
 pub(super) struct Worker<'r> {
     relay: &'r Relay,
+    /// Times the cycles under adaptive polling. Without it, an idle worker polls at a fixed interval.
     cadence: Option<Cadence>,
     lanes: BTreeMap<LaneId, ActiveLane>,
     in_flight: FuturesUnordered<BoxFuture<'r, Outcome>>,
+    /// The writes for the next `flush` to the store, each with the action that follows its commit.
     queued: Vec<(LaneWrite, FollowUp)>,
     batches_opened: u64,
     renew_at: Option<MonotonicInstant>,
-    /// In-flight batches are awaited, and nothing is fetched.
+    /// Whether shutdown has begun. The worker then awaits its batches in flight, and fetches nothing.
     stopping: bool,
     /// No broker was reachable at the last lease renewal, or there has been no renewal yet.
     brokers_unavailable: bool,
     /// The last failure, until the store answers again.
     store_failure: Option<String>,
-    /// The last reported assignment.
+    /// The lanes last reported to the observer, kept so that only changes are reported.
     reported_lanes: Option<Vec<Lane>>,
     /// The broker's routes at the last lease renewal, for which the lanes were granted.
     routes: Option<Arc<Routes>>,

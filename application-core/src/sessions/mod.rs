@@ -177,7 +177,7 @@ impl Host {
         after: i64,
         limit: u32,
     ) -> Result<(Vec<Update>, i64), Refusal> {
-        // An idle follower costs one read.
+        // If the client already has the last update, skip the second read.
         if self.authorize(who, session).await? == Some(after) {
             return Ok((Vec::new(), after));
         }
@@ -241,7 +241,7 @@ impl Host {
         self.actors.as_ref().filter(|_| !declared)
     }
 
-    /// Returns the session's head if it had to be read.
+    /// Checks the caller's access. For an actor's session, it also returns the sequence of the last update.
     async fn authorize(
         &self,
         who: &Principal,

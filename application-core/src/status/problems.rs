@@ -38,7 +38,7 @@ const DERIVED: [&str; 21] = [
 ];
 /// The age from which a pending event is overdue, if its relay cannot say why it waits.
 const OVERDUE_SECONDS: u64 = 60;
-/// Relays look up their topics every five seconds.
+/// A paused destination's topic is reported once no relay has seen it for this long. Relays look every five seconds.
 const UNSEEN_SECONDS: u64 = 30;
 
 /// A finding, with what an operator needs to resolve it.
@@ -52,7 +52,7 @@ pub struct Problem {
     pub next: Vec<Step>,
     /// The relays that report it.
     pub relays: Vec<String>,
-    /// That of its code, or a notice if the rest of the deployment shows that it is harmless.
+    /// The severity of the finding's code, or a notice if the rest of the deployment shows that it is harmless.
     pub severity: Severity,
 }
 
@@ -203,13 +203,13 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     found
 }
 
-/// `countersign dev` has no cluster and reconciles nothing, and neither does a relay of an earlier release.
+/// Whether any relay reconciles the destination. `countersign dev` and relays of earlier releases do not.
 fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
     let mut relays = snapshot.relays_of(destination);
     relays.any(|relay| relay.cluster_id.is_some() && relay.version.is_some())
 }
 
-/// Covers Rust consumers too, which report through their subscription's row only.
+/// Derives a finding from a subscription's stored state, which is the only way that Rust consumers report.
 fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
     let (name, reason) = (&subscription.consumer, subscription.reason.as_deref());
     let code = match subscription.state.as_str() {

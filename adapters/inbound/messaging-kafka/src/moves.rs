@@ -101,7 +101,7 @@ impl Member {
         }
     }
 
-    /// Completes when the configured topic has an unfinished predecessor. The sessions report store errors.
+    /// Completes when the configured topic has an unfinished predecessor. `consume` reports store errors meanwhile.
     async fn moved(&self, moves: &dyn TopicMoveStore) {
         let mut changes = Changes::of(&*self.inbox);
         loop {
@@ -119,7 +119,7 @@ impl Member {
         }
     }
 
-    /// Completes when this member's topic is finished. The sessions report broker and store errors.
+    /// Completes when this member's topic is finished. `consume` reports broker and store errors meanwhile.
     async fn finished(&self, topics: &dyn TopicStore, inspector: &Inspector) {
         let (mut end, mut missing_since) = (None::<TopicEnd>, None::<Instant>);
         loop {

@@ -78,7 +78,7 @@ impl Worker {
         ));
         let failed = shared.failed.clone();
         let task = runtime.spawn(async move {
-            // Dropped last, when its records are gone.
+            // Dropping this sender signals that the worker has ended. It is dropped last, after the records.
             let _ending: Sender<()> = ending;
             let _on_panic = FailOnPanic(failed.clone());
             let partition = Partition {
@@ -117,6 +117,7 @@ impl Stopping {
     }
 }
 
+/// The task's state. `grant` identifies this assignment of the partition, and `feed` supplies its fetched records.
 struct Partition {
     shared: Arc<Shared>,
     grant: Grant,

@@ -43,12 +43,13 @@ pub struct ConsumerStatus {
 #[derive(Debug, Default)]
 struct State {
     progress: Progress,
+    /// The assigned partitions, each with the reason why it is stalled, if it is.
     partitions: BTreeMap<i32, Option<String>>,
     /// Each partition's fetch error and its time. The client reports an error once, however long it lasts.
     fetch_errors: BTreeMap<i32, (String, Instant)>,
-    /// Records that the group has not passed, by partition.
+    /// Each partition's lag: its uncommitted offsets plus its stored records.
     behind: BTreeMap<i32, u64>,
-    /// The next offset of each partition with unread records, and since when it has finished none.
+    /// For each partition with unread records, its next offset and the time since which it has made no progress.
     waiting: BTreeMap<i32, (i64, Instant)>,
     /// The first offset of the oldest open transaction, in each partition that has one.
     open_transactions: BTreeMap<i32, i64>,
@@ -254,12 +255,10 @@ impl ConsumerStatus {
         }
     }
 
-    /// Whether the brokers should be probed.
     pub(crate) fn needs_probe(&self) -> bool {
         self.state().needs_probe
     }
 
-    /// Records the result of a probe.
     pub(crate) fn probed(&self, found: Result<(), String>) {
         let mut state = self.state();
         let refused = state

@@ -203,7 +203,7 @@ impl Member {
         Ok(state)
     }
 
-    /// Checks the topic's identity for waiting batches. Returns when the session is over.
+    /// Rechecks the topic's identity, which fetched records wait for. Returns if it changes or the session ends.
     async fn verify(&self, session: &Session, inspector: &Inspector) {
         let mut failing_since = None;
         while !session.is_ended() {
@@ -259,7 +259,7 @@ impl Member {
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
             let report = self.measure(session, inspector).await;
-            // Whether a wait for other members is overdue changes with time alone.
+            // While other replicas accept contracts that this one lacks, always report: time alone makes that overdue.
             let has_changed = changes.any() || !lock(&session.peers).contracts.is_empty();
             reported.take_if(|(last, at)| {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
@@ -281,7 +281,7 @@ impl Member {
                         if is_due && self.record_filter(store, inspector, &state).await.is_ok() {
                             filter_recorded = Instant::now();
                         }
-                        // The next report is the retry.
+                        // If this read fails, the next report repeats it.
                         if has_changed && self.read_peers(session).await.is_ok() {
                             changes.polled();
                         }
@@ -322,7 +322,7 @@ impl Member {
         }
     }
 
-    /// Only charts depend on the counts, so no error stops the consumer.
+    /// Saves the counts of successful and failed deliveries. Only charts use them, so errors are just logged.
     async fn save_delivery_counts(&self) {
         let Some(store) = self.topic_store().and_then(TopicStore::checkpoints) else {
             return;

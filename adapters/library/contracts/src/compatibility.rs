@@ -87,7 +87,7 @@ struct Comparison<'a> {
     old: &'a Value,
     new: &'a Value,
     wording: &'static Wording,
-    /// The pairs of references being compared. One that recurs holds if nothing else fails.
+    /// The `$ref` pairs being compared. A pair that recurs is assumed compatible, so that recursive schemas end.
     assumed: BTreeSet<(String, String)>,
     steps: usize,
 }
@@ -327,7 +327,6 @@ fn requires(schema: &Value, name: &str) -> bool {
         .is_some_and(|names| names.iter().any(|one| one == name))
 }
 
-/// The values of a `const` or an `enum`.
 fn listed(schema: &Value) -> Option<&[Value]> {
     schema
         .get("const")

@@ -14,7 +14,7 @@ use std::path::Path;
 
 const FILE: &str = "contracts.lock";
 const TEXT_HASH: &str = "schema-sha256";
-/// Absent from entries that the first release wrote.
+/// The key of the hash that ignores the schema's formatting. Entries that the first release wrote lack it.
 const JSON_HASH: &str = "schema-json-sha256";
 const REGISTRY_HASH: &str = "registry-sha256";
 const UNSET: &str = "unset";

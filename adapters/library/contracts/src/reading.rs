@@ -105,7 +105,7 @@ impl Subscription {
             && rebuild(captured, captured.value).is_none()
     }
 
-    /// Stores the schema type of a record in a registry's framing.
+    /// Looks up the type name of a record that has a registry schema id, and saves it in a captured header.
     fn look_up_type(&self, record: &mut Record) -> Result<(), DecodeError> {
         let Some(captured) = record
             .captured()
@@ -140,6 +140,8 @@ impl Subscription {
         Ok(())
     }
 
+    /// Decodes the value into an envelope or a foreign payload, and gives a foreign one its event id. An id from the
+    /// subscription's rule comes with a *twin hash*, which tells apart different records that get the same id.
     fn resolve_content(&self, record: &mut Record) -> Result<Preparation, DecodeError> {
         let Some(mut captured) = Captured::unpack(&record.value) else {
             return Ok(Preparation::Ready);

@@ -68,7 +68,7 @@ struct State {
     answered_at: Option<Instant>,
     /// The first and the latest of a series of failed checks.
     failing: Option<(Instant, Instant)>,
-    /// The first address at which the client saw each broker.
+    /// The first address at which the client saw each broker. A different one later sets `moved_at`.
     addresses: BTreeMap<i32, String>,
     moved_at: Option<Instant>,
     foreign_at: Option<Instant>,
@@ -78,7 +78,7 @@ struct State {
     disconnected_at: Option<Instant>,
     /// By topic, the partitions whose leader has named its cluster since the client's latest connection.
     confirmed: BTreeMap<String, BTreeSet<i32>>,
-    /// By topic.
+    /// The partition leaders in each topic's latest metadata.
     leaders: BTreeMap<String, Leaders>,
 }
 
@@ -117,7 +117,7 @@ impl ClientWatch {
             (_, "STATE") if line.ends_with("UP -> DOWN") && !line.contains("/bootstrap") => {
                 state.disconnected_at = Some(Instant::now());
             }
-            // The id has changed, and may have changed back since.
+            // librdkafka has seen the cluster id change. The client is foreign even if it has changed back since.
             (RDKafkaLogLevel::Warning, "CLUSTERID") => self.mark_foreign(&mut state),
             (RDKafkaLogLevel::Debug, _) => {}
             _ => tracing::debug!(facility, line, "kafka client"),
@@ -310,7 +310,8 @@ impl ClientWatch {
         on_thread(confirm).await;
     }
 
-    /// Blocks. A leader that does not answer in time is trusted, because a quota can delay it indefinitely.
+    /// Asks the partitions' leaders for their cluster id, and blocks meanwhile. A leader that does not answer in time
+    /// is trusted, because a quota can delay it indefinitely.
     pub fn confirm_leaders<C: ClientContext>(
         &self,
         client: &Client<C>,
@@ -384,7 +385,6 @@ impl ClientWatch {
         })
     }
 
-    /// Fetches a topic's metadata, and remembers its leaders.
     fn metadata<C: ClientContext>(
         &self,
         client: &Client<C>,

@@ -28,7 +28,7 @@ const FOREIGN_PRESENCE: Duration = Duration::from_secs(30);
 /// How long the fresh client waits for metadata before its errors are read.
 const POLL: Duration = Duration::from_millis(100);
 
-/// By listed addresses. A watch outlives its last use by two minutes, because clients are replaced.
+/// The watch of each bootstrap list. It outlives its last client by two minutes, so that a replacement finds it.
 static WATCHES: Mutex<BTreeMap<Vec<String>, Arc<ClusterWatch>>> = Mutex::new(BTreeMap::new());
 
 #[derive(Debug)]
@@ -142,13 +142,12 @@ impl ClusterWatch {
         lock(&self.state).reachable
     }
 
-    /// Notes that a client fails.
+    /// Records that a client is failing, which shortens the probe interval.
     pub(crate) fn alert(&self) {
         lock(&self.state).alerted_at = Some(Instant::now());
         self.changed.notify_all();
     }
 
-    /// Notes that a client has reached another cluster.
     pub(crate) fn report_foreign(&self) {
         lock(&self.state).foreign_at = Some(Instant::now());
     }
@@ -160,7 +159,7 @@ impl ClusterWatch {
             .is_some_and(|at| at.elapsed() < FOREIGN_PRESENCE)
     }
 
-    /// Notes that the brokers have just accepted this login.
+    /// Makes the next probe use this login, because the brokers have just accepted it.
     pub(crate) fn prefer(&self, login: &Arc<Connection>) {
         let (logins, login) = (&mut lock(&self.state).logins, Arc::downgrade(login));
         logins.retain(|other| !other.ptr_eq(&login));
@@ -234,7 +233,7 @@ impl ClusterWatch {
         let mut state = lock(&self.state);
         let Some(Answer { id, through, .. }) = answer else {
             state.reachable = None;
-            // Either may be the cause, so the next round has another address and another login.
+            // The address or the login may be at fault, so rotate both for the next round.
             let tried = state.advertised.pop_front();
             state.advertised.extend(tried);
             let tried = state

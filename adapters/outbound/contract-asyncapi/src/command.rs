@@ -302,7 +302,6 @@ fn written(bundle: &Path, files: &[String], json: bool) -> Vec<String> {
     files.iter().map(line).collect()
 }
 
-/// Writes generated files and returns their paths.
 fn write(out: &Path, files: &[Generated]) -> Result<Vec<String>, Refused> {
     std::fs::create_dir_all(out).map_err(|error| Refused::Folder(out.to_owned(), error))?;
     let paths = files.iter().map(|file| {

@@ -28,6 +28,7 @@ pub(crate) struct Contract<'a> {
     pub(crate) version: &'a str,
     pub(crate) root: Node<'a>,
     pub(crate) profile: &'a Profile,
+    /// The values that each of the profile's token types allows in a subject parameter.
     pub(crate) domains: BTreeMap<&'a str, Result<Domain, DomainError>>,
     pub(crate) channels: BTreeMap<&'a str, Channel<'a>>,
     pub(crate) operations: BTreeMap<&'a str, Operation<'a>>,

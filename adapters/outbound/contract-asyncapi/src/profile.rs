@@ -50,6 +50,7 @@ pub(crate) struct Import {
     pub(crate) sha256: String,
 }
 
+/// Declares that a sending operation's messages are meant for a receiving one, so that the two must be compatible.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Link {
     pub(crate) send: Reference,
@@ -70,6 +71,7 @@ pub(crate) enum Reference {
     rename_all = "camelCase",
     rename_all_fields = "camelCase"
 )]
+/// The values that a subject parameter may take: those that follow a rule, or a fixed list.
 pub(crate) enum TokenType {
     Token {
         alphabet: Alphabet,
@@ -158,6 +160,8 @@ pub(crate) struct Adapter {
     pub(crate) output_schema: Option<String>,
 }
 
+/// A request to peers and the collection of their results. `audience` lists the peers, `dispatch` picks those that get
+/// a request, `correlation` matches results to requests, and `completion` decides the outcome.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Interaction {

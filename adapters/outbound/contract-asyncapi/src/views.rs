@@ -20,9 +20,9 @@ const MAX_PAIRS: usize = 200_000;
 /// A sending and a receiving operation that share subjects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Pair {
-    /// Contract and operation.
+    /// The sending operation, as its contract's id and its name.
     pub send: String,
-    /// Contract and operation.
+    /// The receiving operation, in the same form.
     pub receive: String,
     /// Whether a link ties them together.
     pub linked: bool,

@@ -34,7 +34,7 @@ pub struct Journal {
     pub(crate) registry: Arc<Registry>,
     pub(crate) location: Location,
     read_back: ReadBack,
-    // Outside the mutex, which is held while a thread joins the writer.
+    // The writer thread's id. It is outside the mutex below, which `close` holds while it joins that thread.
     writer: ThreadId,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -151,8 +151,8 @@ impl Journal {
         self.read_back
     }
 
-    /// The failure that latched the journal, if one did. A latched journal takes no more records;
-    /// what was published before stays readable.
+    /// The failure that *latched* the journal, if any. A latched journal accepts no more records, but the synced ones
+    /// stay readable.
     pub fn failure(&self) -> Option<Arc<CommitFailure>> {
         self.queue.failure()
     }

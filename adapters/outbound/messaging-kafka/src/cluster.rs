@@ -44,13 +44,13 @@ pub(crate) struct View {
 
 pub(crate) struct ClusterStatus {
     view: RwLock<View>,
-    /// Keeps its cluster id while the brokers are unavailable.
+    /// The cluster id and destinations for which the relay leases lanes. The id is kept during an outage.
     routes: RwLock<Arc<Routes>>,
     probe_now: Notify,
-    /// A lane needs a partition that the last probe did not find, or an unscheduled probe failed.
+    /// Ends the long probe interval when a lane needs an unknown partition, or an unscheduled probe has failed.
     probe_soon: Notify,
     last_probe_failed: AtomicBool,
-    /// Outlives a producer, since a quota applies to the principal.
+    /// The recent quota delays. They are kept across producers, because a quota applies to the principal.
     pub(crate) throttle: Throttle,
 }
 
@@ -152,7 +152,6 @@ impl ClusterStatus {
         usable.collect()
     }
 
-    /// The warnings of the last successful probe.
     pub(crate) fn warnings(&self) -> Warnings {
         self.view().warnings.clone()
     }
@@ -171,7 +170,7 @@ impl ClusterStatus {
     }
 
     pub(crate) fn update(&self, mut view: View) {
-        // Before the view, so that no lane is ready on a cluster that the routes do not name.
+        // Update the routes before the view, so that no lane is ready on a cluster that the routes do not name.
         if let Some(id) = view.cluster_id.take() {
             let mut routes = self.routes.write().unwrap_or_else(PoisonError::into_inner);
             Arc::make_mut(&mut routes).cluster_id = Some(id);
@@ -190,7 +189,6 @@ impl ClusterStatus {
         }
     }
 
-    /// Waits until the next probe is due.
     pub(crate) async fn next_probe(&self) {
         let failed = tokio::time::timeout(UNHEALTHY_INTERVAL, self.probe_now.notified()).await;
         // Registered before the check, so that no notification is missed.
@@ -259,7 +257,7 @@ impl View {
         }
     }
 
-    /// No broker is usable.
+    /// A view in which no broker is usable, because of `failure`.
     pub(crate) fn of(failure: Failure) -> Self {
         Self {
             brokers: Err(failure),

@@ -43,6 +43,7 @@ pub struct Kafka {
     watch: JoinHandle<()>,
 }
 
+/// The state that the adapter shares with each batch's task and with `watch`, the task that probes the brokers.
 struct Parts {
     setup: Mutex<Arc<Setup>>,
     producers: Mutex<Producers>,
@@ -401,8 +402,8 @@ impl Parts {
         }
     }
 
-    /// A client that reconnects can reach another cluster at the same address. It then sends nothing, and its
-    /// acknowledgements do not count.
+    /// Fails, and retires the producer, if it has reconnected to another cluster at the same address. Callers check
+    /// before and after a send, because that cluster's acknowledgements must not count.
     fn check_cluster(
         &self,
         producer: &Arc<Producer>,
@@ -521,7 +522,6 @@ fn purged_by_other_lane(code: Code, producer: &Producer) -> bool {
         )
 }
 
-/// Probes on a thread that may block.
 async fn probe(producer: &Arc<Producer>, setup: &Arc<Setup>, timeout: Duration) -> View {
     let (producer, setup) = (Arc::clone(producer), Arc::clone(setup));
     let run_probe = move || View::probe(&producer, &setup, timeout);
@@ -552,7 +552,6 @@ fn closed() -> Failure {
     Failure::new(Certainty::Indeterminate, FailureClass::ClientClosed, reason)
 }
 
-/// A failure that is not limited to one lane.
 fn cluster_failure(failure: Failure) -> BatchOutcome {
     BatchOutcome::Failed(SendFailure {
         failure,

@@ -41,7 +41,6 @@ pub(crate) struct Producer {
     checks: JoinHandle<()>,
 }
 
-/// A record to enqueue.
 pub(crate) struct Record<'r> {
     pub(crate) topic: &'r str,
     pub(crate) partition: Option<i32>,
@@ -116,7 +115,7 @@ impl Producer {
         self.reports().watch.is_foreign(self.client())
     }
 
-    /// Makes [`Self::is_foreign`] cover a partition's acknowledgements so far.
+    /// Asks the partition's leader for its cluster id, so that `is_foreign` also covers its past acknowledgements.
     pub(crate) async fn confirm_leader(&self, topic: &str, partition: i32) {
         self.reports()
             .watch

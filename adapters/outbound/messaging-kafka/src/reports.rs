@@ -237,7 +237,6 @@ impl Reports {
         refusal.map(|(_, failure)| failure.clone())
     }
 
-    /// The client's latest statistics.
     pub(crate) fn statistics(&self) -> Option<Told> {
         self.tracker().statistics
     }

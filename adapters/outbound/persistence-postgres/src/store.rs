@@ -287,7 +287,6 @@ impl Tx {
         self.prepares
     }
 
-    /// Returns the connection to the pool.
     pub(crate) fn release(mut self) {
         if let Some(connection) = self.connection.take() {
             self.pool.release(connection);
@@ -316,7 +315,6 @@ impl Tx {
         rows.unwrap_or_else(|_| Err(late())).map(Rows)
     }
 
-    /// Runs a statement and decodes its rows.
     pub(crate) async fn all<T: for<'r> FromRow<'r, PgRow>>(
         &mut self,
         query: Statement<'_>,
@@ -348,7 +346,6 @@ impl Tx {
         self.fetch(query).await?.scalar()
     }
 
-    /// Whether a statement returns a row.
     pub(crate) async fn exists(&mut self, query: Statement<'_>) -> Result<bool> {
         Ok(!self.fetch(query).await?.is_empty())
     }
@@ -384,7 +381,6 @@ impl Tx {
         Ok(())
     }
 
-    /// Rolls back and releases the connection.
     pub(crate) async fn rollback(mut self) -> Result<(), Fault> {
         self.simple("ROLLBACK").await?;
         self.release();

@@ -137,7 +137,8 @@ impl SqliteInbox {
             .map_err(store_error)
     }
 
-    /// Returns `None` as [`Self::handle`] does.
+    /// Applies an event, skips it as a duplicate, or stores it behind a held record of its key. Returns `None` if the
+    /// handler rolled the transaction back.
     async fn apply_one(
         &self,
         mut tx: Tx,

@@ -149,7 +149,7 @@ async fn destinations(
     }
 }
 
-/// Delivery needs no Read ACL, so its absence is only a warning.
+/// Warns if the relay cannot read the topic. Verification needs the Read ACL, but delivery does not.
 async fn verifiable(profile: &Profile, topic: &str, findings: &mut Findings) {
     let read = login::probe(profile, &profile.relay_login(), topic, Access::Read).await;
     if matches!(read, Ok(Err(failure)) if failure.class == FailureClass::Unauthorized) {

@@ -18,7 +18,7 @@ pub(super) struct Reader<'a> {
     pub(super) replication: &'a dyn Replication,
     pub(super) table: &'a str,
     pub(super) source: &'a Source,
-    /// Empty if it is unknown, in which case only the publication is checked.
+    /// The connector's settings. They are empty if unknown, and then only the publication is checked.
     pub(super) config: &'a ConnectorConfig,
 }
 
@@ -182,7 +182,7 @@ impl Reader<'_> {
             })
     }
 
-    /// `plan` reports the filters that cannot be evaluated. Here they let everything pass.
+    /// Finds the tables that the connector reads. A filter that cannot be evaluated passes all; `plan` reports it.
     async fn coverage(&self) -> Result<Coverage, StoreError> {
         let [schemas, tables] =
             ["schema", "table"].map(|kind| self.filter(kind).unwrap_or_default());

@@ -15,9 +15,9 @@ const FAILED_EVENTS: &str = "the table's destinations have failed events; list t
 
 /// Returns a table to its connector, or only removes the trigger if it had none.
 pub struct Revert {
-    /// The ports.
+    /// Access to the trigger, the replication slot, the queued rows and Kafka Connect.
     pub ports: Ports,
-    /// The parameters.
+    /// The table's plan, and the deadline for its lock.
     pub handover: Handover,
 }
 

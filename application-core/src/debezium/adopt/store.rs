@@ -201,7 +201,7 @@ pub struct Coverage {
     pub unpublished: Vec<String>,
     /// The names under which the table is published that pass the filters.
     pub included: Vec<String>,
-    /// Those that do not.
+    /// The names under which the table is published that the filters reject.
     pub excluded: Vec<String>,
     /// Other tables that pass the filters.
     pub others: Vec<String>,

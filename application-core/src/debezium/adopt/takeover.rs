@@ -26,11 +26,11 @@ const SLOT_DROP_WAIT: Duration = Duration::from_secs(3);
 /// The ports of a handover in either direction.
 #[derive(Clone)]
 pub struct Ports {
-    /// Changes the trigger.
+    /// Installs and removes the trigger that captures the table's inserts.
     pub capture: Arc<dyn Capture>,
-    /// Changes the slot.
+    /// Inspects, copies and drops the connector's replication slot.
     pub slots: Arc<dyn Slots>,
-    /// Reads and releases the queue.
+    /// Holds the rows captured during the handover, and *releases* them by appending them as events.
     pub queue: Arc<dyn AdoptionQueue>,
     /// The cluster of the plan's connector, if it has an address.
     pub connect: Option<Arc<dyn KafkaConnect>>,
@@ -40,7 +40,7 @@ pub struct Ports {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Handover {
-    /// The plan.
+    /// The table, its connector, and how its rows map to records.
     pub plan: Plan,
     /// The source offset of a connector that the operator stopped.
     pub offset: Option<Map<String, Value>>,
@@ -237,7 +237,7 @@ impl Takeover {
                     Err(StepError::Failed(reason)) => return Err(StepError::Failed(kept(reason))),
                 }
                 replication.copy_slot(&copy, &source.slot).await?;
-                // PostgreSQL does not copy the option, and sets it only over the replication protocol.
+                // PostgreSQL does not copy `failover`, and sets it only over the replication protocol.
                 // A failure to report that must not keep the connector stopped.
                 if matches!(
                     self.ports

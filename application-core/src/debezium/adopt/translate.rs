@@ -36,10 +36,11 @@ enum Converter {
 
 struct Translator<'a> {
     table: &'a Table,
+    /// The connector's properties. `take` consumes one, `block` reports one that prevents adoption, and `note` warns.
     settings: Settings,
     /// The prefix of the router's properties.
     router: String,
-    /// `None` if the mode is unknown.
+    /// The connector's `time.precision.mode`; `None` if its value is not recognized.
     time: Option<TimeMode>,
 }
 

@@ -106,7 +106,8 @@ impl Verifier {
         claimed.run.end(end).await
     }
 
-    /// Returns whether the topic exists.
+    /// Saves a digest of each delivered event, reads the topic to match them, and classifies the events that remain
+    /// unmatched. Returns whether the topic exists.
     async fn verify(
         &self,
         topic: &str,
@@ -276,7 +277,7 @@ pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
     }
 }
 
-/// Recognizes the wire formats that name a destination, which are all but `record`.
+/// Identifies a record that an outbox published by the destination in it. Every format but `record` names one.
 pub(super) fn outbox_record(
     (record, observed): (&TopicRecord, ObservedRecord),
 ) -> Option<OutboxRecord> {
@@ -329,8 +330,8 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
     Some(format!("{sequence} {time}").replace('\0', ""))
 }
 
-/// Leaves out trace headers, which differ between sends, and all headers of an envelope, which repeat its fields and
-/// depend on the publisher.
+/// Hashes a record for matching. It leaves out trace headers, which differ between sends, and all headers of an
+/// envelope, which repeat its fields and depend on the publisher.
 fn digest<'a>(
     key: Option<&[u8]>,
     value: Option<&[u8]>,

@@ -306,7 +306,7 @@ impl Consume {
                 Ok(()) => {
                     self.observer
                         .observe(Observation::DeadLettered(record, failure));
-                    // Only timelines depend on the note, so a store that rejects it does not stop the consumer.
+                    // Only event timelines use this database entry, so its rejection does not stop the consumer.
                     while let Err(error) = self.inbox.dead_lettered(record, failure).await
                         && !matches!(error, StoreError::Refused { .. })
                     {

@@ -21,9 +21,9 @@ pub const IGNORES_ID_HEADER: &str = " (ignores the id header)";
 pub enum StartState {
     /// It has begun to read this topic, or one that this topic replaces.
     Started,
-    /// It has not.
+    /// The subscription has not begun to read.
     New,
-    /// It has not, because the topic did not exist when it first ran.
+    /// The subscription has not begun to read, because the topic did not exist when it first ran.
     TopicWasMissing,
 }
 

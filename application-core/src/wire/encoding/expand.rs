@@ -27,9 +27,9 @@ pub(super) struct Expansion {
 
 /// The result of expanding a payload.
 pub(super) enum Expanded {
-    /// It stays a string.
+    /// The payload stays a string: it is not a JSON object or array, or no schema can be inferred.
     No,
-    /// It stays a string, and loses its schema.
+    /// The payload is an empty array that the settings drop. It stays a string, and loses its schema.
     WithoutSchema,
     /// It is valid JSON that no Connect schema describes.
     Verbatim,

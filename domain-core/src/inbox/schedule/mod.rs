@@ -44,8 +44,9 @@ pub struct Scheduler<T> {
     random: u64,
     assignments: u64,
     partitions: BTreeMap<Assignment, Partition>,
-    /// Each key here is in flight, in `ready`, or in `waiting`.
+    /// The queued records of each key. A key is in flight, in `ready`, or in `waiting` until a given time.
     keys: BTreeMap<KeyId, Key<T>>,
+    /// The keys whose next record may start, in two queues: first attempts and retries.
     ready: [VecDeque<KeyId>; 2],
     waiting: BTreeSet<(Duration, KeyId)>,
     breaker: Breaker,
@@ -53,12 +54,13 @@ pub struct Scheduler<T> {
     last_failure: Option<FailureKind>,
     paused_until: Duration,
     rate: AdaptiveRate,
+    /// The earliest time at which the rate limit lets another task start.
     next_rate_slot: Duration,
 }
 
 #[derive(Debug)]
 struct Key<T> {
-    /// By [`Origin`].
+    /// The key's stored records and its fetched records, in that order.
     queues: [VecDeque<Entry<T>>; 2],
     state: KeyState,
 }
@@ -74,15 +76,15 @@ enum KeyState {
 struct Partition {
     read_to: Option<i64>,
     unfinished: BTreeSet<i64>,
-    /// Offsets that could not be stored.
+    /// The offsets of records that found the database's storage full. Fetching pauses while there are any.
     overflow: BTreeSet<i64>,
     /// Records and bytes, by [`Origin`].
     buffered: [(usize, usize); 2],
-    /// Its caller has little memory left for further fetched records.
+    /// Whether the caller's memory limit keeps further fetched records out of the buffer.
     is_crowded: bool,
     /// The start times of its tasks in flight, in order.
     starts: VecDeque<Duration>,
-    /// The number of those by [`Class`], without the leftovers of an outage.
+    /// The numbers of first attempts and of retries in flight, without the leftovers of an outage.
     in_flight: [usize; 2],
 }
 
@@ -386,7 +388,7 @@ impl<T> Scheduler<T> {
         } else if outcome != Outcome::Done
             && let Some(key) = self.keys.get_mut(&id)
         {
-            // Its successors are read again when it is due.
+            // The record stays stored, so drop its key's later stored records. They are read again when it is due.
             key.queues[Origin::Stored as usize]
                 .drain(..)
                 .for_each(|entry| partition.unbuffer(&entry));
@@ -405,7 +407,7 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// `None` if the class has no ready key or must wait for a task to finish.
+    /// When the next first attempt or retry may start. `None` if no key is ready or a task must finish first.
     fn earliest_start(&self, class: Class) -> Option<Duration> {
         self.ready[class as usize].front()?;
         let in_flight: usize = self

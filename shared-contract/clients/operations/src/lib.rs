@@ -291,7 +291,7 @@ impl std::ops::Deref for Operations {
 }
 
 fn load(config: &Config) -> Result<runtime::Runtime, runtime::Error> {
-    // The executor validates every payload that it builds.
+    // Accept bindings that cannot be proved compatible, because the executor validates every payload that it builds.
     let options = Options {
         runtime_schema_check: true,
         ..Options::default()

@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// The database connections for requests, update streams and lease renewals.
 const CONNECTIONS: u32 = 8;
-/// Between polls for commands that another process admitted, or whose backoff has ended.
+/// How often to poll for commands that another process admitted, or whose backoff has ended.
 const POLL: Duration = Duration::from_millis(250);
-/// Between polls while the database is unavailable.
+/// How often to poll while the database is unavailable.
 const POLL_AFTER_ERROR: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for a cancelled handler to reach an `await`.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -49,14 +49,14 @@ struct Partition<C: Context> {
     queue: PartitionQueue<C>,
     has_events: Arc<AtomicBool>,
     buffer: Arc<Mutex<Buffer>>,
-    /// Wakes its worker.
+    /// Wakes the partition's worker, which takes the records from `buffer`.
     ready: Arc<Notify>,
+    /// When the partition's turn began. Its allowance stays reserved until it pauses or `RESERVATION` has passed.
     resumed_at: Option<Instant>,
     /// An error that arrived during a pause.
     deferred_error: Option<KafkaError>,
 }
 
-/// Stops the prefetcher when it is dropped.
 pub(crate) struct Stop<'a>(&'a AtomicBool, &'a Wakeup);
 
 impl Drop for Stop<'_> {
@@ -104,7 +104,7 @@ impl<C: Context> Prefetcher<C> {
         let shared = client.context().shared();
         for partition in lock(&self.partitions).extract_if(.., |one| one.grant.partition == number)
         {
-            // A pause would outlast the assignment.
+            // Resume the partition first, or it would still be paused when it is assigned again.
             if lock(&partition.buffer).is_paused()
                 && !shared.session.is_ended()
                 && client.resume(&partition.list(shared)).is_err()
@@ -143,6 +143,8 @@ impl<C: Context> Prefetcher<C> {
     }
 }
 
+/// Runs one round: trims the buffers if memory is short, empties stuck ones, resumes the partitions whose turn has
+/// come, and copies queued records into the buffers. `turn` is one partition's allowance in bytes.
 fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
     let limit = client.context().shared().share.prefetched();
     let backlogs = partitions.iter().filter(|one| one.has_backlog()).count();

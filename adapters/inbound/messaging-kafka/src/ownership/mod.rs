@@ -52,7 +52,7 @@ enum NotAdmitted {
 struct Ownership<'a> {
     member: &'a Member,
     store: &'a dyn GroupStore,
-    /// The group's name can change between attempts, when the database is detached.
+    /// The client that lists the group's members, with the group's name. Detaching the database changes that name.
     probe: Option<(String, Probe)>,
 }
 
@@ -241,7 +241,7 @@ impl Ownership<'_> {
         }
     }
 
-    /// `None` if the request failed, which revokes nothing: the partitions report an unavailable database.
+    /// Whether the database's rank has changed. `None` if the request failed; the partitions report that outage.
     async fn is_revoked(
         &self,
         admission: &Admission,

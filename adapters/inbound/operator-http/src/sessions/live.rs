@@ -81,6 +81,7 @@ pub(super) async fn follow(
     Ok(events.into_response())
 }
 
+/// One Server-Sent Events stream. `after` is the last update sent, and `read` has those fetched but not yet sent.
 struct Follower {
     endpoint: Endpoint,
     who: Principal,
@@ -135,6 +136,7 @@ pub(super) async fn talk(
     }))
 }
 
+/// One WebSocket connection, with the sessions that its client has opened.
 struct Talk {
     endpoint: Endpoint,
     who: Principal,

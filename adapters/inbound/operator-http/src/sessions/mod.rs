@@ -54,6 +54,7 @@ pub(crate) fn sessions(host: Host) -> Router {
 #[derive(Clone)]
 struct Endpoint {
     host: Host,
+    /// One permit for each streaming client, up to `FOLLOWERS`.
     places: Arc<Semaphore>,
     /// The last CloudEvents `source`, which identifies the database. Replies use it while the database is unavailable.
     last_source: Arc<Mutex<String>>,

@@ -135,7 +135,7 @@ struct Import {
     ignores_ref_siblings: bool,
     /// Whether objects that do not say otherwise accept undeclared fields.
     open: bool,
-    /// Without one, references stay within the schema.
+    /// Resolves references to other files. If it is `None`, references must stay within the schema.
     bundle: Option<Bundle>,
     notes: Notes,
     /// The references that cannot be resolved.
@@ -378,7 +378,7 @@ impl Import {
 
     /// Gives every object an explicit `additionalProperties`.
     fn close_objects(&mut self, root: &mut Value) {
-        // A definition that is used as a part stays open everywhere. Each pass may find further such definitions.
+        // A definition that describes only part of an object must stay open. Each pass may find more of them.
         let mut parts = BTreeSet::new();
         loop {
             let before = parts.len();

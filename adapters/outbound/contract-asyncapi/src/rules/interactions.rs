@@ -15,7 +15,8 @@ use crate::rules::native::{self, Stream};
 use crate::schema::{payload, required_field};
 use domain_core::subject::{Alphabet, Domain, First, Shape};
 
-/// An interaction with the operations that it names.
+/// An interaction with its four operations. This contract sends `request` and receives `result`; `receiver` and
+/// `sender` are the peer's ends of those two.
 pub(crate) struct Parts<'m, 'a> {
     pub(crate) contract: &'m Contract<'a>,
     pub(crate) name: &'a str,
@@ -26,7 +27,6 @@ pub(crate) struct Parts<'m, 'a> {
     pub(crate) sender: Option<OperationRef<'m, 'a>>,
 }
 
-/// Every interaction of every contract.
 pub(crate) fn all<'m, 'a>(model: &'m Model<'a>) -> impl Iterator<Item = Parts<'m, 'a>> {
     model.contracts.iter().flat_map(move |contract| {
         let own = move |name: &Option<String>| contract.own(name.as_ref()?);

@@ -72,7 +72,6 @@ impl<'a> Consumer<'a> {
     }
 }
 
-/// The configuration, whether inline or in an external file.
 pub(crate) fn config<'a>(model: &Model<'a>, native: &'a Native) -> Option<&'a Value> {
     match &native.source {
         Source::Contract { config } => Some(config),
@@ -139,7 +138,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
     }
 }
 
-/// NATIVE_CONFIG and NATIVE_WINDOW, one configuration at a time.
+/// Validates each stream's and consumer's configuration by itself (NATIVE_CONFIG and NATIVE_WINDOW).
 fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     let profile = contract.profile;
     let kinds = [
@@ -211,7 +210,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
     }
 }
 
-/// A consumer per value of a placeholder needs the placeholder in its name.
+/// Returns why a consumer's name is invalid. It needs its filter's placeholder, as each value gets its own consumer.
 fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Option<String> {
     let names = |field| {
         let text = Stream(config).text(field);

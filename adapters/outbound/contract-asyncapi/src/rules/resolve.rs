@@ -178,7 +178,6 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
     }
 }
 
-/// Reports undeclared names.
 struct Names<'f, 'a> {
     contract: &'f Contract<'a>,
     findings: &'f mut Findings,

@@ -8,7 +8,7 @@ use domain_core::subject::{Domain, Pattern};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
-/// A user who can configure a stream or a push consumer can make the server publish on any subject.
+/// The JetStream API calls that configure a stream or consumer. They can make the server publish on any subject.
 const CONFIGURING: [&str; 5] = [
     "STREAM.CREATE.>",
     "STREAM.UPDATE.>",

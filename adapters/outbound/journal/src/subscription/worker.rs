@@ -33,6 +33,7 @@ struct Dispatcher {
     filter: Filter,
     registry: Arc<Registry>,
     published: Arc<Published>,
+    /// This subscription's index in `published`, which holds its queue and progress.
     seat: usize,
     replay_from: Sequence,
 }
@@ -109,7 +110,7 @@ impl Worker {
         self.dispatcher.published.leave(self.dispatcher.seat);
     }
 
-    /// Runs the replay and the cut-over, and then follows new commits.
+    /// Replays the file, catches up with the commits made meanwhile (the *cut-over*), and then follows new ones.
     fn follow(&mut self) -> Result<Infallible, Halt> {
         let registration_head = self.file_through;
         self.process_through(&registration_head)?;

@@ -106,7 +106,7 @@ impl StreamInfo {
         }
     }
 
-    /// NATS has no cluster id.
+    /// Identifies the stream by its creation time, which changes if it is recreated. NATS has no cluster id.
     pub(super) fn identity(&self) -> TopicIdentity {
         TopicIdentity {
             cluster_id: None,

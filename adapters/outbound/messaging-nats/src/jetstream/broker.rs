@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 pub struct JetStream {
     monitor: Arc<Monitor>,
     generations: Arc<dyn DeliveryGenerations>,
-    /// By lane number.
+    /// Each lane's latest batch, by lane number. The lane's next batch waits for it to end.
     latest_batches: Mutex<HashMap<i32, LatestBatch>>,
     shared: Mutex<Vec<String>>,
     probing: JoinHandle<()>,

@@ -22,10 +22,10 @@ use tokio::time::timeout;
 /// A connection that was idle for longer is pinged before it is used.
 const TRUSTED_IDLE: Duration = Duration::from_secs(1);
 
-/// Shorter than the idle timeouts of common firewalls and load balancers.
+/// An idle connection closes after this time, before common firewalls and load balancers would drop it.
 pub(super) const LONGEST_IDLE: Duration = Duration::from_secs(60);
 
-/// For the extra connections of a pool that shrinks. sqlx rotates through them, so rare uses would outlast a longer time.
+/// The idle timeout of a pool that shrinks. sqlx rotates through connections, so a longer one might never expire.
 const LONGEST_SURPLUS_IDLE: Duration = Duration::from_secs(10);
 
 /// Lets the server detect a dead client and release its locks.
@@ -44,13 +44,15 @@ const READ_ONLY_IN_CATALOG: &str = "\
 
 /// Connections to the primary, opened on demand.
 pub(crate) struct Pool {
-    /// Shared between a store and its inboxes.
+    /// The URL's hosts, and which is the primary. A store shares them with its inboxes, so they switch together.
     hosts: Arc<Mutex<Arc<Hosts>>>,
     options: PgPoolOptions,
     deadline: Duration,
     state: Mutex<State>,
     read_only: Mutex<ReadOnlyWatch>,
+    /// Makes transactions queue for a few connections under light load, so that the others go idle and close.
     turns: Option<Turns>,
+    /// The embedding application's own sqlx pool, if any. Handlers may borrow its connections.
     application: Option<Arc<Application>>,
     for_handlers: bool,
 }
@@ -128,7 +130,6 @@ impl Pool {
         }
     }
 
-    /// The application, if this pool is for its handlers.
     fn handlers_of(&self) -> Option<&Application> {
         self.application.as_deref().filter(|_| self.for_handlers)
     }
@@ -386,8 +387,9 @@ impl Pool {
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's
 /// transactions are read-only by default, and the rows of `first`.
 ///
-/// An application's connection keeps its isolation level. Its statement cache says nothing about its backend. That cache
-/// is left alone unless the transaction `prepares` statements, because a pooler may change the backend after a commit.
+/// `is_own` is false for a connection borrowed from the application, which keeps its isolation level and skips the
+/// backend check. `prepares` is false for a poll, which leaves the statement cache alone: it has already committed, so
+/// a pooler may have changed the backend.
 async fn begin(
     tx: &mut Tx,
     is_own: bool,

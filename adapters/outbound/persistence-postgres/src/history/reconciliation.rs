@@ -19,7 +19,7 @@ use domain_core::identity::CommandId;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A step covers all subscriptions of a destination. It holds no lock that delivery needs.
+/// The time limit of one step, which covers all subscriptions of a destination and holds no lock that delivery needs.
 const STEP_DEADLINE: Duration = Duration::from_secs(60);
 /// The events that one repair resends. Its transaction locks every lane.
 const REPAIR_EVENTS: i32 = 5_000;
@@ -186,7 +186,7 @@ pub(crate) async fn acknowledge(
     tx: &mut Tx,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    // First, because it waits for reconciliation, which locks discrepancies.
+    // Waive the verifications first, because that waits for reconciliation, which locks discrepancies.
     let waive = "SELECT ARRAY(SELECT countersign.waive_verifications($1::jsonb)) AS waived";
     let waived: Vec<String> = tx.scalar(sqlx::query(waive).bind(filter(action))).await?;
     let acknowledge = sqlx::query("SELECT * FROM countersign.acknowledge_discrepancies($1::jsonb)")

@@ -56,6 +56,7 @@ from_row!(EventStatus<'r>: partition, record_offset, envelope_sha256, troubled, 
 pub(super) struct Batch<'e> {
     inbox: &'e PostgresInbox,
     events: &'e [Arc<Received>],
+    /// Detects a handler that has committed or rolled back the batch's transaction.
     pub(super) guard: Guard,
     pub(super) reused_statements: bool,
     /// The events whose handlers have started since the guard was last checked.
@@ -76,7 +77,7 @@ impl<'e> Batch<'e> {
         }
     }
 
-    /// A timeout counts against the handler only between the inserts and the commit.
+    /// Inserts the inbox rows, runs the handlers and commits. Only a timeout in the second step is a handler failure.
     pub(super) async fn apply(&mut self) -> Result<Vec<Answer>, BatchError> {
         let (inbox, limit) = (self.inbox, transaction_limit(self.inbox));
         let mut tx = self.begin().await.map_err(BatchError::Fault)?;
@@ -193,7 +194,7 @@ impl<'e> Batch<'e> {
         Ok(tx)
     }
 
-    /// Handles an event that [`insert_new`] skipped: a duplicate, a blocked record or a released one.
+    /// Handles an event without a new inbox row: a duplicate, one behind a held record, or a stored one being retried.
     async fn settle(
         &mut self,
         mut tx: Tx,

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A move rewrites every stored record of the old topic.
+/// The time limit for moving a subscription to another topic, which rewrites every stored record of the old one.
 const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
 #[async_trait::async_trait]
@@ -26,7 +26,7 @@ impl CheckpointStore for PostgresInbox {
     }
 
     async fn start_state(&self, topic: &str) -> Result<StartState, StoreError> {
-        // A webhook subscription has exactly one topic, so any other is a predecessor.
+        // A webhook subscription has exactly one topic, so a row for another topic means that it has started there.
         let find = "SELECT EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND (topic = $2 OR $3)), \
                            EXISTS (SELECT FROM countersign.inbox_awaited_topic WHERE consumer_id = $1 AND topic = $2)";
         let find = || {

@@ -19,7 +19,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 /// The most requests that share a transaction.
 const GROUP: usize = 256;
 
-/// The hash alone is not enough: outside an envelope, different events can have equal values.
+/// An event's tenant, id, content hash and twin hash (which covers its key and type). The content hash alone is not
+/// enough: outside an envelope, different events can have equal values.
 type Identity = (Option<TenantId>, EventId, [u8; 32], Option<Vec<u8>>);
 
 pub(super) struct Forwarder {
@@ -175,6 +176,7 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
     }
 }
 
+/// Screens and records a group of events in one transaction, and returns a result for each request.
 async fn transact(
     mut tx: Tx,
     inbox: &PostgresInbox,
@@ -217,7 +219,7 @@ async fn transact(
             };
         }
     }
-    // The second statement sees the rows of the concurrent transactions that the first one waited for.
+    // Retry conflicting rows once: only a second statement sees the transactions that the first one waited for.
     for _ in 0..2 {
         if !delivered.is_empty() {
             let record = inbox.query(include_str!("sql/delivered.sql"));

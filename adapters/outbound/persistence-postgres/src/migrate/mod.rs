@@ -158,7 +158,8 @@ async fn step(
 ) -> sqlx::Result<Step> {
     run(connection, include_str!("begin.sql")).await?;
     if !may_queue {
-        // A long transaction may hold the lock. Only attempts that keep meeting short ones, or autovacuum, wait longer.
+        // Give up quickly, because a long transaction may hold the lock. `may_queue` allows a longer wait once two
+        // attempts in a row were blocked only by short transactions or autovacuum.
         run(connection, "SET LOCAL lock_timeout = '200ms'").await?;
     }
     if let Task::Layout1(from) = task {

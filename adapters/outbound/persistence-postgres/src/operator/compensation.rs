@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 /// The most failed events in one preview.
 const MAX_EVENTS: i32 = 200_000;
-/// The most expired events in one preview, and the most successors.
+/// The most expired events in one preview. It also limits their successors: expired events parked behind them.
 const MAX_EXPIRED: i32 = 50_000;
 /// How long a preview validates. Other operator actions wait meanwhile, and time out after nine seconds.
 const MAX_TIME: Duration = Duration::from_secs(5);
@@ -34,7 +34,6 @@ const MAYBE_SENT: &str = "consumers may already have them";
 const OTHER_ROUTE: &str =
     "the new version has another destination, aggregate type or tombstone setting";
 
-/// A published version of a contract.
 struct Version {
     payload_version: i32,
     destination: String,
@@ -47,7 +46,8 @@ from_row!(Version: payload_version, destination, aggregate_type, tombstone, sche
 /// All versions of a contract, with their compiled schemas.
 struct Versions(BTreeMap<i32, (Version, Result<Schema, String>)>);
 
-/// A row of `compensation_candidates`.
+/// An event of an older contract version that may need replacing. Either it has `failed` validation, or it is still
+/// pending or parked and could fail once the relay checks it. `maybe_sent` means that consumers may already have it.
 struct Candidate {
     event_position: i64,
     failed: bool,
@@ -58,7 +58,7 @@ struct Candidate {
 }
 from_row!(Candidate: event_position, failed, maybe_sent, bytes, delivery_generation, row_version);
 
-/// A row of `envelopes_to_validate`.
+/// An event's stored envelope, which is `None` if it does not match its hash.
 struct Stored {
     event_position: i64,
     payload_version: i32,
@@ -67,7 +67,7 @@ struct Stored {
 }
 from_row!(Stored: event_position, payload_version, prevalidated, envelope);
 
-/// The result of validating candidates.
+/// The candidates, sorted into the `items` that will be replaced and those that cannot be.
 #[derive(Default)]
 struct Selected<'c> {
     items: Vec<&'c Candidate>,
@@ -93,7 +93,7 @@ pub(super) async fn is_valid(tx: &mut Tx, id: &EventId) -> Result<bool> {
     }))
 }
 
-/// Creates the bulk action `id`.
+/// Creates the bulk action `id` and selects its events, without replacing any yet. Returns their counts.
 pub(super) async fn preview(
     tx: &mut Tx,
     id: &CommandId,
@@ -230,7 +230,8 @@ async fn select_invalid(
     Ok(Ok(outcome))
 }
 
-/// The audit row names the requester, and allows reading payloads. The session's lock comes before the audit log's.
+/// Audits the preview, which `envelopes_to_validate` requires before it returns payloads. To keep the lock order, it
+/// first locks the `command_session` row under which all operator actions are recorded.
 async fn audit_selection(
     tx: &mut Tx,
     id: &CommandId,
@@ -248,7 +249,7 @@ async fn audit_selection(
     Ok(())
 }
 
-/// Returns whether the id was free.
+/// Inserts the bulk action, without items. Returns `false` if its id is already in use.
 async fn create(
     tx: &mut Tx,
     id: &CommandId,
@@ -263,7 +264,7 @@ async fn create(
     };
     let mut filter = filter.facts();
     filter["toVersion"] = target.into();
-    // Release b0d819f4 would reject every item. It leaves a bulk action alone if its filter has this member.
+    // Release 0.1.1 would reject every item of this action. It skips a bulk action whose filter has `republish`.
     filter["republish"] = Value::Null;
     let create = sqlx::query(bulk::CREATE)
         .bind(id.as_str())
@@ -361,6 +362,7 @@ impl<'c> Selected<'c> {
         let own = event.payload_version;
         let obstacle = match event.payload() {
             None => CORRUPT,
+            // The event is valid under its own version, so the relay will deliver it and it needs no replacement.
             Some(payload) if !candidate.failed && versions.check(own, payload).is_ok() => return,
             Some(_) if candidate.maybe_sent => MAYBE_SENT,
             Some(_) if versions.route(own) != versions.route(target) => OTHER_ROUTE,
@@ -375,7 +377,7 @@ impl<'c> Selected<'c> {
         *self.unsuitable.entry(obstacle).or_insert(0) += 1;
     }
 
-    /// One phrase for each reason. It is stored permanently, so it names fields but quotes no validation error.
+    /// Explains why events were left out. The text is stored permanently, so it names fields but quotes no error.
     fn describe_excluded(&self, versions: &Versions, target: i32) -> Vec<String> {
         let mut phrases = Vec::new();
         if !self.invalid.is_empty() {

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 pub(crate) const PUBLISH_CONTRACT: &str = "SELECT countersign.publish_contract_as($1, $2, $3, $4, $5, $6 * interval '1 second', $7, $8, $9, $10)";
 
-/// A handover that waits for a paused subscription would stop the destination for all consumers.
+/// Rejects added partitions while a subscription is paused. New events wait until the consumers have read the earlier
+/// ones (the *handover*), so a paused one would stop the destination for all of them.
 async fn require_unpaused(tx: &mut Tx, destination: &str) -> Result<(), Fault> {
     let paused = sqlx::query(include_str!("sql/paused_readers.sql")).bind(destination);
     match tx.scalar::<Option<String>>(paused).await? {

@@ -28,7 +28,7 @@ use std::time::Duration;
 /// The envelope bytes that all lanes of one fetch share.
 const MAX_FETCH_BYTES: usize = 16 << 20;
 
-/// Each lane's last event may exceed its part of those. From this total on, the remaining lanes wait for the next fetch.
+/// A lane's last event may exceed its share of `MAX_FETCH_BYTES`. At this total, other lanes wait for the next fetch.
 const MAX_TOTAL_BYTES: usize = 20 << 20;
 
 /// The envelope bytes of one lane. Larger batches use more memory and drain no faster.
@@ -45,7 +45,8 @@ struct LaneHead<'a> {
     events: Vec<EventRef>,
 }
 
-/// A row of `read_lanes()`. The three arrays have one element for each pending event.
+/// One lane's scan: an array element for each pending event. `last_position` and `last_digest` identify the last event,
+/// to detect a failover that has lost it and reused its position.
 struct LaneRow {
     lane: i32,
     revision: i64,

@@ -16,7 +16,7 @@ const MAX_DEFAULT_VALUES: usize = 1 << 22;
 struct Writer<'a> {
     types: &'a [Type],
     body: &'a mut Vec<u8>,
-    /// A schema's default has the underlying types, Latin-1 for bytes, and no tags in unions.
+    /// Whether a field's default is being written. Defaults use underlying types, Latin-1 bytes and untagged unions.
     in_default: bool,
     default_values: usize,
     depth: usize,
@@ -51,7 +51,7 @@ impl Schema {
         self.writer(body, false).value(index, &value)
     }
 
-    /// A registry accepts a default that does not fit its field's type.
+    /// Whether a field has a default that fits its type. A registry also accepts one that does not.
     pub(super) fn has_usable_default(&self, field: &Field) -> bool {
         field.default.as_ref().is_some_and(|default| {
             let written = self

@@ -35,7 +35,7 @@ pub const SENTINEL_DESTINATION: &str = "countersign-cutover";
 pub const SENTINEL_CONTRACT: &str = "countersign.cutover.sentinel";
 
 const PRODUCTION: ConnectorRole = ConnectorRole::Production;
-/// For steps that wait for Kafka Connect or a backlog while appends continue.
+/// The time limit of steps that wait for Kafka Connect or a backlog while appends continue.
 const CATCH_UP: Duration = Duration::from_secs(300);
 /// How long one attempt to freeze waits for open transactions.
 const FREEZE_ATTEMPT: Duration = Duration::from_secs(2);
@@ -267,7 +267,7 @@ fn wait_for(done: bool, what: &str) -> Outcome {
     }
 }
 
-/// A wait, with the codes that may explain it.
+/// Reports that a step is waiting, with the codes of the connector's findings, which may explain why.
 fn waiting(what: &str, status: &CdcStatus) -> Outcome {
     let codes = status.findings.iter().map(|finding| finding.code);
     Outcome::Waiting(match codes.collect::<Vec<_>>().join(", ").as_str() {

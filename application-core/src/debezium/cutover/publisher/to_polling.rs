@@ -202,7 +202,7 @@ impl ToPolling {
         }
     }
 
-    /// A connector with a gap stays stopped, because Debezium would replace a lost slot silently.
+    /// Starts the connector again, unless it has a data gap: Debezium would silently replace a lost slot.
     async fn restart(&self) -> StepResult {
         let status = self.0.cdc.status(PRODUCTION).await?;
         if status.is_some_and(|status| status.gap().is_none()) {
@@ -211,7 +211,7 @@ impl ToPolling {
         Ok(Outcome::Done)
     }
 
-    /// The slot retains WAL, so it is dropped even if Connect stays unreachable.
+    /// Removes the connector. Its slot retains WAL, so that is dropped even if Kafka Connect stays unreachable.
     async fn retire(&self, cx: &Context<'_>) -> StepResult {
         let error = match self.0.cdc.retire(PRODUCTION).await {
             Err(CdcError::Connect(error)) => error,
@@ -229,7 +229,7 @@ impl ToPolling {
         cx.progress(left).await.map(|()| Outcome::Done)
     }
 
-    /// The cutover's approval also covers events that are past their requeue horizon.
+    /// Queues the events that the connector missed. The cutover's approval covers those past their requeue horizon.
     async fn backfill(&self, cx: &Context<'_>) -> StepResult {
         let mut action = cx.action().clone();
         let approval = || ActReference::parse(format!("cutover-{}", cx.id())).ok();

@@ -76,10 +76,10 @@ pub struct Keyed {
 
 struct Shared {
     scheduler: Scheduler<Item>,
-    /// Tasks that were started for a partition and that its future has not picked up yet.
+    /// Each partition's dispatched tasks and waker. Any partition may dispatch a task, but only its own runs it.
     mailboxes: BTreeMap<Assignment, (Vec<Task<Item>>, Waker)>,
     last_failure: String,
-    /// Whether that failure was a rejection of its event.
+    /// Whether `last_failure` was the receiver's rejection of an event.
     is_rejecting: bool,
     /// Partitions with an attempt that got no response since the last success. They are reported as stalled even if too
     /// few keys have failed to open the circuit.
@@ -90,7 +90,7 @@ struct Shared {
 
 struct Item {
     reading: Reading,
-    /// How long it had been failing, and when that was read.
+    /// How long the record had been failing when it was loaded, and the time of that load.
     failing_for: (Duration, Duration),
     released: bool,
 }
@@ -102,7 +102,8 @@ struct Ended {
     will_retry: bool,
 }
 
-/// The work in progress for one partition.
+/// One partition's work in progress. `fetch` reads from the broker, `load` reads the stored records that are due, and
+/// `alarm` wakes the future at its next deadline. Once it is `draining`, only the `tasks` in flight continue.
 struct Run<'a> {
     keyed: &'a Keyed,
     assignment: Assignment,

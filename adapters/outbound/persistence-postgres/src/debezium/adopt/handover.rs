@@ -21,7 +21,7 @@ use serde_json::json;
 use sqlx::AssertSqlSafe;
 use std::time::Duration;
 
-/// Longer than the second after which autovacuum yields its lock.
+/// How long one attempt waits for the table lock. It exceeds the second after which autovacuum yields its lock.
 const LOCK_WAIT: Duration = Duration::from_millis(1500);
 /// How long decoding a slot may take. Its connector may have been down for days.
 const DECODE_DEADLINE: Duration = Duration::from_secs(6 * 3600);

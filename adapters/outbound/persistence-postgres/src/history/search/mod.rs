@@ -179,7 +179,8 @@ async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBat
     })
 }
 
-/// Each statement has its own snapshot, and [`Poll`] depends on their order.
+/// Reads the events committed since `cursor`, including those in its gaps, because positions commit out of order. Each
+/// statement has its own snapshot, and `Poll` depends on their order.
 async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> Result<TailBatch> {
     let ended = sqlx::query("SELECT countersign.writers_ended($1)").bind(&cursor.writers);
     let writers_ended = tx.scalar(ended).await?;

@@ -31,6 +31,7 @@ const LEASE: Duration = Duration::from_secs(90);
 /// The limit for one page. Only the report's row is locked meanwhile.
 const PAGE_DEADLINE: Duration = Duration::from_secs(60);
 
+/// One attempt at the verification `report`. `number` identifies the attempt, and fences it after a takeover.
 struct Run {
     store: PostgresStore,
     report: String,

@@ -44,7 +44,8 @@ pub enum Layout1Import {
     NeedsContracts(String),
 }
 
-/// A schema that holds layout 1.
+/// A schema that holds layout 1, with its name quoted as an SQL identifier and as a literal. `phase` is the import's
+/// saved progress, and `None` before it begins.
 struct Source {
     name: String,
     identifier: String,

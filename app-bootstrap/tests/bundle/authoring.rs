@@ -103,6 +103,8 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
     }
 }
 
+/// FastStream generates ids such as `parcels.lost:Lost`, which a bundle does not allow. The error names the id and the
+/// remedy, a `title`, and the document passes once its ids are plain names.
 #[test]
 fn init_explains_the_ids_of_faststream_and_changes_nothing() {
     let (plant, text) = (Plant::new(), include_str!("faststream.yaml"));
@@ -164,6 +166,8 @@ fn update_imports_ends_on_a_cycle() {
     assert!(output.out.contains("RESOLVE_CYCLE"), "{}", output.out);
 }
 
+/// The stream's subjects are extended to `prices.us.x`, on which `askPrice` can send a request. The stream would reply
+/// with its own acknowledgement, which the caller could take for the service's response.
 #[test]
 fn a_request_that_a_stream_captures_is_rejected() {
     let plant = Plant::new();

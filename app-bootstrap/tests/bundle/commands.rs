@@ -87,6 +87,8 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     assert_eq!(rules.len(), 57);
 }
 
+/// The checker cannot prove that a peer id fits the edited schema of `site`. `--runtime-schema-check` accepts that
+/// binding, and leaves the check to the executor.
 #[test]
 fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
     let plant = Plant::new();

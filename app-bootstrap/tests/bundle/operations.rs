@@ -235,6 +235,8 @@ fn get(port: u16, path: &str) -> Option<String> {
     response.starts_with("HTTP/1.1 200").then_some(response)
 }
 
+/// Two of the three peers answer, and they approve only `hall 7`. The state ends with the command's process, so a later
+/// `show` reports `INDETERMINATE`, and `--no-wait` is rejected.
 #[test]
 fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
     let site = Site::new(&IN_MEMORY);
@@ -302,6 +304,8 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
     );
 }
 
+/// The key `early` fails because no service listens yet. Repeating it returns that stored failure, although a new
+/// request would now succeed. Reusing a key with another input is rejected.
 #[test]
 fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     let site = Site::new(&REQUEST);
@@ -521,6 +525,8 @@ fn start_prints_the_id_while_it_waits() {
     }
 }
 
+/// Repeating a key on one store sends nothing. On another store it is a new operation, whose three requests JetStream
+/// must not drop as duplicates of the first three.
 #[test]
 fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     let site = Site::new(&[]);

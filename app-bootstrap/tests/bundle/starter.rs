@@ -103,6 +103,7 @@ impl Starter {
     }
 }
 
+/// The sample contracts keep results in a separate stream, so a full request stream cannot block the worker's answer.
 #[test]
 fn the_guides_operation_succeeds_although_its_request_fills_the_stream() {
     let starter = Starter::new();

@@ -103,6 +103,8 @@ async fn reports_and_repairs_a_replaced_table() {
     table.app.run(&["adopt", "status"]);
 }
 
+/// Enabling the trigger again does not publish the rows that it may have missed, so the problem stays until an operator
+/// acknowledges it. That is refused while the trigger is still disabled.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let table = Adopted::new(OUTBOX).await;
@@ -131,6 +133,8 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     assert_eq!(count(&mut owner, audit).await, 1);
 }
 
+/// The recreated table has no trigger, and its two rows reuse the ids 1 and 2 of published events. They must still
+/// count as possibly missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn counts_missed_rows_whose_ids_were_used_before() {
     let create = "CREATE TABLE outbox (id serial, aggregatetype text DEFAULT current_database(), aggregateid text DEFAULT 'k', payload text)";
@@ -186,6 +190,8 @@ async fn a_renamed_table_keeps_its_adoption() {
     table.app.run(&["adopt", "status"]);
 }
 
+/// The plan can follow a renamed key column, but cannot switch to another column (`type`) or a missing one (`typo`).
+/// Rows that the rename quarantined then take their place behind the earlier rows of their key.
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_the_order_across_a_renamed_key_column() {
     let mut table = Adopted::new(OUTBOX).await;
@@ -225,6 +231,8 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
 
+/// The quarantined rows were queued with the temporary column name, so renaming the column back does not repair them.
+/// `adopt undo-rename` renames it in the queued rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     let mut table = Adopted::new(OUTBOX).await;

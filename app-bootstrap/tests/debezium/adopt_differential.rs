@@ -221,7 +221,7 @@ impl Case {
         if !self.has(EXPAND.0) {
             payloads.extend(ARRAYS);
         } else if self.has(PLACEMENT) {
-            // It has no schema, so Debezium cannot put it in an envelope.
+            // An empty array has no schema, so Debezium cannot put it in an envelope.
             payloads.retain(|payload| *payload != Some("[]"));
         }
         payloads

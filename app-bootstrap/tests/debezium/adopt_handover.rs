@@ -396,6 +396,8 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     load.verify().await;
 }
 
+/// An open transaction keeps `apply` from locking the table, so it undoes the handover and the connector publishes
+/// `meanwhile`. The row `slow` was inserted earlier but commits later, so it follows that one.
 #[tokio::test(flavor = "multi_thread")]
 async fn resumes_the_connector_when_the_lock_deadline_passes() {
     let deployment = DebeziumDeployment::new().await;
@@ -476,6 +478,8 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
     assert!(first_seen == ["before", "first", &large, "while failed", "after"]);
 }
 
+/// With a file instead of the REST API, the operator stops the connector and passes its last offset. The handover then
+/// reads only the one row after that offset from the slot.
 #[tokio::test(flavor = "multi_thread")]
 async fn takes_over_from_a_connector_that_the_operator_stops() {
     let deployment = DebeziumDeployment::new().await;

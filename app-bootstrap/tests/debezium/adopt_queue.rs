@@ -49,6 +49,8 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
     );
 }
 
+/// The size limit of about 1 MiB applies to the Kafka record. The document fits as it is, but not after the JSON
+/// converter has escaped it as a string.
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_json_payload_as_it_is_sent() {
     let mut table = Adopted::new(OUTBOX).await;
@@ -61,6 +63,8 @@ async fn limits_a_json_payload_as_it_is_sent() {
     wait_for_queue(&escaped.app, waiting(0).quarantined(1)).await;
 }
 
+/// The outbox stores bytes as hexadecimal text of twice their size, but the limit of about 1 MiB applies to the bytes
+/// that are sent. Only the third payload exceeds it.
 #[tokio::test(flavor = "multi_thread")]
 async fn limits_a_binary_payload_as_it_is_sent() {
     let mut table = Adopted::with(&OUTBOX.replace("jsonb", "bytea"), BINARY).await;
@@ -72,6 +76,8 @@ async fn limits_a_binary_payload_as_it_is_sent() {
     );
 }
 
+/// The trigger runs at commit, and the writer's snapshot is older than a change to the table. The commit must still
+/// succeed and publish its rows, whether the trigger queues them or appends them itself (`inline`).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
     let mut table = Adopted::new(&format!(
@@ -162,6 +168,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     );
 }
 
+/// The fourth row has an unknown topic, so it counts for the whole outbox but for no destination.
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     let Adopted { relay, app, .. } = Adopted::new(OUTBOX).await;
@@ -241,6 +248,8 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     assert!(many[0] <= 2 * few[0] && many[1] <= 2 * few[1]);
 }
 
+/// A poll starts after the queue numbers that it has finished, to skip deleted rows. It must still find a row with a
+/// lower number: one that commits late, one that is retried, or one that is queued after the sequence restarts.
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_rows_that_appear_below_those_already_admitted() {
     let Adopted {

@@ -70,6 +70,9 @@ async fn every_file_format_gives_the_same_plan() {
     }
 }
 
+/// Each case has an expression for the topic prefix, extra lines for the file, and the resulting prefix.
+/// `${NAME:DEFAULT}` uses its default if the property is missing or empty, and a `%prod.` property overrides the plain
+/// one. A property that refers to itself fails the plan.
 #[tokio::test(flavor = "multi_thread")]
 async fn resolves_debezium_servers_expressions_from_its_own_file() {
     let app = app_with_outbox_table().await;
@@ -133,6 +136,9 @@ async fn explains_unusable_files_without_quoting_them() {
     }
 }
 
+/// A setting that Debezium ignores is only a warning. The plan fails if it cannot resolve a placeholder, or if the
+/// relay would publish other rows or bytes than the connector. `table.field.event.payload.id` selects the key only
+/// without `topic.prefix`, because Debezium 2.0 removed the former and added the latter.
 #[tokio::test(flavor = "multi_thread")]
 async fn judges_each_setting_as_debezium_does() {
     let app = app_with_outbox_table().await;

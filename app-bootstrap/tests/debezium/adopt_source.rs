@@ -51,6 +51,8 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
     (app.serve_fast(), printed)
 }
 
+/// The table list is `shop_.*\.outbox`, so a new table in `shop_b` is reported and one in `billing` is not. The report
+/// ends when the table is adopted and its possibly missed rows are acknowledged, or when the plan ignores the list.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_a_new_table_that_the_connector_would_have_read() {
     let app = &empty_app().await;

@@ -92,7 +92,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
             .contains("cut over to polling first")
     );
 
-    // Commit order, not sequence order: the reason why ordered contracts are refused by default.
+    // CDC publishes in commit order, not in sequence order, which is why it refuses ordered contracts by default.
     let append = |sequence| {
         format!(
             "SELECT countersign.append('shop.order.placed', 'same', '{PAYLOAD}', {sequence}, event_id => 'sequence-{sequence}')"
@@ -111,7 +111,7 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         .filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
     assert_eq!(ids.collect::<Vec<_>>(), ["2", "1"]);
 
-    // An erased event is neither missed by the proof nor deleted from the topic.
+    // An erased event does not count as missing, and its record stays in the topic.
     let why = "--reference DSR-1 --reason test";
     outbox.json(
         0,
@@ -129,6 +129,9 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     assert!(report["found"] == 2 && report["records"] == 5, "{report}");
 }
 
+/// The connector validates no payloads, publishes in commit order, sends only envelopes and has fixed routes. Before
+/// the switch, `cdc verify` lists each setup that conflicts with that. Afterwards, the database rejects such appends,
+/// contracts and bindings.
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
@@ -265,6 +268,8 @@ async fn a_manual_switch_to_cdc_stays_unmanaged() {
     );
 }
 
+/// Drift is a difference from the connector, publication or trigger that Countersign generated. A connector that cannot
+/// send a record must fail, and must send it once `cdc update` has restored its settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     let outbox = CdcOutbox::new(ALLOW).await;

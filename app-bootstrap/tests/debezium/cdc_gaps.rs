@@ -45,6 +45,8 @@ async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
     CdcOutbox::on(app, connect, &format!("{ALLOW}\n{extra}")).await
 }
 
+/// Two events are appended while the connector is stopped, and its slot is then dropped. A new slot of the same name
+/// cannot recover them, so the gap stays and retention deletes nothing until they are resent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -173,6 +175,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     );
 }
 
+/// No check sees the slot missing. The new slot starts after the connector's last offset, which reveals the gap.
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_a_slot_that_was_recreated_between_two_checks() {
     let outbox = CdcOutbox::new(ALLOW).await;
@@ -191,7 +194,7 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
         .await;
     assert_eq!(wait_for_gap(&outbox).await, GapCause::SlotAhead);
 
-    // Several batches, of events past their requeue horizon.
+    // Put all 1,200 events past their requeue horizon, so that the backfill needs an approval.
     outbox.switch("POLLING_V2", "").await.unwrap();
     outbox.sql("SET session_replication_role = replica; UPDATE countersign.outbox_contract SET requeue_horizon = '0 s'").await;
     assert!(

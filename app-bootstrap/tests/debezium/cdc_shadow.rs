@@ -31,7 +31,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     outbox.append(&["history"]).await;
     assert_eq!(outbox.value(stamped).await, "0");
 
-    // The slot, not the connector's start, is the boundary.
+    // The shadow copies every event after its slot is created, including `early`, which precedes the connector's start.
     outbox.cdc.prepare(Shadow).await.unwrap();
     outbox.append(&["early"]).await;
     let name = outbox.json(0, "cdc shadow start")["connector"]

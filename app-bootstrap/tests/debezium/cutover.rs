@@ -165,6 +165,8 @@ async fn abort_after_every_step_to_polling_leaves_the_connector_publishing() {
     assert!(records.iter().all(is_from_connector));
 }
 
+/// After the step `switch`, a cutover cannot be aborted. If its connector then stops, a second cutover with `--recover`
+/// returns to the relay and supersedes the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     let outbox = Outbox::new().await;

@@ -54,6 +54,8 @@ async fn note(
     Ok(tx)
 }
 
+/// Each table gets a booking, a row of an unmapped type and a null payload, which counts as a tombstone. The copies
+/// from different converters must be recognized as duplicates, so each table has two effects and no record is held.
 #[tokio::test(flavor = "multi_thread")]
 async fn applies_each_routed_event_once_whatever_the_converter() {
     let app = TestApp::ready().await;

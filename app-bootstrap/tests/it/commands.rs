@@ -52,12 +52,12 @@ async fn production_admits_a_build_whose_cards_have_evidence() {
     assert_eq!(cards["evidenceStatus"], "PASS");
     assert_eq!(cards["evidence"], cards["evidenceFingerprint"]);
     assert_eq!(cards["stamped"], false);
-    // The cards of an unstamped build are promoted, so it gets as far as the missing secrets.
+    // A build without a release stamp passes the check of its cards, so `serve` fails only later, at a missing secret.
     let stops_at = "kafka.password: cannot read the secret file /etc/shop/kafka.password";
     assert!(printed.contains(stops_at), "{printed}");
 }
 
-/// Appends need the topic's partition count.
+/// Appends need the topic's partition count, so nothing is published if that count cannot be read.
 #[tokio::test(flavor = "multi_thread")]
 async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
     let app = TestApp::new().await;
@@ -275,6 +275,8 @@ async fn dropping_a_test_app_removes_its_database_and_topic() {
     .await;
 }
 
+/// A queued lock request would block every writer behind it. `migrate` must therefore wait for the long transaction
+/// without joining the lock queue.
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     use sqlx::Executor as _;

@@ -1,4 +1,4 @@
-//! Every `--help` page has short lines and at most ten options_under_heading under a heading. The examples of the main commands are
+//! Every `--help` page has short lines and at most ten options under a heading. The examples of the main commands are
 //! still valid command lines when the page is wrapped at 80 columns.
 
 use app_bootstrap::cli::Cli;

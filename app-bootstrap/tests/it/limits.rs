@@ -126,6 +126,8 @@ fn refuses_every_endless_file_at_its_limit() {
     );
 }
 
+/// Version 2 accepts any payload. It can therefore read version 1's events (backward compatible), but version 1 cannot
+/// read all of its events (not forward compatible).
 #[test]
 fn contracts_check_fails_only_on_the_required_compatibility() {
     let project = project();

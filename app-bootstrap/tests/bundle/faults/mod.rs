@@ -167,6 +167,8 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
     });
 }
 
+/// Each bad case has the reason under which it is ignored, the peer on whose subject it is published, and the result.
+/// None of them counts as a vote or keeps the real result from counting.
 #[test]
 fn ignores_forged_repeated_stale_and_invalid_results() {
     on_each_version(|deployment| {
@@ -212,6 +214,8 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
     });
 }
 
+/// While no executor runs, `north` answers before the deadline and `south` after it. The next executor reads both late,
+/// but goes by the stream's timestamps, so only `south` is ignored.
 #[test]
 fn judges_results_by_when_they_were_stored_after_sigkill() {
     on_each_version(|deployment| {
@@ -245,6 +249,9 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
     });
 }
 
+/// A peer keeps its branch for as long as its worker pulls. When `east` stops, the second executor gives the branch to
+/// `north` with fence 2, and ignores the result of `east`. The suspended first executor must not change the decision
+/// when it resumes.
 #[test]
 fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
     on_each_version(|deployment| {

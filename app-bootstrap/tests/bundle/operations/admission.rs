@@ -65,6 +65,9 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
     assert_eq!(site.stored()["messages"], 6);
 }
 
+/// The executor may not read the stream's state, so it cannot reject an operation for a full stream. A branch whose
+/// request the stream refused ends as `EXHAUSTED`, and one whose request was stored but not answered as
+/// `INDETERMINATE`.
 #[test]
 fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     let mut site = Site::new(&[
@@ -99,6 +102,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
     );
 }
 
+/// The principal is the identity under which operations start, and is `countersign` by default.
 #[test]
 fn a_revoked_principal_starts_nothing() {
     let site = Site::new(&REQUEST);
@@ -122,6 +126,8 @@ fn a_revoked_principal_starts_nothing() {
     assert_eq!(site.operation(0, &["list"]).out, "");
 }
 
+/// The aggregation combines the peers' results into the output's `approvals`. Either edit alone makes its type differ
+/// from the schema's, while both together agree. `sendNotice` has no aggregation, so it still runs.
 #[test]
 fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
     let array = [

@@ -170,6 +170,8 @@ async fn work(site: &Site) -> tokio::task::AbortHandle {
     tokio::spawn(async move { worker.run(job).await }).abort_handle()
 }
 
+/// A peer keeps its job by pulling, which it cannot do while NATS is down. Its lease therefore starts again when the
+/// executor reconnects, and `ada`, which returns two seconds later, keeps its first attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     let mut site = Site::new(&[

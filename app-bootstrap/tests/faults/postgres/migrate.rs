@@ -100,6 +100,8 @@ async fn completes_a_schema_only_restore() {
     assert_numbered_in_order(&app, 5).await;
 }
 
+/// Each database has the first `count` migration files applied (99 means all), but no record of them in
+/// `countersign.migration`. `migrate` must bring each to the same schema as a new installation.
 #[tokio::test(flavor = "multi_thread")]
 async fn converges_from_partial_schemas_without_history() {
     let mut app = TestApp::ready().await;

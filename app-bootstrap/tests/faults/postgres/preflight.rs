@@ -35,6 +35,8 @@ async fn rejects_other_encodings_before_any_change() {
     }
 }
 
+/// `postgres.storage = "durable"` declares that the storage keeps writes without `fsync`. It does not excuse
+/// `synchronous_commit = off`, which acknowledges a commit before it is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn accepts_fsync_off_on_storage_declared_durable() {
     let mut server = Server::start(

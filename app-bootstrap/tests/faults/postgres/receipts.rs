@@ -64,6 +64,8 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     }
 }
 
+/// A release that does not know these receipts must refuse a full migration, which it does because the recorded
+/// checksum differs. Conversely, a database with an old outbox needs a full migration instead of `--only receipts`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_with_it() {
     let mut app = TestApp::new().await;
@@ -101,6 +103,8 @@ async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_wi
     );
 }
 
+/// An owner who cannot create roles can install the receipts for its own use. After a restore, an administrator's run
+/// creates only the consumer role, and all tables still belong to the schema's owner.
 #[tokio::test(flavor = "multi_thread")]
 async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let mut server = Server::start("postgres", &[]);
@@ -128,6 +132,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     assert_eq!(value(&app.url, owners).await, "billing");
 }
 
+/// An event can be sent again for up to 30 days, so a receipt that is purged sooner could let a duplicate through.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_warns_of_a_retention_below_31_days() {
     let app = TestApp::new().await;

@@ -47,6 +47,8 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     assert_numbered_in_order(&app, 51).await;
 }
 
+/// On the new server, three events get the positions 1 to 3, below five older pending events. The relay must send none
+/// of the eight until `migrate` has moved the three behind the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     let (mut old, mut new) = (
@@ -56,7 +58,8 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     let mut app = app_on(&mut old).await;
     app.prepare();
     let (source, target) = (app.url.clone(), new.url().await);
-    // As after long use. The new server's relay advances its clock every second, and would close a gap of a few ticks.
+    // Advance the sequences, as after long use. The new server's relay advances `logical_clock` every second, so a
+    // small lag would disappear before `migrate` could find it.
     execute(
         &source,
         "SELECT setval('countersign.outbox_position', 70000), \
@@ -134,6 +137,8 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     .await;
 }
 
+/// The query for lagging sequences must cover every sequence in the schema, and every column that takes its default
+/// from the sequence `logical_clock`. This fails if a migration adds one that the query omits.
 #[tokio::test(flavor = "multi_thread")]
 async fn checks_every_sequence_and_tick_column_for_lag() {
     let app = TestApp::migrated().await;
@@ -172,6 +177,8 @@ async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
     );
 }
 
+/// Truncating a queue table takes an exclusive lock, which a standby cannot replay while a dump reads that table. Queue
+/// maintenance (`tidy`) must therefore not truncate while a standby is connected.
 #[tokio::test(flavor = "multi_thread")]
 async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let mut primary = Server::start("postgres", &[]);

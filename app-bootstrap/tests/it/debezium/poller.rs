@@ -186,6 +186,9 @@ async fn insert_continually(mut connection: PgConnection, role: String, running:
     }
 }
 
+/// `adopt apply` is killed at several steps while the application inserts, and each run continues the previous one.
+/// Rows that the poller sent are not sent again. Its `DEAD` and `SENDING` rows become failed events, which block their
+/// aggregates until they are requeued.
 #[tokio::test(flavor = "multi_thread")]
 async fn adopts_under_load_despite_sigkill_and_hands_back() {
     let mut polled = Polled::new(
@@ -290,7 +293,7 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     );
     polled.sql("DELETE FROM outbox WHERE id = 1").await;
 
-    // The way back, with the guide's SQL: only rows that the relay never had are left for the poller.
+    // Revert the adoption with the guide's SQL. The poller then finds only the row that the relay never had.
     polled.assert_succeeds("adopt revert outbox");
     polled
         .sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')")
@@ -373,6 +376,9 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     polled.assert_delivered("state <> 'SENT'").await;
 }
 
+/// A row is published as it is at commit, so a draft that its transaction updates or deletes is never sent. Three rows
+/// are quarantined instead of failing their inserts: one that is already `SENT`, one for an unplanned topic, and one
+/// that is inserted while the view is missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_insert_fails_after_the_adoption() {
     let mut polled = Polled::new("VALUES ('a', '1', 'NEW')").await;

@@ -394,6 +394,8 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     );
 }
 
+/// The operators' user at first lacks privileges on the adopted table (SQLSTATE 42501), so the erasure deletes the two
+/// events and reports that their rows remain. After a grant, another erasure deletes those rows.
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let app = TestApp::ready().await;

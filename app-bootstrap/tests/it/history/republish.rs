@@ -136,6 +136,9 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     );
 }
 
+/// Inboxes may have forgotten events that are past their requeue horizon, so sending them again needs an approval. A
+/// republish always finishes an aggregate that it has begun, so a canary of one sends both events of the first
+/// aggregate.
 #[tokio::test(flavor = "multi_thread")]
 async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_canary() {
     let app = app().await;
@@ -301,6 +304,8 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     .await;
 }
 
+/// Without a terminal to confirm on, the command only saves and prints its preview. That preview names the aggregate,
+/// so a later erasure lists it among the data that remains.
 #[tokio::test(flavor = "multi_thread")]
 async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_erasure() {
     let app = TestApp::ready().await;

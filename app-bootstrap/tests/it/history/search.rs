@@ -371,6 +371,8 @@ async fn tail_prints_events_that_commit_out_of_order() {
     printed(&expected).await;
 }
 
+/// `--approval developer` is only text that the acting operator typed, whereas `bulk approve` is an action by
+/// `developer`. Both skips have the same `approval`, but only the bulk one has `approvedBy`.
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_distinguishes_an_approval_reference_from_a_second_operators_approval() {
     let app = crate::operator::actions::app().await;

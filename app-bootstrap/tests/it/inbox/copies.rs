@@ -110,7 +110,7 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     assert!(!sent(&copy).await.contains(&"test".to_owned()));
     assert!(!serving.log().contains("DATABASE_COPY"));
 
-    // The copy now stands for a restore. The update shortens the takeover delay.
+    // Stop the original, so that the copy takes over as a restored database would. The update shortens the delay.
     assert_eq!(serving.stop().await, Some(0));
     let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
     sql(&copy, shorten).await;
@@ -118,13 +118,16 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
         staging.ids().contains("test").then_some(())
     })
     .await;
-    // It lacks the transactions that the original committed meanwhile, and names them all.
+    // The copy lacks the 60 events that the original committed after the copying, so it reports their records.
     await_row_count(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
     await_finding(&copy, "UNEXPLAINED_RECORDS").await;
     run_audited(&copy, "reconciliation acknowledge --kind UNEXPLAINED");
     await_ready(&copy).await;
 }
 
+/// Detaching gives the copy a new store id, and with it a consumer group of its own. It holds the inherited event
+/// `pending`, which the original sends, until an operator requeues it. Detaching a database that is in service is
+/// rejected unless `--confirm` has its store id.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     let original = TestApp::ready().await;
@@ -221,6 +224,8 @@ async fn a_returning_original_displaces_its_copy_unless_the_copy_is_claimed() {
     assert_eq!(audit[0]["groups"][0], original.topic);
 }
 
+/// The copy runs a relay but no consumer, so it never joins the group. It may publish while the group is empty, but its
+/// relay keeps inspecting the group and stops when the original's consumer returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     let original = TestApp::ready().await;
@@ -240,6 +245,8 @@ async fn a_returning_original_stops_a_copy_that_has_not_joined_its_group() {
     production.await_all_partitions().await;
 }
 
+/// A killed consumer stays in its group until its session expires. Its replacement must not mistake it, or a member of
+/// an earlier release, for a consumer of another database.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     let app = TestApp::ready().await;
@@ -275,6 +282,9 @@ async fn members_without_a_rank_and_crashed_members_are_not_copies() {
     }
 }
 
+/// A refused database may join the group once its rival has been absent for long enough. That takes 10 seconds if the
+/// rival was seen only briefly, as a crashed member is until its Kafka session expires, and up to 30 seconds if it
+/// stayed longer. The database then gets a new, later rank.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     let app = TestApp::migrated().await;
@@ -312,13 +322,13 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     update(restart).await;
     assert_eq!(check(Some(&[first]), candidate).await, None);
     assert_eq!(check(None, candidate).await, None);
-    // The member may be about to rejoin.
+    // The group is empty, but the refusal continues, because the rival may be about to rejoin.
     assert_eq!(check(Some(&[]), candidate).await, None);
     update("rival_seen_at = rival_seen_at - interval '10 s'").await;
     let second = check(Some(&[]), candidate).await.unwrap();
     assert!(second > first);
 
-    // A rival that was alive may only be restarting.
+    // A rival that was seen for an hour was alive and may only be restarting, so the longer delay applies.
     assert_eq!(check(Some(&[first]), candidate).await, None);
     update("refused_since = refused_since - interval '1 hour'").await;
     assert_eq!(check(Some(&[]), candidate).await, None);

@@ -73,6 +73,8 @@ fn standard_metadata(id: &str) -> Value {
     })
 }
 
+/// The third record arrives without metadata. Its `tracestate` is dropped with its invalid `traceparent`, and a
+/// producer cannot set `countersign-schema-type`.
 #[tokio::test(flavor = "multi_thread")]
 async fn always_passes_standard_attributes_and_a_valid_trace() {
     let reader = Reader::new("id = 'offset'").await;
@@ -92,6 +94,8 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
     );
 }
 
+/// Records keep their headers while they wait behind a held record. Values are percent-encoded, so 1,400 spaces exceed
+/// the limit of 4,096 bytes, and that header is omitted and counted.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     let reader =
@@ -184,7 +188,8 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
     }
 }
 
-/// Proxies drop or merge names with `_` and `.`, so such headers are also sent under an escaped name.
+/// Proxies drop or merge names with `_` and `.`, so such headers are also sent under an escaped name. The plain headers
+/// use over 3,000 of the 4,096 bytes, so the escaped copy of `big_one` is omitted and counted.
 #[tokio::test(flavor = "multi_thread")]
 async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     let reader =

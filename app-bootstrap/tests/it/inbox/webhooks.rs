@@ -63,6 +63,7 @@ async fn slow_subscriptions_run_in_parallel_within_the_connection_limit_and_drai
     assert_eq!(receiver.requests().len(), 400);
 }
 
+/// The database user may open 12 connections, so `preflight` warns (`?`) of the default pool of 16, but not of 6.
 #[tokio::test(flavor = "multi_thread")]
 async fn preflight_checks_the_connection_limit() {
     let mut app = TestApp::ready().await;
@@ -132,7 +133,7 @@ async fn a_throttled_customer_does_not_starve_the_others() {
         true => "429 Too Many Requests",
         false => "200 OK",
     });
-    // It gets the same events under the same load, and throttles none.
+    // The control subscription gets the same events under the same load, and its receiver throttles none.
     let control = Receiver::start(Duration::ZERO);
     control.subscribe(&app, "control", "");
     let _relay = app.serve();
@@ -224,6 +225,8 @@ async fn retry_after_pauses_every_key() {
     assert!(requests[1].at - requests[0].at >= Duration::from_secs(4));
 }
 
+/// Two delays allow three attempts. The first event fails twice before the restart and once after it, and is then
+/// dead-lettered, which releases the second event.
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));

@@ -195,6 +195,8 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     shell.verify_recovery().await;
 }
 
+/// Events past their requeue horizon are replaced by new events with the same sequence and the next event index. A
+/// replacement has a new id, which inboxes cannot deduplicate, so `sent` is left out because it may have reached Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     let app = TestApp::ready().await;

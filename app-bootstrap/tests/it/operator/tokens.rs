@@ -42,7 +42,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         "SELECT countersign.append('shop.order.placed', 'order-1', '{}', event_id => 'e-1')";
     sqlx::query(invalid).execute(&mut connection).await.unwrap();
     relay.logged("event e-1 failed (HOLD)").await;
-    // An invalid payload cannot be requeued.
+    // An invalid payload cannot be requeued, so give the event a failure class that can.
     let refused = "UPDATE countersign.outbox_delivery SET failure_class = 'RECORD_REFUSED'";
     sqlx::query(refused).execute(&mut connection).await.unwrap();
 

@@ -130,6 +130,8 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     );
 }
 
+/// `init` writes `request-ids = "normalize"`. Each case is an invalid id and the sanitized prefix of its replacement,
+/// which ends with 16 hex digits of the original's SHA-256. A valid id is unchanged.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_project_accepts_any_request_id() {
     let app = TestApp::ready().await;

@@ -110,6 +110,8 @@ async fn rejoins_the_group_after_the_broker_restarts_at_a_new_address() {
     cluster.assert_delivers().await;
 }
 
+/// A broker of another cluster, with a topic of the same name, takes over the leader's address. The relay must not
+/// switch to it, so the 20 events from that period still arrive once the real cluster returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn ignores_another_cluster_at_the_advertised_address() {
     let mut other = Server::other_kafka();
@@ -201,6 +203,8 @@ async fn start_closing_server() -> (SocketAddr, Arc<AtomicUsize>) {
     (address, count)
 }
 
+/// The gateway answers every produce request with `POLICY_VIOLATION`. While the topic's settings are correct, the relay
+/// reports throttling by a quota. It names the topic's settings only once one of them is wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_violation_blames_the_topic_only_if_it_differs() {
     const POLICY_VIOLATION: i16 = 44;

@@ -35,7 +35,8 @@ async fn delivers_verifies_and_republishes() {
     let history = shop.query("events show e-1").to_string();
     assert!(history.contains("\"offset\":1"), "{history}");
 
-    // The stream still remembers the ids of purged messages.
+    // Purge the first 100 messages. The stream remembers their ids, but must not drop the republished ones as
+    // duplicates.
     shop.stream().call("PURGE", json!({"seq": 101}));
     let report = shop.query(VERIFY);
     assert_eq!(
@@ -52,6 +53,8 @@ async fn delivers_verifies_and_republishes() {
     assert_eq!(relay.stop().await, Some(0));
 }
 
+/// The stream keeps 40 of the 50 messages, so ten count as expired. A purge leaves it far below its limits, so the
+/// other 40 count as missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     let shop = JetStreamApp::ready(1).await;

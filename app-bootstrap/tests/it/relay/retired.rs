@@ -22,6 +22,8 @@ fn assert_prints(app: &TestApp, command: &str, expected: &str) {
     assert!(output.contains(expected), "{output}");
 }
 
+/// Retiring is refused while the version has scheduled or unresolved events, or was used recently. Once it is retired,
+/// neither publishing it again nor freezing and unfreezing the outbox makes it accept appends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretired() {
     let app = TestApp::ready().await;

@@ -119,6 +119,8 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
     assert_eq!(outbox_event_ids(&app).await, ["a2", "a3"]);
 }
 
+/// The scheduled `a1` cannot enter the outbox, because an appended event has taken its id. `a2` waits behind it, while
+/// `b1` of another aggregate is sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_cancelled() {
     let app = TestApp::ready().await;
@@ -158,6 +160,9 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     await_status_problems(&app, &[]).await;
 }
 
+/// No relay runs, so `DOWN` is always reported. An event that is scheduled in the past is overdue only from the time of
+/// that call. Detaching a database copy suspends its scheduled `a2` and holds its pending `a1`, which `status` reports
+/// as `TROUBLE`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overdue_event_is_a_stall_unless_the_outbox_is_frozen_or_detached() {
     let app = TestApp::ready().await;

@@ -121,6 +121,8 @@ fn recovers_from_a_torn_last_record() {
     }
 }
 
+/// The last record is complete but has a wrong length, so it resembles a torn write. The demo must report it as corrupt
+/// instead of discarding a committed record.
 #[test]
 fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     let folder = tempfile::tempdir().unwrap();

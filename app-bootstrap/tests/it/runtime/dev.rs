@@ -174,7 +174,8 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
         directory.path().join("countersign"),
         directory.path().join("shop"),
     );
-    // Another thread's child could inherit a descriptor that this process has open for writing.
+    // Copy with `cp`, because a file cannot be executed while it is open for writing. If this process wrote it, another
+    // test's child process could inherit the open descriptor.
     let copied = Command::new("cp")
         .arg(env!("CARGO_BIN_EXE_countersign"))
         .arg(&binary)
@@ -205,6 +206,8 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     dev.stop().await;
 }
 
+/// `dev` applies an edited schema to the same contract version, so a payload without the new required field is no
+/// longer delivered. If the file becomes invalid, the last valid schema stays in use.
 #[tokio::test(flavor = "multi_thread")]
 async fn reloads_an_edited_version_and_locks_nothing() {
     let app = TestApp::new().await;
@@ -369,6 +372,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     receiver.assert_each_once_in_order();
 }
 
+/// A new journal reuses the offsets of the deleted one, so the second held record must not replace the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     let app = TestApp::new().await;
@@ -385,6 +389,8 @@ async fn keeps_held_records_apart_after_the_journal_is_deleted() {
     }
 }
 
+/// `dev` would deliver a real outbox's events to its journal instead of Kafka. It therefore refuses a database that has
+/// a running relay or events but no development mark, and does so before it migrates anything.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaves_an_unmarked_outbox_in_use_alone() {
     let app = TestApp::ready().await;
@@ -434,6 +440,8 @@ async fn production_rejects_the_mark_until_it_is_removed() {
     app.run(&publish);
 }
 
+/// An offline publish assumes one partition. A later publish with Kafka reassigns the pending events to the real
+/// partitions, and another offline publish keeps that count.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions() {
     let app = TestApp::new().await;
@@ -485,6 +493,8 @@ async fn serve_delivers_after_only_an_offline_publish() {
     receiver.assert_each_once_in_order();
 }
 
+/// The script applies only the missing migrations, so it can run repeatedly. It leaves a later release's installation
+/// alone, and fails if an applied migration has another checksum.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_migration_script_installs_upgrades_and_repeats() {
     let app = TestApp::new().await;
@@ -527,6 +537,8 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     assert!(class.contains("class V2_1_1__Countersign "), "{class}");
 }
 
+/// The event that `dev` sent to its journal counts as `otherTopic`, so neither verification nor reconciliation reports
+/// it as missing from Kafka.
 #[tokio::test(flavor = "multi_thread")]
 async fn kafka_does_not_owe_the_events_that_dev_delivered() {
     let app = TestApp::migrated().await;

@@ -66,7 +66,7 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
         !output.status.success() && message.contains("operators.keys: must be"),
         "{message}"
     );
-    // A relay with this profile still starts after an upgrade.
+    // Only `config check` rejects the URL. The profile still loads, so an existing relay still starts after an upgrade.
     app.run(&["config", "show"]);
     app.edit("http://id.invalid", "https://id.invalid");
     app.run(&["config", "check"]);

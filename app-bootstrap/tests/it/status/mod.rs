@@ -182,6 +182,8 @@ async fn shows_a_relay_that_cannot_start_without_its_brokers() {
     );
 }
 
+/// With the relay's database user, `status` lacks the operator's privileges, and reports that as `STORE_REFUSED`. If
+/// the database does not exist, it fails without printing a status.
 #[tokio::test(flavor = "multi_thread")]
 async fn is_not_healthy_about_parts_that_it_cannot_read() {
     let app = TestApp::ready().await;

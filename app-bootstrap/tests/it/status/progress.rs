@@ -147,6 +147,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     await_status_problems(&app, &[]).await;
 }
 
+/// While every retention step times out, the job is reported as stalled, but the relay stays ready. Once steps of up to
+/// 100 events succeed, the job recovers by reducing its step size.
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
     let app = TestApp::ready().await;
@@ -203,6 +205,8 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     await_status_problems(&app, &[]).await;
 }
 
+/// A subscription cannot read past another producer's open transaction. That raises a ticket with the offset, but
+/// neither pages nor makes the process unready.
 #[tokio::test(flavor = "multi_thread")]
 async fn names_a_subscription_behind_an_open_kafka_transaction() {
     let app = TestApp::migrated().await;
@@ -238,6 +242,8 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     await_status_problems(&app, &[]).await;
 }
 
+/// The lock keeps the subscription from recording its delivery. It pages after 1.1 seconds, which is the stall limit
+/// plus its request timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_for_a_subscription_that_hangs_beyond_its_timeout() {
     let app = TestApp::ready().await;

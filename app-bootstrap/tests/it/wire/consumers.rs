@@ -202,6 +202,9 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     );
 }
 
+/// Three of the seven records are delivered: the first once its type is mapped, the one whose invalid id is replaced by
+/// its hash, and the tombstone. A copy that differs only in its trace is a duplicate, and an unmapped type is skipped.
+/// The two that reuse id `1` with another value or key are collisions.
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract() {
     let (app, billing) = subscribed_app("").await;

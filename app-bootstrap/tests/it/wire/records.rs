@@ -88,6 +88,8 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     );
 }
 
+/// Null and empty keys, values and headers stay distinct, and a record without a key is partitioned by its aggregate
+/// id. A key that is not a string is rejected at the append, while such a value makes the relay fail the event.
 #[tokio::test(flavor = "multi_thread")]
 async fn record_format_sends_exactly_the_payloads_record() {
     let app = TestApp::migrated().await;
@@ -151,6 +153,8 @@ async fn record_format_sends_exactly_the_payloads_record() {
     behind.unwrap().assert_placed_by("k", PARTITIONS);
 }
 
+/// A compacted topic and a tombstone contract each need `compaction = "allowed"`. A tombstone has no value, so its
+/// metadata is in headers, even in the formats that normally put it in the value.
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_topics_and_tombstones_need_the_opt_in() {
     let publish = ["contracts", "publish"];

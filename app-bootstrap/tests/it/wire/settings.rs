@@ -54,7 +54,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     )
     .await;
     app.run(&publish);
-    // The released function keeps the format and key.
+    // Earlier releases publish with `publish_destination`, which must leave the format and key unchanged.
     sql(
         &app,
         &format!(

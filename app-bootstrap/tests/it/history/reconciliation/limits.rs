@@ -35,6 +35,8 @@ async fn billing_counts(app: &TestApp) -> String {
     query_column(app, counts).await.remove(0)
 }
 
+/// The group's offset is moved past nine unread events. Seven are the last of their key, which compaction never
+/// deletes, so they are missing. The other two, e-3 and e-4, are undecidable.
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     let app = app().await;
@@ -69,6 +71,8 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     );
 }
 
+/// Under CDC, a Debezium connector publishes instead of the relay. Its events are in transit until they are confirmed
+/// in the topic, and one that the inbox then lacks is only undecidable.
 #[tokio::test(flavor = "multi_thread")]
 async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     let app = app().await;
@@ -158,7 +162,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
         assert_eq!(states.await, ["PENDING"], "{change}");
     }
 
-    // Simulates a process that was killed during a verification.
+    // Simulate a process that was killed during a verification. Another must take over before the 90-second lease ends.
     let killed = "UPDATE countersign.outbox_verification \
                      SET state = 'RUNNING', run = 1, worker = -1, lease_until = clock_timestamp() + interval '90 seconds'";
     sql(&app, killed).await;
@@ -181,6 +185,7 @@ impl application_core::clock::Timer for FirstPause {
     }
 }
 
+/// The verifier sleeps only when no request is due, so all 40 have had an attempt by its first sleep.
 #[tokio::test(flavor = "multi_thread")]
 async fn attempts_forty_verifications_without_a_pause() {
     let app = TestApp::ready().await;

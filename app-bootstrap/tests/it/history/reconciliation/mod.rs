@@ -172,6 +172,8 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
 
+/// An open transaction keeps reconciliation from examining e-2 to e-4, so retention deletes those three unchecked. It
+/// keeps the missing e-1 until an operator acknowledges the discrepancy.
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     let app = app().await;

@@ -55,6 +55,9 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     assert_no_alarm(&app).await;
 }
 
+/// The subscription starts at offset 3, and passes the event `filtered` before it lists that event's contract.
+/// Reconciliation must judge each event by the start and the contracts that applied at its offset, so none of those
+/// four is missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn accounts_for_a_late_start_and_a_widened_filter() {
     let app = app().await;
@@ -136,6 +139,8 @@ async fn accounts_for_a_topic_move_with_unread_events_after_the_clock_was_set_ba
     assert_no_alarm(&app).await;
 }
 
+/// A subscription that is created after a move reads only the new topic, so the three events in the old topic are not
+/// missing for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn owes_a_new_subscription_nothing_from_before_a_move() {
     let app = app().await;

@@ -55,6 +55,8 @@ pub(super) async fn delete_before(app: &TestApp, offset: i64) {
     app.kafka().delete_before(0, offset).await;
 }
 
+/// Some verifications cover only the last ten minutes. After a recreation, all stored events must be verified,
+/// including the 50 from half an hour ago.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_topic_owes_its_older_events_too() {
     let app = app().await;
@@ -69,6 +71,8 @@ async fn a_recreated_topic_owes_its_older_events_too() {
     assert!(app.run(&VERIFY).contains(" 60  found"));
 }
 
+/// A loss that `outbox verify` finds becomes a discrepancy and makes `status` unhealthy. Once it is acknowledged,
+/// another verification still fails, but does not reopen it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     let app = app().await;
@@ -89,6 +93,8 @@ async fn an_operators_verification_counts_unless_it_was_acknowledged() {
     await_status_problems(&app, &[]).await;
 }
 
+/// Age explains the first deletion and the size limit explains the second, so neither starts a verification. The third
+/// empties the partition, which a size limit never does, so e-16 to e-30 are reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     let app = app().await;
@@ -110,6 +116,7 @@ async fn reads_the_topic_only_for_a_deletion_that_no_setting_explains() {
     assert_eq!(query_column(&app, verifications).await, ["1"]);
 }
 
+/// A new topic that has some of the events from before the move counts as a mirror, and is expected to have all 60.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renamed_mirror_owes_the_records_that_it_lacks() {
     let mut app = app().await;
@@ -144,6 +151,8 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids([121])).await;
 }
 
+/// While the topic has six of the ten earlier events, it counts as a mirror that lacks four. Once it has none, all ten
+/// count as sent to another topic.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     let app = app().await;
@@ -162,6 +171,8 @@ async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     assert!(report.contains("\"otherTopic\":10"), "{report}");
 }
 
+/// Two outboxes publish to one topic, so each finds records for which it has no event. `shared-topic = true` stops
+/// those from being reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_can_declare_its_topic_as_shared() {
     let (app, other) = (app().await, TestApp::migrated().await);
@@ -190,6 +201,9 @@ async fn a_shard_can_declare_its_topic_as_shared() {
     await_status_problems(&app, &[]).await;
 }
 
+/// Another producer may have deleted a key with a tombstone that Kafka has since removed, which looks the same as a
+/// loss. The absent e-1 and e-2 are therefore unknown, but only if they are older than `delete.retention.ms` and the
+/// topic is the original one.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     let app = app().await;

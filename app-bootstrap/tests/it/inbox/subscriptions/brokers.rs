@@ -30,6 +30,8 @@ async fn a_change_of_letter_case_replaces_no_client() {
     assert!(!log.contains("replacing a Kafka client") && !log.contains("partitions revoked"));
 }
 
+/// A new subscription reads its group's offsets at startup, which can need several connections in turn. Each login
+/// takes 3.5 seconds here, and their total must not make that read time out.
 #[tokio::test(flavor = "multi_thread")]
 async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
     const FIND_COORDINATOR: i16 = 10;
@@ -43,7 +45,7 @@ async fn new_subscriptions_start_although_three_logins_exceed_the_timeout() {
             response.clear();
         }
     });
-    // The second one also looks up its first offsets.
+    // Because `audit` starts at a time, it must also look up the offsets for that time.
     let receivers =
         [("billing", ""), ("audit", "start = '2020-01-01T00:00:00Z'")].map(|(name, settings)| {
             let receiver = Receiver::start(Duration::ZERO);

@@ -26,6 +26,9 @@ fn list(app: &TestApp, flags: &str) -> Vec<Value> {
         .collect()
 }
 
+/// An operator holds one record and skips another while their retries are in flight, and the failures of those retries
+/// must not undo either action. The seven requests are four failures and one success for each event that was not
+/// skipped.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
@@ -55,7 +58,7 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     receiver.stalled.send_replace(false);
     receiver.accepts(1).await;
     await_row_count(&app, "inbox_hold WHERE jsonb_array_length(failures) = 2", 1).await;
-    // The circuit breaker of any release ends holds in this way.
+    // When a circuit breaker opens, it releases held records like this. An operator's hold must survive that.
     sql(&app, "UPDATE countersign.inbox_hold SET trouble = NULL, reason = NULL WHERE trouble = 'HANDLER_FAILED'").await;
     await_subscription(&app, json!({"held": 1, "retrying": 0, "stored": 2})).await;
     assert_eq!(audit_details(&app, "hold_record").await[0]["record"], held);
@@ -136,6 +139,9 @@ async fn filters_and_counts_beyond_the_first_thousand() {
     );
 }
 
+/// `billing` starts after the first four events, and then applies later events of three of their aggregates. A
+/// republish would give it those aggregates' older events last, so the preview warns. `complete` has applied
+/// everything, and `order-3` has no later event, so neither causes a warning.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_republish_warns_a_subscription_that_has_only_later_events() {
     let app = TestApp::ready().await;

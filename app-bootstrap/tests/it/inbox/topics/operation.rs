@@ -90,6 +90,7 @@ fn produce(producer: &BaseProducer, app: &TestApp, key: &str, value: &str) {
     producer.flush(LIMIT).unwrap();
 }
 
+/// The lag is 2: the unreadable record, which is held, and the record of the same key behind it.
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     let app = app(1).await;
@@ -146,6 +147,8 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     billing.receives(1).await;
 }
 
+/// The request in flight keeps the committed offset at 0, so the held record at offset 1 is both stored and past that
+/// offset. The lag must be 2, not 3.
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
     let app = app(1).await;
@@ -240,6 +243,8 @@ async fn replays_one_contract_version() {
     );
 }
 
+/// A filter that selects nothing is rejected. A bulk action changes only the records that are still as its preview saw
+/// them, and a bulk skip needs a second operator's approval.
 #[tokio::test(flavor = "multi_thread")]
 async fn retries_and_skips_held_records_in_bulk() {
     let app = app(1).await;
@@ -393,6 +398,9 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     assert_eq!(audit_details(&app, "denied").await.len(), 6);
 }
 
+/// A broker that reports no topic id, or briefly the former one, must not count as another recreation. After the real
+/// recreation, partition 1 no longer exists, so its held records are retried through partition 0. The two different
+/// records at offset 0 are both kept, and the repeated one is stored once.
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions() {
     let app = app(1).await;

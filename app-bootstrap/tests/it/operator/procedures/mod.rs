@@ -36,6 +36,8 @@ fn accepted(receiver: &Receiver) -> usize {
     receiver.requests().iter().filter(|it| it.accepted).count()
 }
 
+/// The restore undoes a legal hold, a skip and an erasure, so the runbook must have them repeated before `serve`
+/// starts. `b-lost` was committed and delivered after the backup, so its record is reported as unexplained.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_sends_no_erased_or_skipped_event() {
     let app = TestApp::ready().await;
@@ -253,6 +255,8 @@ async fn refused_production_is_claimed_and_its_copy_is_detached() {
     billing.receives(3).await;
 }
 
+/// Recreating the schema empties the inbox. The subscription starts at its former group's offsets, so the twelve old
+/// events are not delivered again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recreated_schema_delivers_nothing_again() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));

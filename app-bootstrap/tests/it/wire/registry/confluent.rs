@@ -41,6 +41,9 @@ fn rules(kind: &str) -> Value {
     ]})
 }
 
+/// The referenced `Currency` schema is version 1 in the registry that the contract was copied from, but version 2 in
+/// production. Publishing must find it by its text and pin id 2. Id 1 refers to an older enum there, so `preflight`
+/// reports it.
 #[tokio::test(flavor = "multi_thread")]
 async fn matches_a_reference_by_its_text_in_another_registry() {
     let (app, (set_production, is_production)) = (TestApp::migrated().await, switch());
@@ -49,7 +52,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         json!({"type": "enum", "name": "Currency", "symbols": symbols}).to_string()
     };
     let (old, new) = (currency(&["EUR", "USD"]), currency(&["EUR", "GBP", "USD"]));
-    // The order's id is the version of its reference.
+    // The mock gives the `Order` schema an id equal to the version of `Currency` that it refers to.
     let order = |version: &Value| {
         let link = json!({"name": "Currency", "subject": "currency", "version": version});
         json!({"id": version, "schema": record("currency", "Currency"), "references": [link]})
@@ -89,6 +92,8 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
     assert!(preflight(&app).contains("id 1 no longer names"));
 }
 
+/// An encryption rule makes `contracts add` and a version's first publishing fail. If the rule appears after the
+/// version was pinned, publishing still succeeds and `preflight` warns.
 #[tokio::test(flavor = "multi_thread")]
 async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());
@@ -132,6 +137,9 @@ async fn registering_fails_if_the_pinned_id_names_another_schema() {
     assert_fails(&app, &REGISTER, "is sent with schema id 1");
 }
 
+/// Each schema's only field names its case. Id 1 must be looked up under the topic's subject, which selects the
+/// registry's context (namespace), and id 4 is found only at the second attempt. A rule that transforms data holds its
+/// record (id 2), but one that only checks data does not (id 3).
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     let reader = Reader::new("id = 'offset'").await;
@@ -216,7 +224,9 @@ async fn warns_of_a_logical_type_that_it_ignores() {
     );
 }
 
-/// A registration goes to the leader, and a lookup to any replica (`registerOrForward` in `KafkaSchemaRegistry.java`).
+/// A registration goes to the registry's leader, and a lookup to any replica (`registerOrForward` in
+/// `KafkaSchemaRegistry.java`). The mock answers no lookup, so the id and the rules must come from the registration's
+/// response.
 #[tokio::test(flavor = "multi_thread")]
 async fn pins_a_registered_schema_that_the_replicas_do_not_have_yet() {
     let (app, (set_rule, has_rule)) = (TestApp::migrated().await, switch());

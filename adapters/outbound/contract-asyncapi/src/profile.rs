@@ -65,13 +65,13 @@ pub(crate) enum Reference {
     Imported { contract: String, operation: String },
 }
 
+/// The values that a subject parameter may take: those that follow a rule, or a fixed list.
 #[derive(Debug, Deserialize)]
 #[serde(
     tag = "kind",
     rename_all = "camelCase",
     rename_all_fields = "camelCase"
 )]
-/// The values that a subject parameter may take: those that follow a rule, or a fixed list.
 pub(crate) enum TokenType {
     Token {
         alphabet: Alphabet,

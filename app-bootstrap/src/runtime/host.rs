@@ -1,4 +1,4 @@
-//! The differences between `countersign serve` and a relay that is in-process in another program.
+//! The differences between `countersign serve` and a relay that runs inside another program.
 
 use super::signals::Signals;
 use super::supervisor::Supervisor;

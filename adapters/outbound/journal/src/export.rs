@@ -52,9 +52,9 @@ pub enum ExportError {
 
 /// Writes the valid prefix of `from` to the new file `to`, which must not exist.
 ///
-/// The prefix is read through the page cache. It contains every acknowledged record, and may contain whole records of
-/// an unacknowledged batch, which count as committed in the new file. `from` is locked in shared mode and not modified.
-/// `watch` is called periodically with the bytes copied and the total.
+/// The prefix is read through the page cache. It contains every acknowledged record before the damage, and may contain
+/// whole records of an unacknowledged batch, which count as committed in the new file. `from` is locked in shared mode
+/// and not modified. `watch` is called periodically with the bytes copied and the total.
 ///
 /// # Errors
 /// [`ExportError`]. A read error in the damaged file only ends the prefix.

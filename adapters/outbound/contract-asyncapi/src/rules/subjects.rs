@@ -1,5 +1,5 @@
 //! The TOKEN and CHANNEL phases of `bundle check`. Channel addresses and token types (the values that a `{parameter}`
-//! may take) must be valid. Two channels may share subjects only if a declared link connects their operations.
+//! may take) must be valid. Two channels may share subjects only if they are in different contracts and are linked.
 
 use crate::code::{
     CHANNEL_ADDRESS, CHANNEL_FILTER, CHANNEL_FOREIGN, CHANNEL_OVERLAP, CHANNEL_PARAMETERS,

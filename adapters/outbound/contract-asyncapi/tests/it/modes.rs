@@ -1,5 +1,8 @@
 //! The bundle checker accepts the dispatch, delivery and completion modes that the example bundle does not use.
-//! `Plant` is a temporary copy of that bundle, and `["P", old, new]` replaces text in its planner's contract.
+//! Dispatch divides an operation into branches, each with one peer. Delivery sets their durability, and completion
+//! decides when enough results have arrived.
+//!
+//! `Plant` is a temporary copy of the bundle, and `["P", old, new]` replaces text in its planner's contract.
 
 use crate::plant::Plant;
 use outbound_contract_asyncapi::Options;
@@ -25,6 +28,7 @@ fn passes(edits: &[[&str; 3]]) -> Plant {
     plant
 }
 
+/// One of several peers gets the request, so the contract needs an adapter that selects it, and an ownership lease.
 #[test]
 fn accepts_one_eligible_dispatch() {
     passes(&[
@@ -47,6 +51,7 @@ fn accepts_one_eligible_dispatch() {
     ]);
 }
 
+/// The caller lists the branches in the argument `work`, and each request takes its payload from its own branch.
 #[test]
 fn declared_branches_bring_their_own_input() {
     passes(&[
@@ -61,6 +66,7 @@ fn declared_branches_bring_their_own_input() {
     ]);
 }
 
+/// Dispatch `none` only collects results. The caller supplies the operation id, and a delivery adapter is an error.
 #[test]
 fn accepts_gathering_without_a_request() {
     let plant = passes(&[
@@ -102,6 +108,7 @@ fn accepts_gathering_without_a_request() {
     );
 }
 
+/// In-memory delivery needs no delivery adapter or state store. Completion `none` has no results to verify or aggregate.
 #[test]
 fn in_memory_needs_no_adapters_and_no_results_need_no_verifier() {
     passes(&[

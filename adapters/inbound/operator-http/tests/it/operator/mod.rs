@@ -11,5 +11,6 @@ mod described;
 mod limits;
 mod messages;
 mod providers;
+mod released_requests;
 mod scheduled;
 mod timeline;

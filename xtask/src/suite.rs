@@ -162,9 +162,12 @@ impl Suite {
             }
             Self::Features => {
                 let deployed = "clippy -p app-bootstrap --no-default-features -- -D warnings";
+                // Every workspace build enables the adapters' optional features, which a library's user does not get.
+                let libraries = "check -p countersign-operations -p outbound-journal";
                 let containers = "clippy -p xtask --all-features -- -D warnings";
                 vec![
                     step("the binary with only its own features", cargo(), deployed),
+                    step("libraries without optional features", cargo(), libraries),
                     step("xtask with containers", cargo(), containers),
                 ]
             }

@@ -4,8 +4,8 @@
 //! the server reports.
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "command")]
 mod acknowledgement;
+#[cfg(feature = "command")]
 pub mod command;
 mod compare;
 mod connection;

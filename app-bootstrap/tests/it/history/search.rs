@@ -300,7 +300,7 @@ async fn timeline_reaches_each_subscription() {
         "  applies: applied",
         "  discards: dead-lettered (",
         "  holds: held (",
-        "  retries: retrying, attempt ",
+        "  retries: retrying, next attempt due at ",
         &format!("countersign inbox show {record}"),
     ] {
         assert!(shown.contains(text), "{text}\n{shown}");

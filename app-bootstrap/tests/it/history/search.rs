@@ -453,6 +453,31 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn audit_finds_an_action_by_the_command_that_was_typed() {
+    let app = crate::operator::actions::app().await;
+    let mut database = app.connect().await;
+    let event = append_one(&mut database, "order-1", PAYLOAD).await;
+    let schedule = "SELECT countersign.schedule_by_key('a', now() + interval '1 day', 'shop.order.placed', 'order-2', $1::text)";
+    let schedule = sqlx::query_scalar(schedule).bind(PAYLOAD);
+    let later: String = schedule.fetch_one(&mut database).await.unwrap();
+    run(&app, &format!("events hold {event} {WHY}"));
+    let preview = run_json(&app, &format!("events requeue --all --dry-run {WHY}"));
+    let bulk = preview[0]["bulkId"].as_str().unwrap();
+    let commands = [
+        (format!("bulk cancel {bulk}"), "cancel_bulk"),
+        (format!("events retry {event}"), "remediate_and_requeue"),
+        ("outbox fence --all".to_owned(), "raise_fence"),
+        (format!("scheduled send-now {later}"), "send_scheduled_now"),
+    ];
+    for (command, logged) in commands {
+        run(&app, &format!("{command} {WHY}"));
+        let typed = command.split(' ').nth(1).unwrap();
+        let rows = run_json(&app, &format!("audit list --action {typed}"));
+        assert_eq!(column(&rows, "act"), [logged], "{command}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn payloads_are_escaped_only_on_a_terminal() {
     let app = TestApp::ready().await;
     let payload = "{\"customer\": \"\u{9b}2J\u{202e}Ada\u{7f}\",\r\"total\": \"1\", \"lines\": []}";

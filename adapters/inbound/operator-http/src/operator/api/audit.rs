@@ -6,6 +6,7 @@ use crate::api::Api;
 use crate::api::problem::ApiError;
 use crate::api::request::{Query, Who, instant};
 use application_core::history::ports::search::{AuditCriteria, PageRequest};
+use application_core::operator::actions::ActionKind;
 use axum::Json;
 use axum::extract::State;
 use library_operator_api::approvals::{AuditResults, AuditSearch};
@@ -13,24 +14,35 @@ use library_operator_api::approvals::{AuditResults, AuditSearch};
 /// The default page size.
 const LIMIT: u32 = 100;
 
-/// The commands whose actions have another name in the audit log.
-const COMMANDS: [(&str, &str); 15] = [
-    ("requeue", "remediate_and_requeue"),
-    ("skip", "skip_with_gap"),
-    ("skip", "skip_held_record"),
-    ("retry", "retry_held_record"),
-    ("accept", "accept_legacy"),
-    ("keep", "hold_legally"),
-    ("release", "end_legal_hold"),
-    ("place-legal-hold", "hold_legally"),
-    ("remove-legal-hold", "end_legal_hold"),
-    ("switch-authority", "switch_epoch"),
-    ("payload", "read_payload"),
-    ("pause", "raise_fence"),
-    ("unpause", "lift_fence"),
-    ("unfreeze", "resume"),
-    ("epoch", "switch_epoch"),
+/// Actions without a descriptor whose commands have other names: the name in the audit log, and those commands.
+const COMMANDS: &[(&str, &[&str])] = &[
+    ("remediate_and_requeue", &["requeue", "retry", "unhold"]),
+    ("skip_with_gap", &["skip"]),
+    ("skip_held_record", &["skip"]),
+    ("retry_held_record", &["retry", "requeue"]),
+    ("accept_legacy", &["accept", "mark-published"]),
+    ("hold_legally", &["place-legal-hold", "keep"]),
+    ("end_legal_hold", &["remove-legal-hold", "release"]),
+    ("switch_epoch", &["epoch", "switch-authority"]),
+    ("read_payload", &["payload"]),
+    ("export_payload", &["export"]),
+    ("read_failed_attempts", &["attempts"]),
+    ("raise_fence", &["pause", "fence"]),
+    ("lift_fence", &["unpause", "lift"]),
+    ("resume", &["unfreeze"]),
+    ("rebind", &["reassign"]),
+    ("verify_topic", &["verify"]),
+    ("select_republish", &["republish"]),
+    ("request_erasure", &["erase"]),
+    ("apply_bulk", &["start"]),
+    ("replay", &["begin", "start"]),
 ];
+
+/// The steps of these workflows are logged as the command and the workflow, such as `approve_bulk`.
+const WORKFLOWS: [&str; 4] = ["bulk", "replay", "erasure", "cutover"];
+
+/// Commands that are also an action's name in the log. As filters they mean only that action, as in every release.
+const EXACT: [&str; 3] = ["hold", "compensate", "resume"];
 
 /// List audited actions, including denied ones
 #[utoipa::path(get, path = "/internal/operations/messaging/audit", tag = "audit", params(AuditSearch),
@@ -64,11 +76,23 @@ pub(crate) async fn audit(
     Ok(Json(AuditResults::new(page, approvals)))
 }
 
-/// The values of `act` that a filter means: its own text, and the actions of the command with that name.
+/// The values of `act` that a filter means: its own text, and the actions of the commands with that name.
 fn stored_names(action: &str) -> Vec<String> {
     let action = action.to_lowercase();
-    let of_command = COMMANDS.iter().filter(|(command, _)| *command == action);
-    let mut names: Vec<_> = of_command.map(|(_, name)| (*name).to_owned()).collect();
+    if EXACT.contains(&action.as_str()) {
+        return vec![action];
+    }
+    let listed = COMMANDS
+        .iter()
+        .filter(|(_, commands)| commands.contains(&action.as_str()))
+        .map(|(name, _)| *name);
+    let described = ActionKind::ALL
+        .iter()
+        .map(|kind| kind.descriptor())
+        .filter(|descriptor| descriptor.command[1] == action)
+        .map(|descriptor| descriptor.name);
+    let mut names: Vec<_> = listed.chain(described).map(str::to_owned).collect();
+    names.extend(WORKFLOWS.map(|workflow| format!("{action}_{workflow}")));
     names.push(action);
     names
 }

@@ -104,6 +104,10 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
         printed_status.contains(&format!("countersign inbox retry {record}")),
         "{printed_status}"
     );
+    for suffix in ["#1", "?1"] {
+        let mistyped = app.output(&["inbox", "show", &format!("{record}{suffix}")]);
+        assert!(!mistyped.status.success(), "`{suffix}` was dropped");
+    }
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &why].concat();
     assert_eq!(

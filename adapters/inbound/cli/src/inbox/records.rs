@@ -233,7 +233,7 @@ impl From<&str> for RecordRef {
 }
 
 fn path(record: &str) -> String {
-    format!("inbox/{record}")
+    format!("inbox/{}", segment(record))
 }
 
 /// The record, if it is in backoff.

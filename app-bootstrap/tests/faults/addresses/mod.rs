@@ -77,11 +77,21 @@ mod release_tier {
         run(&steps, time_to_resume).await;
     }
 
+    async fn run_seed(offset: u64) {
+        let seed = RunSettings::from_environment().seed + offset;
+        println!("COUNTERSIGN_FAULT_SEED={seed}");
+        run(&draw(seed, 5, 40), time_to_resume).await;
+    }
+
     #[tokio::test(flavor = "multi_thread")]
-    async fn recovers_in_five_seeds_of_five_faults() {
-        for seed in (RunSettings::from_environment().seed..).take(5) {
-            println!("COUNTERSIGN_FAULT_SEED={seed}");
-            run(&draw(seed, 5, 40), time_to_resume).await;
+    async fn recovers_in_one_seed_of_five_faults() {
+        run_seed(0).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn recovers_in_the_next_four_seeds() {
+        for offset in 1..5 {
+            run_seed(offset).await;
         }
     }
 

@@ -7,6 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const MIGRATIONS: &str = "adapters/outbound/persistence-postgres/migrations";
+/// The Python and Java packages build their migration script from these files and the migrations, so they must match.
+const SCRIPT_PARTS: [&str; 2] = [
+    "adapters/outbound/persistence-postgres/src/migrate/*.sql",
+    "adapters/outbound/persistence-postgres/packaged/template.sql",
+];
 
 /// The release's tree, changed so that tests which apply its `migrations/*.sql` get the current schema.
 pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf {
@@ -15,6 +20,11 @@ pub(crate) fn checkout_with_current_schema(commit: &str, test: &str) -> PathBuf 
     copy_directory(&root().join(MIGRATIONS), &tree.join(MIGRATIONS));
     // Released tests execute every file of this folder as SQL.
     fs::remove_file(tree.join(MIGRATIONS).join("README.md")).unwrap();
+    for file in SCRIPT_PARTS.into_iter().flat_map(current_files) {
+        let target = tree.join(&file);
+        fs::create_dir_all(target.parent().unwrap()).unwrap();
+        fs::copy(root().join(file), target).unwrap();
+    }
     tree
 }
 

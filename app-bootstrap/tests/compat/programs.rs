@@ -1,7 +1,7 @@
 //! The newest release's Rust examples and client tests must compile unchanged against the current crates, and pass.
 //! `release_tier.rs` applies the same macro to older releases.
 
-pub(crate) const NEWEST: &str = "95f545d4";
+pub(crate) const NEWEST: &str = "e14dafd9";
 
 /// One test per Rust program of a release, so that they run in parallel.
 macro_rules! tests {

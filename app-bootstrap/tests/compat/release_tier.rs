@@ -47,7 +47,8 @@ older_releases!(
     release_f728c0b8 = "f728c0b8",
     release_ce1b2f37 = "ce1b2f37",
     release_e5148734 = "e5148734",
-    release_464a1b6c = "464a1b6c"
+    release_464a1b6c = "464a1b6c",
+    release_95f545d4 = "95f545d4"
 );
 client_suites!(crate::programs::NEWEST);
 

@@ -5,6 +5,7 @@
 mod adoption;
 mod cdc;
 mod consumers;
+mod cursors;
 mod decoded_keys;
 mod erasure;
 mod external;

@@ -10,7 +10,7 @@ cd "$copy"
 sed -i -e '/^\[lints\]/,/^$/d' -e "s|path = \"[^\"]*\"|git = \"file://$root\"|" Cargo.toml
 cat >> Cargo.toml << 'TOML'
 rustls = "0.23"
-sqlx = { version = "0.9", default-features = false, features = ["macros", "migrate"] }
+sqlx = { version = "0.9.1", default-features = false, features = ["macros", "migrate"] }
 tokio-postgres = "0.7"
 TOML
 mv standalone/host.rs tests/

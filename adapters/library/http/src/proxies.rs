@@ -52,7 +52,7 @@ impl Proxies {
                 .http(proxy("HTTP_PROXY"))
                 .https(proxy("HTTPS_PROXY"))
                 .no(excluded)
-                .build(),
+                .build_lossy(),
             exempt: if everything { |_| true } else { is_local },
         }
     }

@@ -300,7 +300,8 @@ impl Tx {
         first: &'static str,
     ) -> sqlx::Result<Transaction<'static, Postgres>> {
         let connection = self.connection.take().expect("the transaction is open");
-        // sqlx accepts any statement in place of BEGIN if a transaction is open after it.
+        // sqlx accepts any statement in place of BEGIN if a transaction is open after it. Since
+        // 0.9.1 it also rolls that transaction back if this call is cancelled.
         let adopted = Transaction::begin(connection, Some(SqlStr::from_static(first)));
         timeout_at(self.deadline, adopted)
             .await

@@ -235,7 +235,7 @@ mod tests {
             ),
             (
                 "AWS_CONFIG_FILE=/malformed".to_owned(),
-                "shared profile: failed to parse",
+                "shared profile: invalid AWS shared configuration on line 1",
             ),
             (
                 "AWS_CONFIG_FILE=/config AWS_PROFILE=typo".to_owned(),

@@ -11,7 +11,7 @@ use std::{fmt, io};
 /// A server or pooler, with the credentials and TLS settings for it. Displays as its address.
 pub(crate) struct Endpoint {
     pub(crate) options: PgConnectOptions,
-    /// Present if sqlx cannot apply the TLS settings itself.
+    /// Present if sqlx cannot dial the host or apply the TLS settings itself.
     upstream: Option<Arc<Upstream>>,
     route: Mutex<Option<Arc<Route>>>,
 }
@@ -23,31 +23,45 @@ pub(super) struct Route {
 }
 
 impl Endpoint {
+    /// Dials `hostaddr` if it is given, and otherwise the host of `options`.
     pub(super) fn new(options: PgConnectOptions, hostaddr: Option<IpAddr>, tls: Tls) -> Self {
         // PgBouncer rejects this startup parameter, and the server's default has been lossless since PostgreSQL 12.
-        let mut options = options.extra_float_digits(None).ssl_mode(tls.mode);
-        let is_tcp = options.get_socket().is_none() && !options.get_host().starts_with('/');
-        let needs_tunnel = setting(&options, "sslrootcert").is_some()
+        let options = options.extra_float_digits(None).ssl_mode(tls.mode);
+        if options.get_socket().is_some() || options.get_host().starts_with('/') {
+            return Self {
+                options,
+                upstream: None,
+                route: Mutex::default(),
+            };
+        }
+
+        let host = options.get_host().trim_matches(['[', ']']).to_owned();
+        let ip = hostaddr.or(host.parse().ok());
+
+        // sqlx reads PGHOSTADDR into all options, where only another IP address can replace it.
+        let is_misdirected = ip.is_none() && setting(&options, "hostaddr").is_some();
+        let needs_own_tls = setting(&options, "sslrootcert").is_some()
             || tls.crl.is_some()
             || hostaddr.is_some()
             || tls.client_certificate().as_deref().is_some_and(library_input::pem::needs_separating)
             // sqlx panics in this mode if the program enables two rustls providers.
             || matches!(tls.mode, PgSslMode::VerifyCa);
-        let upstream = (is_tcp && tls.is_required() && needs_tunnel).then(|| {
-            let (host, port) = (options.get_host().to_owned(), options.get_port());
-            Arc::new(Upstream {
-                host,
-                hostaddr,
-                port,
-                tls,
-            })
-        });
-        if let Some(ip) = hostaddr {
-            options = options.host(&ip.to_string());
-        }
+        let needs_tunnel = is_misdirected || (tls.is_required() && needs_own_tls);
+
+        let port = options.get_port();
         Self {
-            options,
-            upstream,
+            options: match ip {
+                Some(ip) => options.host(&ip.to_string()).hostaddr(ip),
+                None => options,
+            },
+            upstream: needs_tunnel.then(|| {
+                Arc::new(Upstream {
+                    host,
+                    hostaddr,
+                    port,
+                    tls,
+                })
+            }),
             route: Mutex::default(),
         }
     }
@@ -80,6 +94,12 @@ impl fmt::Display for Endpoint {
             None => write!(f, "{host}:{port}"),
         }
     }
+}
+
+/// A copy of `options` that reads the certificate files again. sqlx caches their contents until a
+/// TLS setting is assigned.
+pub(super) fn with_current_certificates(options: &PgConnectOptions) -> PgConnectOptions {
+    options.clone().ssl_mode(options.get_ssl_mode())
 }
 
 /// Reads a setting for which sqlx has no getter.

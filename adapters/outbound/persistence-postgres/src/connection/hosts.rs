@@ -3,8 +3,8 @@
 //! Invariant: the selection changes only when the selected host is unreachable or read-only and another is neither.
 
 use super::Endpoint;
-use super::endpoint::setting;
-use super::statements::Statements;
+use super::endpoint::{setting, with_current_certificates};
+use super::statements::{Statements, has_no_cache};
 use super::tls::Tls;
 use crate::errors::{Fault, advise};
 use sqlx::postgres::PgConnectOptions;
@@ -33,15 +33,16 @@ pub(crate) struct Hosts {
 impl From<PgConnectOptions> for Hosts {
     fn from(options: PgConnectOptions) -> Self {
         let tls = Tls::from_options(&options);
-        Self::new(vec![Endpoint::new(options, None, tls)])
+        let hostaddr = setting(&options, "hostaddr").and_then(|ip| ip.parse().ok());
+        Self::new(vec![Endpoint::new(options, hostaddr, tls)])
     }
 }
 
 impl Hosts {
     pub(super) fn new(endpoints: Vec<Endpoint>) -> Self {
         let statements = Statements::default();
-        // Without a cache, sqlx still names its statements and never closes them.
-        if setting(&endpoints[0].options, "statement-cache-capacity").as_deref() == Some("0") {
+        // Applications disable the cache for a pooler that does not track prepared statements.
+        if has_no_cache(&endpoints[0].options) {
             statements.stop_reusing();
         }
         Self {
@@ -114,7 +115,9 @@ impl Hosts {
     /// Returns a connection, or the reason why the server is unsuitable.
     async fn probe(&self, endpoint: &Endpoint) -> sqlx::Result<Result<PgConnection, &'static str>> {
         let route = endpoint.route()?;
-        let mut connection = PgConnection::connect_with(&route.options).await?;
+        let options = with_current_certificates(&route.options);
+        let mut connection = PgConnection::connect_with(&options).await?;
+
         let role =
             "SELECT pg_is_in_recovery(), current_setting('default_transaction_read_only')::boolean";
         let role = connection.fetch_one(role).await?;

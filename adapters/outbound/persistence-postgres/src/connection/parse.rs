@@ -190,10 +190,11 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     let mut ports = parameters.take("port").map_or(ports, split);
     let hostaddrs = parameters.take("hostaddr").map(split);
     let defaults = PgConnectOptions::new_without_pgpass();
+    let default_host = std::env::var("PGHOSTADDR").unwrap_or_else(|_| defaults.get_host().into());
     if hosts == [""] {
         hosts = hostaddrs
             .clone()
-            .unwrap_or_else(|| split(defaults.get_host().to_owned()));
+            .unwrap_or_else(|| split(default_host.clone()));
     }
     let hostaddrs = hostaddrs.unwrap_or_else(|| vec![String::new(); hosts.len()]);
     if let [port] = &ports[..] {
@@ -215,7 +216,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
             .ok()?;
         let host = match ip {
             Some(_) if host.is_empty() || host.starts_with('/') => hostaddr,
-            None if host.is_empty() => defaults.get_host().to_owned(),
+            None if host.is_empty() => default_host.clone(),
             _ => host,
         };
         Some(Address {

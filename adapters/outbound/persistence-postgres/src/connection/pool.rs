@@ -7,7 +7,7 @@
 use super::application::has_snapshot_isolation;
 use super::endpoint::Route;
 use super::hosts::{READ_ONLY, STANDBY, explain};
-use super::statements::{BACKEND, RESET, verify_backend};
+use super::statements::{BACKEND, RESET, verify_backend, with_cache};
 use super::turns::Turns;
 use super::{Application, Hosts, RecentFirst};
 use crate::columns::Columns;
@@ -376,7 +376,7 @@ impl Pool {
             .after_connect(|connection, _| {
                 Box::pin(async move { connection.execute(KEEPALIVES).await.map(drop) })
             })
-            .connect_lazy_with(route.options.clone());
+            .connect_lazy_with(with_cache(route.options.clone()));
         let pool = RecentFirst::new(pool, self.turns.as_ref().map_or(1, |one| one.connections));
         // The replaced pool closes when its last transaction ends.
         *state = State::Open(route, pool.clone());

@@ -8,6 +8,7 @@
 //!
 //! Invariant: no connection is kept while a task waits for the pool, which might have no other.
 
+use super::endpoint::with_current_certificates;
 use super::pool::{LONGEST_IDLE, is_usable};
 use sqlx::pool::PoolConnection;
 use sqlx::{PgPool, Postgres};
@@ -85,6 +86,9 @@ impl RecentFirst {
         let Some(logins) = &self.background_logins else {
             return acquire(self.pool.clone()).await;
         };
+
+        let options = with_current_certificates(&self.pool.connect_options());
+        self.pool.set_connect_options(options);
         let mut attempt = Box::pin(acquire(self.pool.clone()));
         if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {
             return result;

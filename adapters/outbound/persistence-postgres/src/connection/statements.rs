@@ -7,11 +7,15 @@
 //! Invariant: a statement from an earlier transaction is reused only on the backend that prepared it, or through a
 //! pooler that renames statements in order to track them.
 
+use super::endpoint::setting;
 use crate::columns::{Columns, scalar};
 use crate::errors::Fault;
-use sqlx::postgres::PgRow;
+use sqlx::postgres::{PgConnectOptions, PgRow};
 use sqlx::{AssertSqlSafe, Connection as _, Executor as _, PgConnection, SqlSafeStr as _};
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// sqlx's default.
+const CACHE_CAPACITY: usize = 100;
 
 /// The columns that [`verify_backend`] reads.
 pub(super) const BACKEND: &str =
@@ -34,6 +38,22 @@ impl Statements {
 
     pub(crate) fn stop_reusing(&self) {
         self.pooled.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn has_no_cache(options: &PgConnectOptions) -> bool {
+    setting(options, "statement-cache-capacity").as_deref() == Some("0")
+}
+
+/// Enables a disabled statement cache, which each transaction then empties.
+///
+/// Without a cache, sqlx prepares a handler's query as the unnamed statement, and destroys that
+/// statement when it looks up a custom type.
+pub(super) fn with_cache(options: PgConnectOptions) -> PgConnectOptions {
+    if has_no_cache(&options) {
+        options.statement_cache_capacity(CACHE_CAPACITY)
+    } else {
+        options
     }
 }
 

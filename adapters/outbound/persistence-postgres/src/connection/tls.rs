@@ -20,12 +20,17 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_openssl::SslStream;
 
 /// The protocol's `SSLRequest` message: its length and the code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+
+/// A connection to the server, with or without TLS.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// The TLS parameters of one host.
 #[derive(Clone)]
@@ -93,19 +98,36 @@ impl Tls {
         }
     }
 
-    /// Upgrades a new connection to TLS.
-    pub(super) async fn handshake(
+    /// Upgrades a new connection to TLS, unless the mode allows plaintext and either side declines.
+    pub(super) async fn negotiate(
         &self,
         mut socket: TcpStream,
+        host: &str,
+    ) -> Result<Box<dyn Stream>, Cause> {
+        if matches!(self.mode, PgSslMode::Disable | PgSslMode::Allow) {
+            return Ok(Box::new(socket));
+        }
+
+        socket.write_all(&SSL_REQUEST).await?;
+        match socket.read_u8().await? {
+            b'S' => Ok(Box::new(self.handshake(socket, host).await?)),
+            b'N' if !self.is_required() => Ok(Box::new(socket)),
+            _ => Err("server does not support TLS; \
+                      enable ssl on it, or use sslmode=disable for a local proxy"
+                .into()),
+        }
+    }
+
+    async fn handshake(
+        &self,
+        socket: TcpStream,
         host: &str,
     ) -> Result<SslStream<TcpStream>, Cause> {
         let tls = self.clone();
         let context = tokio::task::spawn_blocking(move || tls.context()).await??;
-        socket.write_all(&SSL_REQUEST).await?;
-        if socket.read_u8().await? != b'S' {
-            return Err("server does not support TLS; enable ssl on it, or use sslmode=disable for a local proxy".into());
-        }
-        let checks_name = matches!(self.mode, PgSslMode::VerifyFull) || self.system_roots;
+
+        let checks_name =
+            matches!(self.mode, PgSslMode::VerifyFull) || (self.system_roots && self.verifies());
         let ip = host.parse::<IpAddr>().ok();
         let mut ssl = Ssl::new(&context).map_err(failed("create a connection"))?;
         if ip.is_none() {

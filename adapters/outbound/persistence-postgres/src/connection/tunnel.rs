@@ -1,4 +1,4 @@
-//! Carries sqlx connections over TLS that this crate negotiates.
+//! Carries sqlx connections over a socket that this crate dials and secures.
 //!
 //! sqlx 0.9 adds `sslrootcert` to a built-in set of CAs, which depends on the Cargo features of the whole program, and
 //! accepts neither a verifier nor an open stream. Checking the certificate on a separate connection would prove nothing
@@ -6,7 +6,7 @@
 //!
 //! Invariant: only this process can use the socket, and nothing is forwarded before the server is verified.
 
-use super::tls::Tls;
+use super::tls::{Stream, Tls};
 use application_core::Cause;
 use openssl::error::ErrorStack;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
@@ -21,7 +21,6 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
-use tokio_openssl::SslStream;
 
 /// The largest TLS record.
 const BUFFER_BYTES: usize = 16 * 1024;
@@ -87,13 +86,13 @@ impl Drop for Tunnel {
 
 impl Upstream {
     /// Sends the startup message and waits for a reply, because TLS 1.3 reports a rejected client certificate only then.
-    async fn connect(&self, startup: &[u8]) -> Result<BufReader<SslStream<TcpStream>>, Cause> {
+    async fn connect(&self, startup: &[u8]) -> Result<BufReader<Box<dyn Stream>>, Cause> {
         let socket = match self.hostaddr {
             Some(ip) => TcpStream::connect((ip, self.port)).await?,
             None => TcpStream::connect((self.host.as_str(), self.port)).await?,
         };
         socket.set_nodelay(true)?;
-        let stream = self.tls.handshake(socket, &self.host).await?;
+        let stream = self.tls.negotiate(socket, &self.host).await?;
         let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
         stream.write_all(startup).await?;
         stream.fill_buf().await?;

@@ -1,5 +1,6 @@
 //! The store and the inbox behind a pooler in transaction mode, where each transaction may get a different backend.
 
+use crate::connection::apply;
 use crate::relay::{Worker, append};
 use crate::test_db::{Login, TestDatabase, run};
 use application_core::inbox::ports::{Endpoint, FailedAttempt, Handler, Inbox as _, Received};
@@ -230,6 +231,36 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
             assert_eq!(ledger(test_db).await, (600, 600));
         });
     }
+}
+
+/// sqlx looks up an unknown type between preparing a statement and running it.
+#[test]
+fn a_handler_reads_a_custom_type_without_a_statement_cache() {
+    run(async |test_db| {
+        let mut owner = test_db.session(Login::Owner).await;
+        owner
+            .execute("CREATE TYPE mood AS ENUM ('calm')")
+            .await
+            .expect("a type");
+        let server = test_db.options(Login::Consumer);
+        let pooler = Pooler::start(&server).await;
+        let reads_mood: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
+            Box::pin(async move {
+                sqlx::query("SELECT 'calm'::mood")
+                    .fetch_one(&mut *tx)
+                    .await?;
+                Ok(tx)
+            })
+        });
+
+        for (route, options) in [("pooled", pooler.options(&server)), ("direct", server)] {
+            let store = PostgresStore::new(options.statement_cache_capacity(0), 1);
+            let inbox = store.inbox(consumer(route), Arc::clone(&reads_mood), 1, 100);
+            for id in ["e-1", "e-2"] {
+                assert_eq!(apply(&inbox, id).await.expect(route), Answer::Applied);
+            }
+        }
+    });
 }
 
 /// Both handlers' statements get the same name and parameters, each on its own backend, so a mix-up raises no error.

@@ -4,6 +4,7 @@ use crate::database::with_outbox;
 use countersign::{Error, Event, Outbox};
 use serde::Serialize;
 use sqlx::{Connection, PgConnection, PgPool, Postgres, Transaction};
+use testkit::cancellation::at_each_message;
 
 #[derive(Serialize, Event)]
 #[event(
@@ -242,5 +243,26 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
         frozen.await.expect("frozen");
         let frozen = outbox.append(&mut connection, "a", 2, &GOOD).await;
         assert!(matches!(frozen, Err(Error::Frozen)), "{frozen:?}");
+    });
+}
+
+#[test]
+fn a_cancelled_append_leaves_the_pool_clean() {
+    with_outbox("interrupted", |owner| async move {
+        let cancelled = at_each_message(&owner.connect_options(), async |pool, attempt| {
+            let id = format!("order-{attempt}");
+            let mut tx = pool.begin().await.expect("begun");
+            insert_order(&mut tx, &id).await;
+            Outbox::new()
+                .append(&mut tx, &id, 1, &GOOD)
+                .await
+                .expect("appended");
+            tx.commit().await.expect("committed");
+        })
+        .await;
+        assert!(cancelled >= 12, "{cancelled}");
+
+        let (orders, events) = orders_and_events(&owner).await;
+        assert_eq!(i64::try_from(orders.len()), Ok(events));
     });
 }

@@ -13,4 +13,5 @@ mod following;
 mod handlers;
 mod misbehaviour;
 mod recovery;
+mod shared_pool;
 mod shop;

@@ -1,9 +1,11 @@
 //! URLs, TLS and failover on real servers.
 
+mod environment;
 mod failover;
 mod full_server;
 mod inbox;
 pub(crate) mod server;
+mod shared_pool;
 mod tls;
 mod urls;
 

@@ -267,6 +267,69 @@ fn verifies_each_connection_and_rereads_the_root_file() {
     );
 }
 
+#[test]
+fn new_connections_present_a_renewed_client_certificate() {
+    with_certificates(
+        "new_connections_present_a_renewed_client_certificate",
+        async {
+            let mut server = Server::start("renewal").await;
+            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+            server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
+            present(&mut server, "public").await;
+            let install = |name: &str| {
+                fs::copy(format!("{name}.crt"), "current.crt").expect("copied");
+                fs::copy(format!("{name}.key"), "current.key").expect("copied");
+            };
+
+            for mode in ["prefer", "require", "verify-ca", "verify-full"] {
+                let login =
+                    "connect_timeout=30&user=certified&sslcert=current.crt&sslkey=current.key";
+                let url = server.url(
+                    &format!("localhost:{}", server.port),
+                    &format!("{login}&sslmode={mode}"),
+                );
+
+                // The server trusts this certificate, but it names another user.
+                install("both");
+                let store = PostgresStore::at(&url, false, 1).expect("a URL");
+                let inbox = inbox(&store);
+                let error = message(&store.store_id().await.expect_err(mode));
+                assert!(error.contains("28000"), "{mode}: {error}");
+                apply(&inbox, "e-1").await.expect_err(mode);
+                store.platform().await.expect_err(mode);
+
+                install("client");
+                store.store_id().await.expect(mode);
+                apply(&inbox, "e-1").await.expect(mode);
+                store.platform().await.expect(mode);
+            }
+        },
+    );
+}
+
+#[test]
+fn dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host() {
+    with_certificates(
+        "dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host",
+        async {
+            let mut server = Server::start("hostaddr").await;
+            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+            present(&mut server, "chained").await;
+            let connect_beside = async |host: &str| {
+                let query = "sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
+                let url = server.url(&format!("{host}:{}", server.port), query);
+                let pool = sqlx::PgPool::connect_lazy(&url).expect("a URL");
+                PostgresStore::beside(&pool, 1, true).store_id().await
+            };
+
+            connect_beside("a.db.test").await.expect("connected");
+
+            let error = message(&connect_beside("localhost").await.expect_err("another name"));
+            assert!(error.contains("hostname mismatch"), "{error}");
+        },
+    );
+}
+
 /// librdkafka leaves such an error on the thread that creates a client with a CA.
 #[test]
 fn ignores_other_libraries_openssl_errors() {

@@ -4,11 +4,10 @@
 //! connection silently. A connection is closed after any failure.
 
 use crate::columns::{Rows, Scalar};
-use crate::connection::{Application, Hosts, Pool, RecentFirst, Turn};
+use crate::connection::{Application, Checkout, Hosts, Pool, RecentFirst, Turn};
 use crate::errors::{Fault, PrivilegeAdvice, Result};
 use crate::heartbeat::Heartbeat;
 use application_core::store::StoreError;
-use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgArguments, PgConnectOptions, PgRow};
 use sqlx::query::Query;
 use sqlx::{
@@ -104,6 +103,15 @@ impl PostgresStore {
     pub fn with_idle_connections(mut self, connections: usize) -> Self {
         self.pool = Arc::new(self.pool.shrinking_to(connections));
         self
+    }
+
+    /// The time of a transaction with this deadline if every attempt uses up its timeouts.
+    #[doc(hidden)]
+    pub fn longest_call(&self, deadline: Duration) -> Duration {
+        self.pool
+            .longest_acquire()
+            .saturating_add(deadline)
+            .saturating_mul(REPEATS + 1)
     }
 
     /// Closes the connection pool.
@@ -253,7 +261,7 @@ impl PostgresStore {
 /// An open transaction. Dropping it without a commit or rollback closes its connection, which aborts it.
 pub(crate) struct Tx {
     /// Taken only by methods that consume the transaction.
-    connection: Option<PoolConnection<Postgres>>,
+    connection: Option<Checkout>,
     pool: Arc<RecentFirst>,
     _turn: Turn,
     deadline: Instant,
@@ -262,7 +270,7 @@ pub(crate) struct Tx {
 
 impl Tx {
     pub(crate) fn new(
-        connection: PoolConnection<Postgres>,
+        connection: Checkout,
         pool: Arc<RecentFirst>,
         turn: Turn,
         limit: Duration,
@@ -302,7 +310,7 @@ impl Tx {
         let connection = self.connection.take().expect("the transaction is open");
         // sqlx accepts any statement in place of BEGIN if a transaction is open after it. Since
         // 0.9.1 it also rolls that transaction back if this call is cancelled.
-        let adopted = Transaction::begin(connection, Some(SqlStr::from_static(first)));
+        let adopted = Transaction::begin(connection.into_inner(), Some(SqlStr::from_static(first)));
         timeout_at(self.deadline, adopted)
             .await
             .unwrap_or_else(|_| Err(late()))
@@ -405,8 +413,8 @@ impl Tx {
 
 impl Drop for Tx {
     fn drop(&mut self) {
-        if let Some(connection) = &mut self.connection {
-            connection.close_on_drop();
+        if let Some(connection) = self.connection.take() {
+            connection.close();
         }
     }
 }

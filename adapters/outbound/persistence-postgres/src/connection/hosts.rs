@@ -61,10 +61,26 @@ impl Hosts {
         *self.selected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The time of a search in which every host uses up its timeout, and closing the probe does too.
+    pub(super) fn longest_search(&self, default_timeout: Duration) -> Duration {
+        let hosts = u32::try_from(self.endpoints.len()).unwrap_or(u32::MAX);
+        let each = self.connect_timeout.unwrap_or(default_timeout);
+        each.saturating_mul(hosts).saturating_add(default_timeout)
+    }
+
     /// Selects the primary and returns its index. Concurrent callers share one search.
     pub(super) async fn search(&self, default_timeout: Duration) -> Result<usize, Fault> {
         let started = Instant::now();
-        let mut last = self.last_search.lock().await;
+        let limit = self
+            .longest_search(default_timeout)
+            .saturating_add(default_timeout);
+        let Ok(mut last) = timeout(limit, self.last_search.lock()).await else {
+            return Err(Fault::Unavailable(format!(
+                "no connection to the database: the search for the primary has not ended within \
+                 {limit:.1?}; check the network"
+            )));
+        };
+
         if let Some((ended, result)) = &*last
             && *ended > started
         {

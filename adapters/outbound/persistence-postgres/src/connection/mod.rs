@@ -3,6 +3,7 @@
 //! Invariant: every connection of our own is opened through an [`Endpoint`], so the same TLS rules apply to all of them.
 
 mod application;
+mod checkout;
 mod endpoint;
 mod hosts;
 mod parameters;
@@ -16,6 +17,7 @@ mod turns;
 pub(crate) mod url;
 
 pub(crate) use application::Application;
+pub(crate) use checkout::Checkout;
 use endpoint::Endpoint;
 pub(crate) use hosts::Hosts;
 pub use parse::has_postgresql_scheme;

@@ -5,6 +5,7 @@
 //! behind its address, so its connections are renewed every few seconds.
 
 use super::application::has_snapshot_isolation;
+use super::checkout::Places;
 use super::endpoint::Route;
 use super::hosts::{READ_ONLY, STANDBY, explain};
 use super::statements::{BACKEND, RESET, verify_backend, with_cache};
@@ -118,15 +119,11 @@ impl Pool {
 
     /// A separate pool to the same primary for handlers, which may drop a connection in the middle of a statement.
     pub(crate) fn for_handlers(&self, connections: u32) -> Self {
-        let deadline = self.deadline;
         let options = self.options.clone().max_connections(connections);
-        let options = options.after_release(move |connection, _| {
-            Box::pin(async move { ping(connection, deadline / 2).await.map(|()| true) })
-        });
         Self {
             application: self.application.clone(),
             for_handlers: true,
-            ..Self::unused(Arc::clone(&self.hosts), options, deadline)
+            ..Self::unused(Arc::clone(&self.hosts), options, self.deadline)
         }
     }
 
@@ -285,6 +282,12 @@ impl Pool {
         self.deadline / 3
     }
 
+    /// The time for getting a connection: the pool's wait, another caller's search and its own.
+    pub(crate) fn longest_acquire(&self) -> Duration {
+        let search = self.hosts().longest_search(self.default_timeout());
+        search.saturating_mul(2).saturating_add(self.deadline)
+    }
+
     /// Returns a connection with the host that it leads to.
     async fn acquire(
         &self,
@@ -325,6 +328,8 @@ impl Pool {
             )
         };
         if matches!(error, sqlx::Error::PoolTimedOut) {
+            pool.note_timeout();
+
             // sqlx retries a refused connection until it times out and discards the reason, which the search recovers.
             if hosts.search(self.default_timeout()).await? != index {
                 return Err(primary_changed());
@@ -365,23 +370,63 @@ impl Pool {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         match &*state {
             State::Closed => return Err(sqlx::Error::PoolClosed),
-            State::Open(current, pool) if Arc::ptr_eq(current, &route) => return Ok(pool.clone()),
+            State::Open(current, pool)
+                if Arc::ptr_eq(current, &route) && !pool.has_lost_places() =>
+            {
+                return Ok(pool.clone());
+            }
             State::Open(..) | State::Unused => {}
         }
+
+        // The replaced pool closes when its last transaction ends.
+        let pool = self.open(hosts, &route);
+        *state = State::Open(route, pool.clone());
+        Ok(pool)
+    }
+
+    fn open(&self, hosts: &Hosts, route: &Route) -> Arc<RecentFirst> {
         let wait = hosts.connect_timeout.unwrap_or_default();
-        let pool = self
+        let mut options = self
             .options
             .clone()
             .acquire_timeout(wait.clamp(self.default_timeout(), self.deadline))
             .after_connect(|connection, _| {
                 Box::pin(async move { connection.execute(KEEPALIVES).await.map(drop) })
-            })
-            .connect_lazy_with(with_cache(route.options.clone()));
-        let pool = RecentFirst::new(pool, self.turns.as_ref().map_or(1, |one| one.connections));
-        // The replaced pool closes when its last transaction ends.
-        *state = State::Open(route, pool.clone());
-        Ok(pool)
+            });
+
+        let places = self.for_handlers.then(Arc::<Places>::default);
+        if let Some(places) = &places {
+            options = with_release_hook(options, Arc::clone(places), self.deadline / 2);
+        }
+
+        let pool = options.connect_lazy_with(with_cache(route.options.clone()));
+        RecentFirst::new(
+            pool,
+            places,
+            self.turns.as_ref().map_or(1, |turns| turns.connections),
+        )
     }
+}
+
+/// Counts each connection that a handler returns, and closes it unless it answers within `limit`.
+fn with_release_hook(
+    options: PgPoolOptions,
+    places: Arc<Places>,
+    limit: Duration,
+) -> PgPoolOptions {
+    // sqlx would close an expired connection without calling the hook, so the hook checks the age.
+    let lifetime = options.get_max_lifetime().unwrap_or(Duration::MAX);
+
+    options
+        .max_lifetime(None)
+        .after_release(move |connection, meta| {
+            let places = Arc::clone(&places);
+            Box::pin(async move {
+                let answered = ping(connection, limit).await;
+                places.vacate();
+                answered.map(|()| meta.age < lifetime)
+            })
+        })
 }
 
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's

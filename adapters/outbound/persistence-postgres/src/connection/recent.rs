@@ -8,6 +8,7 @@
 //!
 //! Invariant: no connection is kept while a task waits for the pool, which might have no other.
 
+use super::checkout::{Checkout, Places};
 use super::endpoint::with_current_certificates;
 use super::pool::{LONGEST_IDLE, is_usable};
 use sqlx::pool::PoolConnection;
@@ -21,11 +22,11 @@ use tokio::time::{interval, sleep_until, timeout};
 /// How long a task waits for sqlx alone, and how often it then looks for an idle connection.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-type Connection = PoolConnection<Postgres>;
-
 /// A sqlx pool that hands out its most recently used connection first.
 pub(crate) struct RecentFirst {
     pub(super) pool: PgPool,
+    /// Present for our own pool of handlers' connections.
+    places: Option<Arc<Places>>,
     most_kept: usize,
     /// Limits the logins that continue after their task has taken a freed connection. `None` for an application's pool.
     background_logins: Option<Arc<Semaphore>>,
@@ -37,10 +38,11 @@ pub(crate) struct RecentFirst {
 #[derive(Default)]
 struct State {
     /// The most recently used is last.
-    kept: Vec<(Connection, Instant)>,
+    kept: Vec<(Checkout, Instant)>,
     waiting: usize,
     /// The waiting tasks that take a freed connection, oldest first.
-    overdue: VecDeque<oneshot::Sender<Connection>>,
+    overdue: VecDeque<oneshot::Sender<Checkout>>,
+    has_lost_places: bool,
     closed: bool,
 }
 
@@ -48,10 +50,11 @@ struct State {
 struct Waiting<'p>(&'p RecentFirst);
 
 impl RecentFirst {
-    pub(super) fn new(pool: PgPool, most_kept: usize) -> Arc<Self> {
+    pub(super) fn new(pool: PgPool, places: Option<Arc<Places>>, most_kept: usize) -> Arc<Self> {
         let logins = pool.options().get_max_connections() as usize;
         Arc::new(Self {
             pool,
+            places,
             most_kept,
             background_logins: Some(Arc::new(Semaphore::new(logins))),
             poller: tokio::sync::Mutex::default(),
@@ -63,6 +66,7 @@ impl RecentFirst {
     pub(super) fn borrowed(pool: PgPool) -> Arc<Self> {
         Arc::new(Self {
             pool,
+            places: None,
             most_kept: 1,
             background_logins: None,
             poller: tokio::sync::Mutex::default(),
@@ -70,7 +74,31 @@ impl RecentFirst {
         })
     }
 
-    pub(super) async fn acquire(&self, deadline: Duration) -> sqlx::Result<Connection> {
+    /// Whether the pool has shrunk for good, and must be replaced.
+    pub(super) fn has_lost_places(&self) -> bool {
+        let (Some(places), Some(logins)) = (&self.places, &self.background_logins) else {
+            return false;
+        };
+
+        let in_background =
+            self.pool.options().get_max_connections() as usize - logins.available_permits();
+        let state = self.state();
+        state.has_lost_places || places.any_lost(&self.pool, state.waiting + in_background)
+    }
+
+    /// Records that a task has waited in vain. Any waiting task may be logging in, so a steady
+    /// queue of them would otherwise hide the lost places.
+    pub(super) fn note_timeout(&self) {
+        if self
+            .places
+            .as_ref()
+            .is_some_and(|places| places.any_lost(&self.pool, 0))
+        {
+            self.state().has_lost_places = true;
+        }
+    }
+
+    pub(super) async fn acquire(&self, deadline: Duration) -> sqlx::Result<Checkout> {
         let (kept, _waiting) = {
             let mut state = self.state();
             state.waiting += 1;
@@ -81,15 +109,15 @@ impl RecentFirst {
             if idle < LONGEST_IDLE && is_usable(&mut connection, idle, deadline).await {
                 return Ok(connection);
             }
-            drop(connection.detach());
+            connection.discard();
         }
         let Some(logins) = &self.background_logins else {
-            return acquire(self.pool.clone()).await;
+            return self.check_out(deadline).await;
         };
 
         let options = with_current_certificates(&self.pool.connect_options());
         self.pool.set_connect_options(options);
-        let mut attempt = Box::pin(acquire(self.pool.clone()));
+        let mut attempt = Box::pin(self.check_out(deadline));
         if let Ok(result) = timeout(POLL_INTERVAL, &mut attempt).await {
             return result;
         }
@@ -101,12 +129,12 @@ impl RecentFirst {
                 biased;
                 Ok(connection) = &mut receiver => break connection,
                 result = &mut attempt => return result,
-                idle = self.next_idle() => idle,
+                idle = self.next_idle() => Checkout::new(idle, deadline, self.places.clone()),
             };
             if is_usable(&mut idle, Duration::MAX, deadline).await {
                 break idle;
             }
-            drop(idle.detach());
+            idle.discard();
         };
         // The pool could not grow if every slow login were cancelled.
         if let Ok(permit) = Arc::clone(logins).try_acquire_owned() {
@@ -116,8 +144,18 @@ impl RecentFirst {
         Ok(connection)
     }
 
+    /// Takes a connection from sqlx. The future can outlive its caller.
+    fn check_out(
+        &self,
+        deadline: Duration,
+    ) -> impl Future<Output = sqlx::Result<Checkout>> + use<> {
+        let pool = self.pool.clone();
+        let places = self.places.clone();
+        async move { Ok(Checkout::new(acquire(pool).await?, deadline, places)) }
+    }
+
     /// Handlers return their connections to sqlx, which notifies only the tasks that have not begun to connect.
-    async fn next_idle(&self) -> Connection {
+    async fn next_idle(&self) -> PoolConnection<Postgres> {
         let _poller = self.poller.lock().await;
         let mut poll = interval(POLL_INTERVAL);
         loop {
@@ -129,7 +167,7 @@ impl RecentFirst {
     }
 
     /// Takes back a connection that has no open transaction.
-    pub(crate) fn release(&self, mut connection: Connection) {
+    pub(crate) fn release(&self, mut connection: Checkout) {
         let mut state = self.state();
         while let Some(task) = state.overdue.pop_front() {
             match task.send(connection) {
@@ -159,7 +197,7 @@ impl RecentFirst {
 }
 
 /// sqlx retries a login to a full server. PgBouncer has no SQLSTATE for being full, so that case is retried here.
-async fn acquire(pool: PgPool) -> sqlx::Result<Connection> {
+async fn acquire(pool: PgPool) -> sqlx::Result<PoolConnection<Postgres>> {
     let (limit, start) = (pool.options().get_acquire_timeout(), Instant::now());
     let mut backoff = POLL_INTERVAL;
     loop {
@@ -178,7 +216,7 @@ impl Drop for RecentFirst {
     fn drop(&mut self) {
         // Returning the connection to the pool would need a runtime, and there may be none.
         for (connection, _) in self.state().kept.drain(..) {
-            drop(connection.detach());
+            connection.discard();
         }
     }
 }

@@ -31,5 +31,6 @@ mod resend;
 mod routes;
 mod scheduling;
 mod settlement;
+mod silence;
 mod test_db;
 mod trace_context;

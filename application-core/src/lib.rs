@@ -21,7 +21,11 @@ pub mod relay;
 pub mod sessions;
 #[doc(hidden)]
 pub mod status;
+#[doc(hidden)]
+pub mod stop;
 pub mod store;
+#[doc(hidden)]
+pub mod watchdog;
 pub mod wire;
 
 pub use advice::{BrokerKind, DEVELOPMENT_PAYLOAD_ADVICE, advice};

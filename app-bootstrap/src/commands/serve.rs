@@ -104,6 +104,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
 
     // Start the tasks. If any of them dies, the process shuts down.
     let live = reloader.profile();
+    runtime.spawn_watchdog(&stores);
     verification::spawn(&mut runtime, live, &stores)?;
     kafka::spawn_readers(&mut runtime, live, &stores, &traces)?;
     let mut relay = RelayOptions::of(profile);

@@ -12,6 +12,12 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+enum Interruption {
+    Return,
+    /// The task keeps all that it holds and is never polled again, as in a deadlock.
+    Hang,
+}
+
 /// A status page whose handler panics, if fault injection is enabled.
 pub(crate) fn panicking_page() -> Option<(&'static str, Page)> {
     let page: Page = Arc::new(|| -> Answer { panic!("injected fault") });
@@ -21,7 +27,7 @@ pub(crate) fn panicking_page() -> Option<(&'static str, Page)> {
 /// Runs the task until the file names it.
 pub(super) async fn inject(
     name: String,
-    task: BoxFuture<'static, anyhow::Result<()>>,
+    mut task: BoxFuture<'static, anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     let Some(file) = file() else {
         return task.await;
@@ -31,7 +37,8 @@ pub(super) async fn inject(
             let text = std::fs::read_to_string(&file).unwrap_or_default();
             match text.strip_suffix(&name) {
                 Some("panic:") => panic!("injected fault that quotes {text}"),
-                Some("return:") => return Ok(()),
+                Some("return:") => return anyhow::Ok(Interruption::Return),
+                Some("hang:") => return Ok(Interruption::Hang),
                 // Like an adapter's thread, which is never joined.
                 Some("thread:") => {
                     let thread = std::thread::Builder::new().name("detached".to_owned());
@@ -42,9 +49,14 @@ pub(super) async fn inject(
             }
         }
     };
-    tokio::select! {
-        ended = task => ended,
-        ended = fault => ended,
+    let interruption = tokio::select! {
+        ended = &mut task => return ended,
+        interruption = fault => interruption?,
+    };
+
+    match interruption {
+        Interruption::Return => Ok(()),
+        Interruption::Hang => std::future::pending().await,
     }
 }
 

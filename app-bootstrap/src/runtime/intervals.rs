@@ -37,6 +37,11 @@ pub(crate) fn stall_limit() -> Option<Duration> {
     test_setting("COUNTERSIGN_TEST_STALL_LIMIT_MS")
 }
 
+/// The time without a finished call after which a test wants the watchdog to stop the process.
+pub(super) fn watchdog_limit() -> Option<Duration> {
+    test_setting("COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS")
+}
+
 fn test_setting(name: &str) -> Option<Duration> {
     let millis = std::env::var(name).ok().filter(|_| QUALIFICATION)?.parse();
     let millis = millis.unwrap_or_else(|_| panic!("{name} must be a whole number"));

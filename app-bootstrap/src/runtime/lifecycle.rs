@@ -109,6 +109,7 @@ impl Runtime {
         };
         let (polling, stopped) = (options.polling, self.supervisor.stopped());
         let start = options.start;
+        let health = self.health.clone();
         self.supervisor.spawn_worker("relay", async move {
             let mut stopped = std::pin::pin!(stopped);
             if let Some(start) = start {
@@ -117,7 +118,9 @@ impl Runtime {
                     () = &mut stopped => return Ok(()),
                 }
             }
-            relay.run_with(polling, stopped).await;
+
+            let liveness = health.watchdog().watch("relay");
+            relay.run_watched(polling, &liveness, stopped).await;
             Ok(())
         });
     }

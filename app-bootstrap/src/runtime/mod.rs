@@ -28,6 +28,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unused_partitions;
+mod watchdog;
 pub(crate) mod webhook;
 
 pub(crate) use broker::{BrokerStatus, ManagedBroker};

@@ -38,7 +38,7 @@ pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
         let problem = match job.check(presence.await) {
             Some(SchemaPresence::TablesDropped) => Some(format!("{TABLES_DROPPED}. {REMEDY}")),
             Some(SchemaPresence::Absent) => Some(format!("{SCHEMA_DROPPED}. {REMEDY}")),
-            Some(SchemaPresence::Present) => match store.store_id().await {
+            Some(SchemaPresence::Present) => match job.call(store.store_id()).await {
                 Ok(id) if vanished && known.as_ref().is_some_and(|known| *known != id) => {
                     Some(RECREATED.to_owned())
                 }

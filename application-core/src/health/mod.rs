@@ -34,6 +34,8 @@ use crate::clock::Clock;
 use crate::relay::ports::{Broker, RouteProblem};
 use crate::relay::{Observation, Observer};
 use crate::store::StoreError;
+use crate::watchdog::{Liveness, Watchdog};
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -42,15 +44,19 @@ use std::time::Duration;
 pub struct HealthMonitor {
     pub(crate) clock: Arc<dyn Clock>,
     state: Mutex<HealthState>,
+    watchdog: Watchdog,
     pub(crate) only_consumes: AtomicBool,
 }
 
 /// A running background job. Until it is dropped, it is a finding whenever it has not succeeded recently.
+///
+/// The watchdog watches it too, so each of its calls must end in [`Job::check`] or [`Liveness::call`].
 #[doc(hidden)]
 pub struct Job<'a> {
     id: u64,
     name: &'static str,
     health: &'a HealthMonitor,
+    liveness: Liveness,
     observer: Option<&'a dyn jobs::Observer>,
 }
 
@@ -61,6 +67,7 @@ impl HealthMonitor {
         Self {
             clock,
             state,
+            watchdog: Watchdog::default(),
             only_consumes: AtomicBool::new(false),
         }
     }
@@ -95,6 +102,12 @@ impl HealthMonitor {
         self.state().progress.delivery_limit()
     }
 
+    /// The watchdog of the jobs and the relay. It does nothing unless it is run.
+    #[doc(hidden)]
+    pub fn watchdog(&self) -> &Watchdog {
+        &self.watchdog
+    }
+
     /// Starts watching a job. The store's refusals go to `observer` if there is one, and other failures to the log lines.
     #[doc(hidden)]
     pub fn job<'a>(
@@ -107,6 +120,7 @@ impl HealthMonitor {
             id,
             name,
             health: self,
+            liveness: self.watchdog.watch(name),
             observer,
         }
     }
@@ -206,6 +220,7 @@ impl Observer for HealthMonitor {
 impl Job<'_> {
     /// Records that the job has made progress, or has found nothing to do.
     pub fn succeeded(&self) {
+        self.stamp();
         let now = self.health.clock.now();
         self.health.state().progress.job_succeeded(self.id, now);
     }
@@ -220,6 +235,8 @@ impl Job<'_> {
     }
 
     fn failed(&self, error: &StoreError) {
+        self.stamp();
+
         let (now, mut state) = (self.health.clock.now(), self.health.state());
         state
             .progress
@@ -231,6 +248,14 @@ impl Job<'_> {
             let job = self.name;
             observer.observe(jobs::Observation::Refused { job, reason });
         }
+    }
+}
+
+impl Deref for Job<'_> {
+    type Target = Liveness;
+
+    fn deref(&self) -> &Liveness {
+        &self.liveness
     }
 }
 

@@ -6,6 +6,7 @@ use crate::debezium::adopt::{AdoptionQueue, RELEASE_BATCH, State, Status};
 use crate::health::{About, Finding, Job, Role};
 use crate::relay::fast_polls::FastPolls;
 use crate::store::StoreError;
+use crate::watchdog::Liveness;
 use std::time::Duration;
 
 /// The most latency that the queue adds to a row of an idle table.
@@ -51,11 +52,11 @@ impl BackgroundJobs {
     pub(super) async fn monitor_adoptions(&self, job: Job<'_>, queue: &dyn AdoptionQueue) {
         loop {
             let check = async {
-                let (statuses, findings) = inspect_adoptions(queue).await?;
+                let (statuses, findings) = inspect(queue, &job).await?;
                 self.health.set_findings("adoption", findings);
                 // Store that rows may have been missed, so that the finding stays if the trigger is restored by hand.
                 for status in statuses.iter().filter(|status| trigger(status).is_some()) {
-                    queue.note_missed_rows(&status.table).await?;
+                    job.call(queue.note_missed_rows(&status.table)).await?;
                 }
                 Ok(())
             };
@@ -73,11 +74,20 @@ impl BackgroundJobs {
 pub async fn inspect_adoptions(
     queue: &dyn AdoptionQueue,
 ) -> Result<(Vec<Status>, Vec<Finding>), StoreError> {
-    let statuses = queue.statuses().await?;
+    inspect(queue, &Liveness::default()).await
+}
+
+async fn inspect(
+    queue: &dyn AdoptionQueue,
+    job: &Liveness,
+) -> Result<(Vec<Status>, Vec<Finding>), StoreError> {
+    let statuses = job.call(queue.statuses()).await?;
     let mut findings = adoption_findings(&statuses);
     if !statuses.is_empty() {
-        findings.extend(missed_rows(&queue.tables_with_missed_rows().await?));
-        findings.extend(unadopted(&queue.unadopted_tables().await?));
+        findings.extend(missed_rows(
+            &job.call(queue.tables_with_missed_rows()).await?,
+        ));
+        findings.extend(unadopted(&job.call(queue.unadopted_tables()).await?));
     }
     Ok((statuses, findings))
 }

@@ -16,10 +16,12 @@ impl BackgroundJobs {
         let mut previous = None;
         loop {
             // Counting one event past the limit shows whether it is exceeded.
-            let outbox = self.view.outbox(limits.unresolved.saturating_add(1)).await;
+            let outbox = job
+                .call(self.view.outbox(limits.unresolved.saturating_add(1)))
+                .await;
             let mut round = Ok(());
             let outbox = outbox.map_err(|error| round = Err(error)).ok();
-            let cutover = self.view.cutover().await;
+            let cutover = job.call(self.view.cutover()).await;
             let mut by_cutover = false;
             if let Ok(cutover) = &cutover {
                 by_cutover = cutover.as_ref().is_some_and(|cutover| cutover.frozen);
@@ -37,7 +39,7 @@ impl BackgroundJobs {
                 self.health.set_findings("backlog", findings.collect());
                 previous = Some(outbox.backlog);
             }
-            let contracts = super::failing_contracts::findings(&*self.view).await;
+            let contracts = super::failing_contracts::findings(&*self.view, &job).await;
             let contracts = contracts.map(|found| self.health.set_findings("contracts", found));
             let depth = match &self.queue {
                 Some(queue) => queue.depth().await.map_err(|error| round = Err(error)).ok(),

@@ -10,6 +10,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl BackgroundJobs {
     pub(super) async fn run_erasures(&self, job: Job<'_>, store: &dyn ErasureStore) {
+        job.allow_long_calls();
         loop {
             let pause = match store.advance(None).await {
                 // The job for bulk actions reports a user without an operator's privileges.

@@ -3,13 +3,17 @@
 use crate::health::{About, Finding};
 use crate::operator::ports::OperatorView;
 use crate::store::StoreError;
+use crate::watchdog::Liveness;
 use domain_core::failure::FailureClass;
 use std::collections::BTreeMap;
 
 /// One finding for each destination with a failing contract.
-pub(crate) async fn findings(view: &dyn OperatorView) -> Result<Vec<Finding>, StoreError> {
+pub(crate) async fn findings(
+    view: &dyn OperatorView,
+    job: &Liveness,
+) -> Result<Vec<Finding>, StoreError> {
     let mut destinations: BTreeMap<_, Vec<String>> = BTreeMap::new();
-    for failing in view.failing_contracts().await? {
+    for failing in job.call(view.failing_contracts()).await? {
         let (destination, contract) = (&failing.destination, &failing.contract);
         let class = failing.class.unwrap_or(FailureClass::Unknown);
         let mut text = format!(
@@ -17,8 +21,8 @@ pub(crate) async fn findings(view: &dyn OperatorView) -> Result<Vec<Finding>, St
             failing.failed, failing.events
         );
         if class == FailureClass::InvalidPayload
-            && let Some(field) = view
-                .failing_fields(destination, contract, None)
+            && let Some(field) = job
+                .call(view.failing_fields(destination, contract, None))
                 .await?
                 .first()
         {

@@ -35,13 +35,14 @@ enum Incomplete {
 
 impl BackgroundJobs {
     pub(super) async fn record_topic_ids(&self, job: Job<'_>, watch: &TopicWatch) {
+        job.allow_long_calls();
         loop {
             let mut round = Ok(());
             for (destination, topic) in &watch.inspector.topics() {
                 // The relay reports unavailable brokers and missing topics.
-                if let Some(identity) = watch.inspector.identify(topic).await {
+                if let Some(identity) = job.call(watch.inspector.identify(topic)).await {
                     let recorded = watch.store.record_topic(destination, topic, &identity);
-                    round = round.and(recorded.await);
+                    round = round.and(job.call(recorded).await);
                 }
             }
             job.check(round);
@@ -50,6 +51,7 @@ impl BackgroundJobs {
     }
 
     pub(super) async fn complete_handovers(&self, job: Job<'_>, watch: &TopicWatch) {
+        job.allow_long_calls();
         loop {
             if let Some(mut due) = job.check(watch.store.due_handovers().await) {
                 // Another service's destination may be on another cluster, or need another login.
@@ -60,7 +62,7 @@ impl BackgroundJobs {
                 }
                 let mut findings = Vec::new();
                 for mut handover in due {
-                    match watch.complete(&mut handover).await {
+                    match watch.complete(&job, &mut handover).await {
                         Ok(()) => self
                             .observer
                             .observe(Observation::HandoverCompleted(&handover.destination)),
@@ -76,14 +78,14 @@ impl BackgroundJobs {
 
 impl TopicWatch {
     /// Completes a handover, or returns what it waits for.
-    async fn complete(&self, handover: &mut Handover) -> Result<(), Incomplete> {
+    async fn complete(&self, job: &Job<'_>, handover: &mut Handover) -> Result<(), Incomplete> {
         let mut behind = Vec::new();
         for group in handover.groups.clone() {
-            let (identity, offsets) = self
-                .inspector
-                .group_offsets(&handover.topic, &group, handover.old_partitions)
-                .await
-                .map_err(|reason| Incomplete::Offsets {
+            let read =
+                self.inspector
+                    .group_offsets(&handover.topic, &group, handover.old_partitions);
+            let (identity, offsets) =
+                job.call(read).await.map_err(|reason| Incomplete::Offsets {
                     group: group.clone(),
                     reason,
                 })?;
@@ -91,7 +93,7 @@ impl TopicWatch {
                 handover.end_offsets =
                     Some(offsets.iter().map(|partition| partition.end).collect());
                 handover.identity = identity;
-                self.store.save_handover(handover).await?;
+                job.call(self.store.save_handover(handover)).await?;
             }
             let targets = offsets.iter().zip(handover.end_offsets.iter().flatten());
             let left: i64 = targets
@@ -104,7 +106,7 @@ impl TopicWatch {
         if !behind.is_empty() {
             return Err(Incomplete::Behind(behind));
         }
-        Ok(self.store.complete_handover(handover).await?)
+        Ok(job.call(self.store.complete_handover(handover)).await?)
     }
 }
 

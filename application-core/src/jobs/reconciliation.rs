@@ -27,6 +27,8 @@ impl BackgroundJobs {
         store: &dyn ReconciliationStore,
         topics: &dyn TopicInspector,
     ) {
+        job.allow_long_calls();
+
         let mut sizes = BTreeMap::new();
         // The time slept since the brokers were asked for offsets. Ask once per `INTERVAL`, even while catching up.
         let mut paused = INTERVAL;
@@ -40,14 +42,16 @@ impl BackgroundJobs {
                     compacted: topics.allows_compaction(destination),
                     shared: topics.is_shared(destination),
                     bounds: match paused >= INTERVAL {
-                        true => topics.log_bounds(topic).await,
+                        true => job.call(topics.log_bounds(topic)).await,
                         false => None,
                     },
                 };
                 let size = sizes
                     .entry(destination.clone())
                     .or_insert(StepSize::new(STEP_EVENTS));
-                let step = store.advance(destination, &topic, size.get()).await;
+                let step = job
+                    .call(store.advance(destination, &topic, size.get()))
+                    .await;
                 size.adjust(&step);
                 match step {
                     Ok(Step::Behind) => pause = CATCH_UP_PAUSE,

@@ -15,7 +15,7 @@ impl BackgroundJobs {
             let step = job.check(schedule.release_due().await);
             let stall = match step {
                 Some(None) => Ok(None),
-                _ => schedule.stall().await,
+                _ => job.call(schedule.stall()).await,
             };
             if let Ok(stall) = stall {
                 let finding = stall.as_deref().map(Finding::schedule_stalled);

@@ -8,6 +8,7 @@ use super::ports::{Disposition, ListFilter, Source};
 use super::results::Route;
 use super::signal::lock;
 use super::{Error, Event, Executor};
+use crate::stop::{Stopped, with_stop};
 use futures_util::future::{Either, join, join_all, select};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -52,6 +53,10 @@ impl Executor {
     /// That includes the requests and in-memory interactions in flight, so allow
     /// [`shutdown_timeout`](Self::shutdown_timeout). Their next steps are left to other executors.
     pub async fn run_until(&self, stop: impl Future<Output = ()> + Send) {
+        with_stop(stop, |stopped| self.run_and_drain(stopped)).await;
+    }
+
+    async fn run_and_drain(&self, stop: Stopped) {
         self.lifecycle.set_draining(false);
         let stop = stop.map(|()| self.lifecycle.set_draining(true));
         let stop = stop.boxed().shared();

@@ -20,6 +20,8 @@ pub use observe::{Observation, Observer, Times};
 
 use crate::clock::{Clock, Timer};
 use crate::relay::ports::{Broker, Contracts, RelayStore};
+use crate::stop::with_stop;
+use crate::watchdog::Liveness;
 use domain_core::identity::ClaimToken;
 use domain_core::lane::Limits;
 use std::sync::Arc;
@@ -70,6 +72,18 @@ impl Relay {
 
     /// Like [`Self::run`], with a choice of polling.
     pub async fn run_with(&self, polling: Polling, stop: impl Future<Output = ()> + Send) {
-        worker::Worker::new(self, polling).run(stop).await;
+        self.run_watched(polling, &Liveness::default(), stop).await;
+    }
+
+    /// Like [`Self::run_with`], and stamps each finished call for a watchdog.
+    #[doc(hidden)]
+    pub async fn run_watched(
+        &self,
+        polling: Polling,
+        liveness: &Liveness,
+        stop: impl Future<Output = ()> + Send,
+    ) {
+        let worker = worker::Worker::new(self, polling, liveness);
+        with_stop(stop, |stopped| worker.run(stopped)).await;
     }
 }

@@ -14,7 +14,9 @@ use crate::relay::ports::{
     BatchOutcome, LaneWrite, LeaseRequest, OutboxEvent, PublishResult, Revision, RouteProblem,
     Routes, TopicCheck,
 };
+use crate::stop::Stopped;
 use crate::store::StoreError;
+use crate::watchdog::Liveness;
 use domain_core::failure::Failure;
 use domain_core::instant::MonotonicInstant;
 use domain_core::lane::{Lane, Next};
@@ -23,7 +25,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use write::FollowUp;
@@ -51,9 +52,11 @@ struct FailedEvent {
 /// The in-memory state of one run. Losing it loses no event.
 pub(super) struct Worker<'r> {
     relay: &'r Relay,
+    liveness: &'r Liveness,
     /// Times the cycles under adaptive polling. Without it, an idle worker polls at a fixed interval.
     cadence: Option<Cadence>,
     lanes: BTreeMap<LaneId, ActiveLane>,
+    /// These are not polled during a store call, so they must hold nothing that the store needs.
     in_flight: FuturesUnordered<BoxFuture<'r, Outcome>>,
     /// The writes for the next `flush` to the store, each with the action that follows its commit.
     queued: Vec<(LaneWrite, FollowUp)>,
@@ -73,9 +76,10 @@ pub(super) struct Worker<'r> {
 }
 
 impl<'r> Worker<'r> {
-    pub(super) fn new(relay: &'r Relay, polling: Polling) -> Self {
+    pub(super) fn new(relay: &'r Relay, polling: Polling, liveness: &'r Liveness) -> Self {
         Self {
             relay,
+            liveness,
             cadence: (polling == Polling::Adaptive).then(Cadence::default),
             lanes: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
@@ -91,8 +95,7 @@ impl<'r> Worker<'r> {
         }
     }
 
-    pub(super) async fn run(mut self, stop: impl Future<Output = ()> + Send) {
-        let mut stop = pin!(stop.fuse());
+    pub(super) async fn run(mut self, stop: Stopped) {
         loop {
             let (started, opened) = (self.now(), self.batches_opened);
             self.renew().await;
@@ -121,7 +124,7 @@ impl<'r> Worker<'r> {
             } else if !progressed {
                 self.idle().await;
             }
-            if !self.stopping && stop.as_mut().now_or_never().is_some() {
+            if !self.stopping && stop.is_requested() {
                 (self.stopping, self.renew_at) = (true, None);
             }
         }
@@ -177,9 +180,14 @@ impl<'r> Worker<'r> {
         self.relay.observer.observe(observation);
     }
 
+    async fn renew(&mut self) {
+        self.renew_if_due().await;
+        self.liveness.stamp();
+    }
+
     /// Renews the lease at least three times per lease period, and at once when the brokers recover, their routes
     /// change or a lane can be handed over.
-    async fn renew(&mut self) {
+    async fn renew_if_due(&mut self) {
         let now = self.now();
         let unavailable = self.relay.broker.reachable().is_err();
         let can_hand_over = |lane: &ActiveLane| lane.state().is_lost() && !lane.is_busy();

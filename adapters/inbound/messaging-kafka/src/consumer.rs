@@ -8,6 +8,7 @@ use crate::start::Start;
 use crate::status::ConsumerStatus;
 use application_core::inbox::consume::Observer;
 use application_core::inbox::ports::{Consumer, Inbox, RetryStore};
+use application_core::stop::with_stop;
 use contracts::Subscription;
 use domain_core::inbox::schedule::Policy;
 use library_kafka::{Options, Security};
@@ -127,6 +128,6 @@ impl KafkaConsumer {
     /// [`ConsumerError`]; the group continues without this member.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
         let _running = crate::memory::Running::start();
-        crate::ownership::run(&self.member, stop).await
+        with_stop(stop, |stopped| crate::ownership::run(&self.member, stopped)).await
     }
 }

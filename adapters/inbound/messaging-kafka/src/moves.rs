@@ -14,10 +14,10 @@ use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
     AttachOutcome, MemberReport, PartitionReport, PartitionState, TopicMoveStore, TopicStore,
 };
+use application_core::stop::Stopped;
 use application_core::store::StoreError;
 use domain_core::topic::TopicIdentity;
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// How often a running consumer checks whether its destination has moved.
@@ -31,15 +31,12 @@ const MISSING_GRACE: Duration = Duration::from_secs(5);
 
 impl Member {
     /// Consumes until `stop` completes.
-    pub(crate) async fn follow_topics(
-        &self,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), ConsumerError> {
+    pub(crate) async fn follow_topics(&self, mut stop: Stopped) -> Result<(), ConsumerError> {
         let topics = self.inbox.topics();
         let Some((topics, moves)) = topics.zip(topics.and_then(|topics| topics.moves())) else {
             return self.consume(stop).await;
         };
-        let (topic, mut stop) = (self.configuration.topic.as_str(), pin!(stop));
+        let topic = self.configuration.topic.as_str();
         loop {
             let previous = tokio::select! {
                 () = &mut stop => return Ok(()),
@@ -76,7 +73,7 @@ impl Member {
     /// Consumes until `stop` or `condition` completes, and returns whether it was `condition`.
     async fn consume_until(
         &self,
-        stop: impl Future<Output = ()>,
+        stop: &mut Stopped,
         condition: impl Future<Output = ()>,
     ) -> Result<bool, ConsumerError> {
         let mut is_met = false;

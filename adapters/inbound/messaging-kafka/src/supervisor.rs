@@ -19,10 +19,10 @@ use application_core::inbox::ports::{
     AttachOutcome, MemberReport, PAUSED, PartitionReport, TopicState, TopicStore,
 };
 use application_core::inbox::replay::{Stage, pin_topic};
+use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
 use domain_core::topic::{Commit, TopicIdentity};
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,10 @@ impl Member {
         &self,
         stop: impl Future<Output = ()>,
     ) -> Result<(), ConsumerError> {
-        let mut stop = pin!(stop);
+        with_stop(stop, |stopped| self.run_sessions(stopped)).await
+    }
+
+    async fn run_sessions(&self, mut stop: Stopped) -> Result<(), ConsumerError> {
         loop {
             let inspector = self
                 .inspector(&self.configuration.topic)

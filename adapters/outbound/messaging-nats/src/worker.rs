@@ -13,6 +13,7 @@ use serde_json::json;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -58,22 +59,14 @@ impl Worker {
         let client = &self.connection.client;
         let inbox = client.new_inbox();
         let mut messages = client.subscribe(inbox.clone()).await.map_err(|_| Closed)?;
-        let next = format!(
-            "{}.CONSUMER.MSG.NEXT.{}.{}",
-            self.connection.api, self.stream, self.consumer
-        );
-        let pull =
-            json!({"batch": PULL_BATCH, "expires": (PULL_INTERVAL * 2).as_nanos()}).to_string();
-        let mut ticks = interval(PULL_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        // Pulls and results share the client's queue, so neither may wait without the other running.
+        let mut pulling = pin!(self.keep_pulling(inbox));
         let mut in_flight = FuturesUnordered::new();
         let mut missing = false;
         loop {
             tokio::select! {
-                _ = ticks.tick() => if self.connection.is_connected() {
-                    let sent = client.publish_with_reply(next.clone(), inbox.clone(), pull.clone().into());
-                    sent.await.map_err(|_| Closed)?;
-                },
+                closed = &mut pulling => return closed,
                 message = messages.next() => {
                     let message = message.ok_or(Closed)?;
                     let was_missing = std::mem::replace(&mut missing, message.status == Some(StatusCode::NO_RESPONDERS));
@@ -89,6 +82,25 @@ impl Worker {
                     }
                 }
                 Some(()) = in_flight.next() => {}
+            }
+        }
+    }
+
+    /// Keeps a pull request open, whose messages arrive at `inbox`.
+    async fn keep_pulling(&self, inbox: String) -> Result<Infallible, Closed> {
+        let Connection { api, client, .. } = &self.connection;
+        let next = format!("{api}.CONSUMER.MSG.NEXT.{}.{}", self.stream, self.consumer);
+        let pull =
+            json!({"batch": PULL_BATCH, "expires": (PULL_INTERVAL * 2).as_nanos()}).to_string();
+
+        let mut ticks = interval(PULL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            if self.connection.is_connected() {
+                let sent =
+                    client.publish_with_reply(next.clone(), inbox.clone(), pull.clone().into());
+                sent.await.map_err(|_| Closed)?;
             }
         }
     }

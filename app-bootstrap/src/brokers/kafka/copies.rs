@@ -15,12 +15,14 @@ use application_core::clock::Timer as _;
 use application_core::health::{Finding, HealthMonitor};
 use application_core::inbox::consume::chain;
 use application_core::store::StoreError;
+use application_core::watchdog::Liveness;
 use inbound_messaging_kafka::{GroupSurvey, SurveyError};
 use outbound_persistence_postgres::PostgresStore;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+const JOB: &str = "database copy check";
 /// The source of the findings about copies.
 const COPIES: &str = "database copies";
 /// The interval while the relay is waiting or refused.
@@ -53,28 +55,23 @@ pub(crate) fn spawn(
         .health
         .set_findings(COPIES, vec![Finding::relay_starting()]);
     let (inspected, may_start) = oneshot::channel();
-    (runtime.supervisor).spawn_background("database copy check", watch.run(inspected));
+    (runtime.supervisor).spawn_background(JOB, watch.run(inspected));
     may_start
 }
 
 impl Watch {
     async fn run(mut self, inspected: oneshot::Sender<()>) {
-        let mut is_refused = loop {
-            match self.check(true).await {
-                Ok(is_refused) => break is_refused,
-                Err(error) => self.report_wait(&error),
-            }
-            IntervalTimer.sleep(RETRY).await;
-        };
+        let mut is_refused = self.first_check().await;
         let _ = inspected.send(());
+
         let health = self.health.clone();
-        let job = health.job("database copy check", None);
+        let job = health.job(JOB, None);
         loop {
-            let mut round = self.report_unserved().await;
+            let mut round = job.call(self.report_unserved()).await;
             let pause = if is_refused { RETRY } else { INTERVAL };
             IntervalTimer.sleep(pause).await;
             // The relay reports an outage, and the last finding stays meanwhile.
-            match self.check(is_refused).await {
+            match self.check(&job, is_refused).await {
                 Ok(refused) => is_refused = refused,
                 Err(SurveyError::Store(error)) => round = Err(error),
                 Err(SurveyError::Brokers(_)) => {}
@@ -83,16 +80,29 @@ impl Watch {
         }
     }
 
+    /// Retries until a check has finished, and returns whether the database is refused.
+    async fn first_check(&mut self) -> bool {
+        let job = self.health.watchdog().watch(JOB);
+        loop {
+            match self.check(&job, true).await {
+                Ok(is_refused) => return is_refused,
+                Err(error) => self.report_wait(&error),
+            }
+            IntervalTimer.sleep(RETRY).await;
+        }
+    }
+
     /// Updates the finding, and returns whether the database is refused.
-    async fn check(&mut self, inspect: bool) -> Result<bool, SurveyError> {
+    async fn check(&mut self, job: &Liveness, inspect: bool) -> Result<bool, SurveyError> {
         // JetStream has no consumer groups, so a copy is known only from a Kafka relay on the same database.
         let has_groups = !self.profile.get().uses_jetstream();
-        if has_groups && (inspect || self.store.has_unjoined_group().await?) {
-            self.inspect_groups().await?;
+        if has_groups && (inspect || job.call(self.store.has_unjoined_group()).await?) {
+            // Its time grows with the number of groups.
+            job.unwatched(self.inspect_groups()).await?;
         } else {
             self.survey.disconnect();
         }
-        let refusal = self.store.enter_service().await?;
+        let refusal = job.call(self.store.enter_service()).await?;
         let findings = refusal.iter().map(ToString::to_string);
         let findings = findings.map(Finding::database_copy).collect();
         self.health.set_findings(COPIES, findings);

@@ -4,6 +4,7 @@ use crate::release::evidence::digest;
 use application_core::operator::ports::OperatorView as _;
 use application_core::relay::ports::PublishedContract;
 use application_core::store::StoreError;
+use application_core::watchdog::Liveness;
 use outbound_persistence_postgres::PostgresStore;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,14 +24,14 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub(super) async fn read(store: &PostgresStore) -> Result<Self, StoreError> {
-        let epoch = store.outbox(1).await?.epoch;
-        let contracts = store.contracts().await?;
+    pub(super) async fn read(store: &PostgresStore, job: &Liveness) -> Result<Self, StoreError> {
+        let epoch = job.call(store.outbox(1)).await?.epoch;
+        let contracts = job.call(store.contracts()).await?;
         Ok(Self {
             contract_catalog_hash: Some(hash(&contracts, definition)),
             schema_set_hash: Some(hash(&contracts, schema)),
-            destination_binding_revisions: Some(store.binding_revisions().await?),
-            transaction_resource_id: Some(store.store_id().await?),
+            destination_binding_revisions: Some(job.call(store.binding_revisions()).await?),
+            transaction_resource_id: Some(job.call(store.store_id()).await?),
             publication_epoch: Some(epoch.number),
             dispatch_authority: Some(epoch.authority.as_str()),
         })

@@ -164,7 +164,7 @@ impl Descriptor {
     ) {
         let job = health.job("reading the catalog", Some(observer.as_ref()));
         loop {
-            if let Some(catalog) = job.check(Catalog::read(&store).await) {
+            if let Some(catalog) = job.check(Catalog::read(&store, &job).await) {
                 self.live.send_modify(|live| live.catalog = catalog);
             }
             IntervalTimer.sleep(REFRESH_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! If a supervised task panics or returns early, `serve` and `dev` release their lanes, log the cause and exit with 1.
+//! If a supervised task panics, returns early or hangs, `serve` and `dev` release their lanes, log the cause and exit with 1.
 //! A panic in an HTTP request ends only that request. A test injects a fault by writing `FAULT:TASK` to a file that
 //! `src/runtime/fault.rs` watches.
 
@@ -6,10 +6,13 @@ use crate::app::{TestApp, eventually, get, signal};
 use crate::health::enable_metrics;
 use crate::receiver::Receiver;
 use crate::runtime::dev::count;
+use sqlx::Executor as _;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use testkit::tcp_proxy::TcpProxy;
+use testkit::wait::pass;
 
 const SERVE: &[&str] = &["serve"];
 const DEV: &[&str] = &["dev", "--port", "0"];
@@ -25,10 +28,26 @@ struct Process {
 impl Process {
     /// Starts the command and waits until its relay owns lanes.
     async fn start(app: &TestApp, arguments: &[&str]) -> Self {
+        Self::spawn(app, app.command(arguments)).await
+    }
+
+    /// Starts `serve` on this URL, with a watchdog that waits only for `limit`.
+    async fn watched(app: &TestApp, url: &str, limit: Duration) -> Self {
+        let mut command = app.command(SERVE);
+        command
+            .env("DATABASE_URL", url)
+            .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000")
+            .env(
+                "COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS",
+                limit.as_millis().to_string(),
+            );
+        Self::spawn(app, command).await
+    }
+
+    async fn spawn(app: &TestApp, mut command: Command) -> Self {
         testkit::require_qualification();
         let (fault, log) = (app.path().join("fault"), app.path().join("log"));
         fs::write(&fault, "").unwrap();
-        let mut command = app.command(arguments);
         command
             .env("COUNTERSIGN_TEST_FAULT_FILE", &fault)
             .stdout(Stdio::null())
@@ -120,6 +139,78 @@ async fn serve_survives_a_panic_in_an_http_request() {
     app.append(0..1).await;
     app.records(1).await;
     assert!(get(&address, "/livez").unwrap().starts_with("HTTP/1.0 200"));
+    signal(process.child.id(), "-TERM");
+    assert_eq!(process.await_exit_code().await, Some(0));
+}
+
+/// Plants a deadlock in a task, which the watchdog must name.
+async fn assert_exits_when_stuck(task: &str) {
+    let app = TestApp::ready().await;
+    let process = Process::watched(&app, &app.url, Duration::from_secs(15)).await;
+
+    let cause = format!("failed: {task} is stuck");
+    process
+        .inject_and_assert_exit(&format!("hang:{task}"), "watchdog", &cause)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_exits_when_a_job_is_stuck() {
+    assert_exits_when_stuck("status report").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn serve_exits_when_the_relay_is_stuck() {
+    assert_exits_when_stuck("relay").await;
+}
+
+/// Each disturbance lasts longer than the relay's limit, and together they exceed that of any job.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_watchdog_ignores_an_outage_a_lock_wait_a_pause_and_a_suspension() {
+    const LIMIT: Duration = Duration::from_secs(40);
+    const DISTURBANCE: Duration = Duration::from_secs(55);
+
+    let app = TestApp::ready().await;
+    let mut url = url::Url::parse(&app.url).unwrap();
+    let proxy = TcpProxy::to(url.socket_addrs(|| None).unwrap()[0]).await;
+    url.set_port(Some(proxy.address.port())).unwrap();
+    let mut process = Process::watched(&app, url.as_str(), LIMIT).await;
+
+    let set_pause = |verb| {
+        app.run(&[
+            "outbox",
+            verb,
+            "--all",
+            "--reason",
+            "a test",
+            "--reference",
+            "t-1",
+        ])
+    };
+    set_pause("pause");
+    app.append(0..3).await;
+    pass(DISTURBANCE).await;
+    set_pause("unpause");
+
+    let mut blocker = app.connect().await;
+    blocker
+        .execute("BEGIN; LOCK countersign.outbox_lane")
+        .await
+        .unwrap();
+    pass(DISTURBANCE).await;
+    drop(blocker);
+
+    proxy.silence(true);
+    pass(DISTURBANCE).await;
+    proxy.silence(false);
+
+    signal(process.child.id(), "-STOP");
+    pass(DISTURBANCE).await;
+    signal(process.child.id(), "-CONT");
+
+    app.append(3..6).await;
+    let is_drained = async || (count(&app, "countersign.outbox_waiting").await == 0).then_some(());
+    eventually("delivery resumes", is_drained).await;
     signal(process.child.id(), "-TERM");
     assert_eq!(process.await_exit_code().await, Some(0));
 }

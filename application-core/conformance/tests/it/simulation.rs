@@ -3,7 +3,7 @@
 
 mod subscriptions;
 
-use crate::sim::{Bug, Plan, play};
+use crate::sim::{Bug, LEASE, Plan, play};
 use conformance::broker::BrokerBug;
 use conformance::store::StoreBug;
 use std::collections::BTreeMap;
@@ -73,6 +73,21 @@ fn invariants_hold_with_single_record_batches() {
             ..Plan::with_faults(seed)
         });
     }
+}
+
+/// There is only one relay, because another would take over the lanes of one that hangs.
+#[test]
+fn resumes_after_store_calls_have_waited_for_each_other() {
+    let mut slow_calls = 0;
+    for seed in seeds(25) {
+        let met = assert_passes(Plan {
+            relays: 1,
+            longest_store_delay: 3 * LEASE,
+            ..Plan::with_faults(seed)
+        });
+        slow_calls += met.get("slow store call").unwrap_or(&0);
+    }
+    assert!(slow_calls > 0);
 }
 
 /// Without faults, every event is sent once and the store gets no needless calls.

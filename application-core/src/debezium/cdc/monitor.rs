@@ -53,14 +53,16 @@ impl CdcMonitor {
     }
 
     async fn verify(&self, role: ConnectorRole, unreadable: &Unreadable) {
-        let failures = self
+        let job = self
             .health
             .job("CDC monitoring", Some(self.observer.as_ref()));
+        job.allow_long_calls();
+
         let mut checks_since_restart = RESTART_CHECKS;
         loop {
-            match self.cdc.status(role).await {
+            match job.call(self.cdc.status(role)).await {
                 Ok(mut status) => {
-                    failures.check(Ok(()));
+                    job.check(Ok(()));
                     (self.measure)(role, status.as_ref());
                     if role == ConnectorRole::Production {
                         self.health.set_cdc_active(
@@ -81,7 +83,7 @@ impl CdcMonitor {
                         }
                         checks_since_restart = checks_since_restart.saturating_add(1);
                         if checks_since_restart > RESTART_CHECKS
-                            && self.restart_if_failed(status).await
+                            && job.call(self.restart_if_failed(status)).await
                         {
                             checks_since_restart = 0;
                         }
@@ -94,7 +96,7 @@ impl CdcMonitor {
                 Err(error) => {
                     (self.measure)(role, None);
                     if let CdcError::Store(error) = error {
-                        failures.check::<()>(Err(error));
+                        job.check::<()>(Err(error));
                     }
                 }
             }

@@ -15,6 +15,7 @@ use crate::history::ports::verification::{
 };
 use crate::relay::render::render;
 use crate::store::StoreError;
+use crate::watchdog::Liveness;
 use crate::wire::metadata;
 use domain_core::envelope::Envelope;
 use domain_core::hashing::{Sha256Digest, envelope_sha256};
@@ -46,7 +47,7 @@ impl Verifier {
     pub async fn run(&self, timer: &dyn Timer, observer: &dyn Observer) {
         let mut failures = FailureReporter::new("topic verification", observer);
         loop {
-            failures.check(self.drain(&|| ()).await);
+            failures.check(self.drain(&Liveness::default(), &|| ()).await);
             timer.sleep(POLL_INTERVAL).await;
         }
     }
@@ -55,15 +56,16 @@ impl Verifier {
     #[doc(hidden)]
     pub async fn run_job(&self, timer: &dyn Timer, job: Job<'_>) {
         loop {
-            job.check(self.drain(&|| job.succeeded()).await);
+            job.check(self.drain(&job, &|| job.succeeded()).await);
             timer.sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Attempts every verification that is due.
-    async fn drain(&self, heartbeat: Heartbeat<'_>) -> Result<(), StoreError> {
+    async fn drain(&self, job: &Liveness, heartbeat: Heartbeat<'_>) -> Result<(), StoreError> {
         while let Some(claimed) = self.queue.claim(None).await? {
-            self.complete(claimed, heartbeat).await?;
+            // A verification reads a whole topic.
+            job.unwatched(self.complete(claimed, heartbeat)).await?;
             heartbeat();
         }
         Ok(())

@@ -12,6 +12,7 @@ use crate::wire::{EventFormats, WireRecords};
 use domain_core::instant::MonotonicInstant;
 use futures_util::future::{Either, select};
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,16 +69,8 @@ impl Worker<'_> {
             return;
         }
         let routes = self.routes.clone();
-        let mut fetch = relay.store.read_formatted(&requests);
-        let fetched = loop {
-            match select(fetch, relay.timer.sleep(relay.settings.lease / 3)).await {
-                Either::Left((fetched, _)) => break fetched,
-                Either::Right(((), unfinished)) => fetch = unfinished,
-            }
-            // Scanning many dead rows can outlast the lease, and the result is useless without one.
-            self.renew().await;
-        };
-        let (fetched, formats) = match fetched {
+        let fetch = self.liveness.call(relay.store.read_formatted(&requests));
+        let (fetched, formats) = match self.renew_during(fetch).await {
             Ok(fetched) => fetched,
             Err(error) => return self.store_failed(&error),
         };
@@ -114,6 +107,27 @@ impl Worker<'_> {
             self.prepare(read, &formats, deadline, &mut cycle).await;
             if self.now() > spent_at {
                 self.renew().await;
+            }
+        }
+    }
+
+    /// Keeps the lease during a fetch, which can outlast it when it scans many dead rows.
+    ///
+    /// The fetch is also polled during a renewal, which may need a lock or a connection that the
+    /// fetch holds. These renewals are not stamped, or they would hide a fetch that never ends.
+    async fn renew_during<T>(&mut self, fetch: impl Future<Output = T>) -> T {
+        let relay = self.relay;
+        let mut fetch = pin!(fetch);
+        loop {
+            let pause = relay.timer.sleep(relay.settings.lease / 3);
+            if let Either::Left((fetched, _)) = select(&mut fetch, pause).await {
+                return fetched;
+            }
+
+            let renewal = pin!(self.renew_if_due());
+            if let Either::Left((fetched, renewal)) = select(&mut fetch, renewal).await {
+                renewal.await;
+                return fetched;
             }
         }
     }
@@ -217,7 +231,7 @@ impl Worker<'_> {
         if let Some(succeeded) = cycle.contracts_refreshed {
             return succeeded;
         }
-        let result = self.relay.contracts.refresh().await;
+        let result = self.liveness.call(self.relay.contracts.refresh()).await;
         if let Err(error) = &result {
             self.store_failed(error);
         }

@@ -122,7 +122,8 @@ impl Worker<'_> {
         commit: &mut Commit,
     ) -> Vec<WriteOutcome> {
         loop {
-            match self.relay.store.write(self.relay.token, entries).await {
+            let write = self.relay.store.write(self.relay.token, entries);
+            match self.liveness.call(write).await {
                 Ok(answers) => {
                     self.store_succeeded();
                     return answers;

@@ -2,9 +2,11 @@
 //! service's panic hook, signal handlers and logger alone.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use testkit::service::app::TestApp;
 use testkit::service::billing::{await_row_count, query_column};
+use testkit::wait::{LIMIT, output};
 use tokio::sync::oneshot;
 
 /// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
@@ -72,4 +74,34 @@ async fn names_a_missing_profile() {
         .await
         .unwrap_err();
     assert!(error.to_string().contains("missing.toml"), "{error}");
+}
+
+/// The fault is configured through the environment, so the host is a child process.
+#[tokio::test]
+async fn a_stuck_job_is_an_error_that_its_host_survives() {
+    const FAULT_FILE: &str = "COUNTERSIGN_TEST_FAULT_FILE";
+    if std::env::var_os(FAULT_FILE).is_some() {
+        let result = countersign_relay::run("countersign.toml", std::future::pending()).await;
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("status report is stuck"), "{error}");
+        return;
+    }
+
+    testkit::require_qualification();
+    let app = TestApp::ready().await;
+    let mut host = Command::new(std::env::current_exe().unwrap());
+    host.args(["--exact", "a_stuck_job_is_an_error_that_its_host_survives"])
+        .current_dir(app.path())
+        .env("DATABASE_URL", &app.url)
+        .env(FAULT_FILE, "fault")
+        .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000")
+        .env("COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS", "15000");
+    let host = tokio::task::spawn_blocking(move || output(LIMIT, &mut host));
+
+    app.append(0..1).await;
+    app.records(1).await;
+    testkit::replace_file(app.path().join("fault"), "hang:status report");
+
+    let report = String::from_utf8(host.await.unwrap().stdout).unwrap();
+    assert!(report.contains("1 passed"), "{report}");
 }

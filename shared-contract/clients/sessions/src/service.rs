@@ -9,15 +9,14 @@ use application_core::clock::Timer;
 use application_core::sessions;
 use application_core::sessions::ports::ClaimedCommand;
 use application_core::sessions::{Executed, Executor, Host, Refusal};
+use application_core::stop::{Stopped, with_stop};
 use domain_core::identity::ClaimToken;
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use outbound_persistence_postgres::{PostgresSessions, PostgresStore};
 use sqlx::PgPool;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -187,10 +186,13 @@ impl Service {
     /// recovered as after a crash, except that an external handler which blocks its thread ends as `uncertain`.
     /// Database outages are logged and waited out.
     pub async fn run(&self, shutdown: impl Future<Output = ()>) {
-        let mut shutdown = pin!(shutdown);
+        with_stop(shutdown, |stopped| self.run_and_drain(stopped)).await;
+    }
+
+    async fn run_and_drain(&self, mut shutdown: Stopped) {
         let mut running = JoinSet::new();
         let mut claims: Vec<Weak<ClaimedCommand>> = Vec::new();
-        while shutdown.as_mut().now_or_never().is_none() {
+        while !shutdown.is_requested() {
             while running.try_join_next().is_some() {}
             let mut pause = POLL;
             if running.len() < self.concurrency {

@@ -20,9 +20,9 @@ use application_core::inbox::consume::chain;
 use application_core::inbox::ports::{
     CopyRefusal, GroupCheck, GroupRole, GroupStore, RankedMember,
 };
+use application_core::stop::{Stopped, with_stop};
 use application_core::store::StoreError;
 use probe::{Members, Probe, ProbeError};
-use std::pin::pin;
 use std::time::{Duration, Instant};
 
 /// The pause between attempts to join.
@@ -84,10 +84,7 @@ impl From<ProbeError> for NotAdmitted {
 }
 
 /// Consumes and serves replays until `stop` completes, whenever the member's database owns the group.
-pub(crate) async fn run(
-    member: &Member,
-    stop: impl Future<Output = ()>,
-) -> Result<(), ConsumerError> {
+pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), ConsumerError> {
     let Some(store) = member.inbox.groups() else {
         return consume(member, stop).await;
     };
@@ -96,8 +93,8 @@ pub(crate) async fn run(
         store,
         probe: None,
     };
-    let (mut stop, mut stopped) = (pin!(stop), false);
-    while !stopped {
+
+    while !stop.is_requested() {
         let admission = tokio::select! {
             () = &mut stop => break,
             admission = ownership.admit() => admission.map_err(ConsumerError::Store)?,
@@ -111,7 +108,7 @@ pub(crate) async fn run(
             .map_err(ConsumerError::Client)?;
         let leave = async {
             tokio::select! {
-                () = &mut stop => stopped = true,
+                () = &mut stop => {}
                 () = ownership.confirm(&admission) => {}
                 () = ownership.inspect(&admission, &inspector) => {}
             }
@@ -123,7 +120,7 @@ pub(crate) async fn run(
 
 async fn consume(member: &Member, stop: impl Future<Output = ()>) -> Result<(), ConsumerError> {
     tokio::select! {
-        end = member.follow_topics(stop) => end,
+        end = with_stop(stop, |stopped| member.follow_topics(stopped)) => end,
         never = member.serve_replays() => match never {},
     }
 }

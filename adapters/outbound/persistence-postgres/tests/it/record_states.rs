@@ -7,6 +7,7 @@
 mod sim {
     mod executor;
     pub(crate) mod liveness;
+    mod store_lock;
 }
 
 use crate::test_db::{Login, TestDatabase, run};

@@ -5,6 +5,7 @@
 use super::check;
 use super::executor::{Executor, SimEnv};
 use super::ports::{ContractsLink, Findings, INVALID, StoreLink, TraceObserver, WatchedBroker};
+use super::store_lock::StoreLock;
 use application_core::clock::Timer as _;
 use application_core::operator::ports::{
     ActionContext, ActionOutcome, DispositionRequest, Fence, OperatorAction, OperatorStore as _,
@@ -30,7 +31,7 @@ use std::time::Duration;
 const FAULT_PERIOD: u64 = 5_000_000;
 /// The deadline for all events to be resolved afterwards, in microseconds.
 const RECOVERY_DEADLINE: u64 = 300_000_000;
-const RELAYS: usize = 3;
+pub(crate) const LEASE: Duration = Duration::from_secs(1);
 const WRITERS: usize = 3;
 const SCOPES: usize = 12;
 /// The ordering keys map to this many partitions, so that they share lanes.
@@ -52,6 +53,9 @@ pub(crate) struct Plan {
     pub(crate) bug: Option<Bug>,
     /// The maximum number of events in a batch.
     pub(crate) records: u32,
+    pub(crate) relays: usize,
+    /// How long a store call may hold the lock that a relay's calls share.
+    pub(crate) longest_store_delay: Duration,
     /// Disables faults and operator actions.
     pub(crate) fault_free: bool,
     /// Whether the steps are kept for the report.
@@ -65,6 +69,8 @@ impl Plan {
             seed,
             bug: None,
             records: 8,
+            relays: 3,
+            longest_store_delay: Duration::ZERO,
             fault_free: false,
             traced: false,
         }
@@ -110,8 +116,7 @@ pub(crate) struct History {
     pub(crate) findings: Arc<Findings>,
     pub(crate) business: Mutex<Business>,
     faults_enabled: Arc<AtomicBool>,
-    bug: Option<Bug>,
-    records: u32,
+    plan: Plan,
     /// The number of writer, fault and operator tasks still running.
     active: AtomicUsize,
     commands: AtomicUsize,
@@ -130,8 +135,7 @@ pub(crate) fn play(plan: Plan) -> Report {
         findings: Arc::default(),
         business: Mutex::default(),
         faults_enabled: Arc::new(AtomicBool::new(!plan.fault_free)),
-        bug: plan.bug,
-        records: plan.records,
+        plan,
         active: AtomicUsize::new(WRITERS + if plan.fault_free { 0 } else { 2 }),
         commands: AtomicUsize::new(0),
         env: env.clone(),
@@ -147,7 +151,7 @@ pub(crate) fn play(plan: Plan) -> Report {
 impl History {
     fn run(self: Arc<Self>) -> Result<(), String> {
         let mut executor = Executor::new(self.env.clone());
-        let mut relays: Vec<_> = (0..RELAYS)
+        let mut relays: Vec<_> = (0..self.plan.relays)
             .map(|number| executor.spawn(Box::pin(self.clone().relay(number))))
             .collect();
         for writer in 0..WRITERS {
@@ -196,7 +200,7 @@ impl History {
         let token = ClaimToken::from_random(token);
         let name = format!("relay {number}");
         let (env, store, findings) = (&self.env, &self.store, &self.findings);
-        let broker_bug = match self.bug {
+        let broker_bug = match self.plan.bug {
             Some(Bug::Broker(bug)) => Some(bug),
             _ => None,
         };
@@ -206,7 +210,9 @@ impl History {
                 store: store.clone(),
                 findings: findings.clone(),
                 faults_enabled: self.faults_enabled.clone(),
-                bug: self.bug,
+                bug: self.plan.bug,
+                lock: StoreLock::default(),
+                longest_delay: self.plan.longest_store_delay,
                 later: Mutex::default(),
                 name: name.clone(),
             }),
@@ -234,12 +240,12 @@ impl History {
             token,
             settings: Settings {
                 limits: Limits {
-                    records: self.records,
+                    records: self.plan.records,
                     first_wait: Duration::from_millis(50),
                     longest_wait: Duration::from_secs(1),
                 },
                 look_every: Duration::from_millis(30),
-                lease: Duration::from_secs(1),
+                lease: LEASE,
             },
         };
         let life = match self.has_faults() {

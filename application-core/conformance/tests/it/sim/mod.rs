@@ -9,5 +9,6 @@ mod history;
 pub(crate) mod keyed;
 pub(crate) mod liveness;
 mod ports;
+mod store_lock;
 
-pub(crate) use history::{Bug, Plan, play};
+pub(crate) use history::{Bug, LEASE, Plan, play};

@@ -3,6 +3,7 @@
 
 use super::executor::SimEnv;
 use super::history::Bug;
+use super::store_lock::StoreLock;
 use application_core::relay::ports::{
     Batch, BatchOutcome, Broker, Contracts, FetchRequest, FetchedLane, LaneWrite, LeaseRequest,
     PublishResult, RelayStore, TopicCheck, WriteOutcome,
@@ -41,6 +42,9 @@ pub(crate) struct StoreLink {
     pub(crate) findings: Arc<Findings>,
     pub(crate) faults_enabled: Arc<AtomicBool>,
     pub(crate) bug: Option<Bug>,
+    pub(crate) lock: StoreLock,
+    /// How long a call may hold the lock while faults are enabled.
+    pub(crate) longest_delay: Duration,
     /// For [`Bug::SendsBeforeOpened`]: the entries deferred to the next call.
     pub(crate) later: Mutex<Vec<LaneWrite>>,
     pub(crate) name: String,
@@ -48,6 +52,15 @@ pub(crate) struct StoreLink {
 
 impl StoreLink {
     async fn network_delay(&self) -> Result<(), StoreError> {
+        let longest = || {
+            if self.faults_enabled.load(Ordering::Relaxed) {
+                self.longest_delay
+            } else {
+                Duration::ZERO
+            }
+        };
+        self.lock.pass(&self.env, longest).await;
+
         self.env.random_delay(Duration::from_millis(4)).await;
         if self.fault(60) {
             self.env.count("store away");

@@ -64,6 +64,24 @@ fn makes_progress_and_pages_only_while_stuck() {
 }
 
 #[test]
+fn resumes_after_store_calls_have_waited_for_each_other() {
+    for seed in seeds(25) {
+        // Three times the relay's default lease.
+        let mut plan = Plan {
+            longest_store_delay: SECOND * 15,
+            ..Plan::random(seed)
+        };
+        plan.incidents.push((
+            Duration::from_millis(seed % 25 * 40),
+            Incident::DatabaseOutage,
+        ));
+        plan.incidents.sort_by_key(|(at, _)| *at);
+
+        assert_eq!(play(plan, false).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn notices_each_missing_rule() {
     for (bug, rule) in [
         (Bug::NeverGivesUpAProbe, "Completion"),

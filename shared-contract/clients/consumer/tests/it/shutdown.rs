@@ -74,3 +74,36 @@ async fn rejects_time_limits_outside_their_ranges() {
         ]
     );
 }
+
+/// The consumer's own watchers are part of that future, and can hold a lock that the drain needs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stop_future_keeps_running_during_a_drain_that_it_did_not_cause() {
+    let fixture = ConsumerFixture::new().await;
+    fixture.order("a", 1);
+    fixture.flush();
+    let (start, mut started) = watch::channel(());
+    let (release, released) = watch::channel(());
+    let consumer = Consumer::with_pool("notes", &fixture.pool)
+        .handle(async move |tx, _: Received<OrderPlaced>| {
+            start.send_replace(());
+            released.clone().changed().await?;
+            tx.execute("INSERT INTO effect DEFAULT VALUES").await?;
+            Ok(())
+        })
+        .drain_timeout(Duration::from_secs(25))
+        .subscribe(fixture.configuration())
+        .unwrap();
+
+    let stop = async {
+        started.changed().await.unwrap();
+        let pause = "SELECT countersign.set_subscription_pause('notes', true)";
+        fixture.pool.execute(pause).await.unwrap();
+
+        // The consumer checks for a pause every two seconds, and then drains.
+        testkit::wait::pass(Duration::from_secs(6)).await;
+        release.send_replace(());
+    };
+    consumer.run(stop).await.unwrap();
+
+    assert_eq!(fixture.count().await, 1);
+}

@@ -16,11 +16,20 @@ use std::task::Poll;
 use std::time::Duration;
 
 impl Simulation {
-    pub(super) fn reach_database(&self) -> Result<(), StoreError> {
-        match self.state().database_returns_at > Some(self.now()) {
-            true => Err(StoreError::Unavailable("the database is down".into())),
-            false => Ok(()),
+    pub(super) async fn reach_database(&self) -> Result<(), StoreError> {
+        let outage_left = || {
+            let returns_at = self.state().database_returns_at.unwrap_or_default();
+            returns_at.saturating_sub(self.now())
+        };
+        let is_down = !outage_left().is_zero();
+
+        let longest = || outage_left().min(self.plan.longest_store_delay);
+        self.store_lock.pass(&self.env, longest).await;
+
+        if is_down {
+            return Err(StoreError::Unavailable("the database is down".into()));
         }
+        Ok(())
     }
 
     pub(super) async fn database_latency(&self) {
@@ -86,7 +95,7 @@ impl RetryStore for Simulation {
         response: Option<&Response>,
         retry: Option<Retry>,
     ) -> Result<HoldOutcome, StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         self.database_latency().await;
         let ((plan, now, mut state), event) = (self.parts(), record.offset as usize);
         state.free_slot(plan, event);
@@ -122,7 +131,7 @@ impl RetryStore for Simulation {
         except: &[Vec<u8>],
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         let (records, first) = self.read_due(partition as usize, except, limit);
         match records.is_empty() {
             true => self.skip_idle_polls(partition as usize, first).await,
@@ -133,7 +142,7 @@ impl RetryStore for Simulation {
     }
 
     async fn discard(&self, record: &Record) -> Result<(), StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         let (plan, now, mut state) = self.parts();
         state.finish(plan, record.offset as usize);
         state.free_slot(plan, record.offset as usize);
@@ -142,7 +151,7 @@ impl RetryStore for Simulation {
     }
 
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         let ((_, now, mut state), mut any) = (self.parts(), false);
         for row in state.store.heads_mut() {
             if row.state == RecordState::Held
@@ -157,7 +166,7 @@ impl RetryStore for Simulation {
     }
 
     async fn outstanding(&self, _: &str, partition: i32) -> Result<Outstanding, StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         let answer = match self.plan.has(Bug::PagesWithoutWork) {
             true => Outstanding::Unanswered,
             false => self.state().store.outstanding(partition as usize),
@@ -167,7 +176,7 @@ impl RetryStore for Simulation {
     }
 
     async fn has_successor(&self, record: &Record) -> Result<bool, StoreError> {
-        self.reach_database()?;
+        self.reach_database().await?;
         let ((plan, _, state), event) = (self.parts(), record.offset as usize);
         let rows = state.store.keys.get(&plan.events[event].key);
         Ok(rows.is_some_and(|rows| rows[0].event == event && rows.len() > 1))

@@ -12,6 +12,7 @@ pub(crate) mod state;
 pub(crate) mod store;
 
 use super::executor::{Executor, SimEnv};
+use super::store_lock::StoreLock;
 use application_core::clock::Timer as _;
 use application_core::inbox::consume::{Consume, DeadLetters, Keyed, Reading};
 use application_core::inbox::ports::{Headers, Received, Record};
@@ -43,6 +44,7 @@ struct Simulation {
     env: Arc<SimEnv>,
     /// The memory of each record.
     record_size: usize,
+    store_lock: StoreLock,
     state: Mutex<State>,
 }
 
@@ -66,6 +68,7 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
         plan,
         env: env.clone(),
         record_size: 0,
+        store_lock: StoreLock::default(),
         state: Mutex::new(state),
     };
     simulation.record_size = simulation.record(0).memory();

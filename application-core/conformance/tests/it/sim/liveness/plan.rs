@@ -68,6 +68,8 @@ pub(crate) struct Plan {
     pub(crate) memory: usize,
     /// The records that a partition may store.
     pub(crate) storage: usize,
+    /// How long a store call may hold the lock that all calls share, during a database outage.
+    pub(crate) longest_store_delay: Duration,
     pub(crate) bug: Option<Bug>,
 }
 
@@ -98,6 +100,7 @@ impl Plan {
             record_bytes: 100,
             memory: 100_000,
             storage: 10_000,
+            longest_store_delay: Duration::ZERO,
             bug: None,
         }
     }
@@ -124,6 +127,7 @@ impl Plan {
             record_bytes: pick(env, &[100, 100, 20_000]),
             memory: pick(env, &[6, 120, 100_000, 100_000]),
             storage: pick(env, &[20, 10_000, 10_000, 10_000, 10_000, 10_000]),
+            longest_store_delay: Duration::ZERO,
             bug: None,
         }
     }

@@ -150,7 +150,7 @@ impl Simulation {
 impl Inbox for Simulation {
     async fn attempt(&self, event: &Arc<Received>) -> Result<Answer, FailedAttempt> {
         let (event, started) = (event.record.offset as usize, self.now());
-        self.reach_database()?;
+        self.reach_database().await?;
         self.take_slot(event);
         self.database_latency().await;
         if let Some(answer) = self.screen(event) {

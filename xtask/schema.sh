@@ -19,7 +19,7 @@ trap 'sql --command "DROP DATABASE $database WITH (FORCE)"' EXIT
 
 steps=()
 for migration in "$store"/migrations/*.sql; do
-    steps+=(--file "$store/src/migrate/begin.sql" --file "$migration" --command COMMIT)
+    steps+=(--command BEGIN --file "$store/src/migrate/begin.sql" --file "$migration" --command COMMIT)
 done
 in_database "${steps[@]}" > /dev/null
 

@@ -7,6 +7,7 @@ use super::{contracts, migrate};
 use crate::config::{Profile, Secret};
 use crate::runtime::database;
 use anyhow::Context as _;
+use application_core::store::StoreError;
 use inbound_cli::{ContractsCommand, Database, Exit, divert_prose, print_stderr};
 use outbound_persistence_postgres::{Layout1, PostgresStore};
 use std::process::ExitCode;
@@ -49,7 +50,7 @@ pub(super) async fn run(
         migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr),
     )
     .await?;
-    grant_roles(profile, &owner).await?;
+    grant_roles(profile, &owner).await.map_err(advise_rerun)?;
     if !preflight::passes(profile, Stage::BeforePublication, json).await? {
         print_stderr("the schema is up to date, but nothing was published");
         return Ok(Exit::NotReady.into());
@@ -59,8 +60,23 @@ pub(super) async fn run(
         offline: false,
         no_lock: false,
     };
-    divert_prose(json, contracts(publish, profile, super::Online)).await?;
+    divert_prose(json, contracts(publish, profile, super::Online))
+        .await
+        .map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await
+}
+
+/// Adds the remedy to an unconfirmed commit. A migration's error has it already.
+fn advise_rerun(error: anyhow::Error) -> anyhow::Error {
+    let is_unknown = error
+        .chain()
+        .any(|cause| matches!(cause.downcast_ref(), Some(StoreError::OutcomeUnknown(_))));
+
+    if is_unknown {
+        error.context("the outcome is unknown; run the command again")
+    } else {
+        error
+    }
 }
 
 async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {

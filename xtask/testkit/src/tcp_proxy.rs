@@ -32,6 +32,8 @@ type Trigger = Box<dyn FnMut(&[u8]) -> bool + Send>;
 struct Shared {
     server: Mutex<SocketAddr>,
     outage: watch::Sender<Option<Outage>>,
+    /// Notifies the open connections of a silent outage, however soon it ends.
+    silenced: watch::Sender<()>,
     planned: Mutex<Option<(Outage, Trigger)>>,
     accepted: AtomicUsize,
 }
@@ -46,6 +48,7 @@ impl TcpProxy {
         let shared = Arc::new(Shared {
             server: Mutex::new(server),
             outage: watch::Sender::new(None),
+            silenced: watch::Sender::new(()),
             planned: Mutex::default(),
             accepted: AtomicUsize::new(0),
         });
@@ -63,9 +66,7 @@ impl TcpProxy {
 
     /// Starts or ends an [`Outage::Silent`].
     pub fn silence(&self, silent: bool) {
-        self.shared
-            .outage
-            .send_replace(silent.then_some(Outage::Silent));
+        self.shared.set_outage(silent.then_some(Outage::Silent));
     }
 
     /// Starts an outage with the first message for which `trigger` is true.
@@ -92,7 +93,7 @@ impl TcpProxy {
     /// Ends the outage, and cancels one that has not started.
     pub fn end_outage(&self) {
         *self.shared.planned.lock().unwrap() = None;
-        self.shared.outage.send_replace(None);
+        self.shared.set_outage(None);
     }
 
     /// Stops listening and closes every connection.
@@ -119,11 +120,19 @@ impl TcpProxy {
 }
 
 impl Shared {
-    fn start_planned_outage(&self, message: &[u8]) {
-        let mut planned = self.planned.lock().unwrap();
-        if let Some((outage, _)) = planned.take_if(|(_, trigger)| trigger(message)) {
-            self.outage.send_replace(Some(outage));
+    fn set_outage(&self, outage: Option<Outage>) {
+        self.outage.send_replace(outage);
+        if outage == Some(Outage::Silent) {
+            self.silenced.send_replace(());
         }
+    }
+
+    /// Returns the outage that this message has started, if any.
+    fn start_planned_outage(&self, message: &[u8]) -> Option<Outage> {
+        let mut planned = self.planned.lock().unwrap();
+        let (outage, _) = planned.take_if(|(_, trigger)| trigger(message))?;
+        self.set_outage(Some(outage));
+        Some(outage)
     }
 }
 
@@ -149,8 +158,10 @@ async fn forward(mut client: TcpStream, server: SocketAddr, shared: Arc<Shared>)
     let requests = copy(from_client, to_server, &shared);
     let replies = copy(from_server, to_client, &shared);
     let mut outage = shared.outage.subscribe();
+    let mut silenced = shared.silenced.subscribe();
     tokio::select! {
         biased;
+        _ = silenced.changed() => {}
         _ = outage.wait_for(|outage| *outage == Some(Outage::Silent)) => {}
         copied = async { tokio::try_join!(requests, replies) } => return copied.map(drop),
     }
@@ -167,8 +178,8 @@ async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, shared: &Shared) ->
             return to.shutdown().await;
         }
 
-        shared.start_planned_outage(&buffer[..length]);
-        if *outage.borrow() == Some(Outage::Silent) {
+        let started = shared.start_planned_outage(&buffer[..length]);
+        if started.or(*outage.borrow()) == Some(Outage::Silent) {
             return std::future::pending().await;
         }
         outage.wait_for(Option::is_none).await.unwrap();

@@ -1,5 +1,4 @@
--- Opens the transaction of one migration step. Nothing here outlives the transaction, so a pooler may be in between.
-BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE;
+-- Sets up the transaction of one migration step. Nothing here outlives the transaction, so a pooler may be in between.
 SET LOCAL search_path = countersign, pg_temp;
 SET LOCAL client_min_messages = warning;
 SET LOCAL statement_timeout = 0;

@@ -1,8 +1,7 @@
 //! Waits for the long transactions that block a migration, without requesting a lock: appends would queue behind it.
 
-use super::query::{run, texts};
+use super::connection::Connection;
 use crate::PostgresStore;
-use sqlx::PgConnection;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -34,24 +33,20 @@ impl Blockers {
 
     /// Pauses for a second, and then until the blockers have ended or the deadline has passed. Returns whether one outlasted
     /// the pause, which is the only sign of a long transaction: another user's start time is hidden.
+    #[expect(clippy::disallowed_methods, reason = "the blockers can only be polled")]
     pub(super) async fn wait(
         &mut self,
-        connection: &mut PgConnection,
+        connection: &mut Connection,
         deadline: Instant,
         report: &mut (dyn FnMut(String) + Send),
     ) -> sqlx::Result<bool> {
         let mut is_long = false;
         loop {
-            run(
-                connection,
-                "SET LOCAL statement_timeout = 0; SELECT pg_sleep(1)",
-            )
-            .await?;
-            let open = texts(
-                connection,
-                "SELECT DISTINCT virtualtransaction FROM pg_locks",
-            )
-            .await?;
+            sleep(Duration::from_secs(1)).await;
+
+            let open = connection
+                .texts("SELECT DISTINCT virtualtransaction FROM pg_locks")
+                .await?;
             self.0.retain(|transaction, _| open.contains(transaction));
             if self.0.is_empty() || Instant::now() >= deadline {
                 return Ok(is_long);

@@ -5,11 +5,10 @@
 //!
 //! Invariant: a database without Citus gets none of these objects.
 
-use super::query::run;
+use super::connection::Connection;
 use crate::PostgresStore;
 use application_core::health::{About, Finding};
 use application_core::store::StoreError;
-use sqlx::PgConnection;
 
 pub(super) const HAS_CITUS: &str = "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus')";
 /// It reads Citus's catalog, so it can be parsed only where [`HAS_CITUS`] holds.
@@ -21,14 +20,15 @@ pub(super) fn script() -> String {
 }
 
 /// Returns a description of the change, if one was needed.
-pub(super) async fn install(connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
-    let has_citus = !run(connection, &format!("SELECT WHERE {HAS_CITUS}"))
+pub(super) async fn install(connection: &mut Connection) -> sqlx::Result<Option<String>> {
+    let has_citus = !connection
+        .run(&format!("SELECT WHERE {HAS_CITUS}"))
         .await?
         .is_empty();
-    if !has_citus || run(connection, UNGUARDED).await?.is_empty() {
+    if !has_citus || connection.run(UNGUARDED).await?.is_empty() {
         return Ok(None);
     }
-    run(connection, &script()).await?;
+    connection.run(&script()).await?;
     Ok(Some(
         "installed the two-phase commit guard for Citus".to_owned(),
     ))

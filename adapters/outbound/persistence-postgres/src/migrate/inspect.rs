@@ -1,16 +1,21 @@
 //! Read-only checks of whether a server is supported and whether its schema needs `migrate`.
 
 use super::citus::{HAS_CITUS, UNGUARDED, unguarded};
+use super::connection::Connection;
 use super::source::{CATALOG_DIGEST, LATEST_VERSION, repeatable_digest};
 use crate::PostgresStore;
 use crate::columns::Rows;
+use crate::errors::Fault;
 use crate::store::Tx;
 use application_core::health::Finding;
 use application_core::store::StoreError;
+use sqlx::AssertSqlSafe;
 use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, FromRow};
 
 const OLDEST_MAJOR_VERSION: i32 = 16;
+
+const EVENT_TABLE: &str = "SELECT FROM pg_class \
+     WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event'";
 
 /// Properties of the server and database that `migrate` cannot change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,28 +53,9 @@ impl PostgresStore {
     /// [`StoreError`].
     pub async fn platform(&self) -> Result<Platform, StoreError> {
         // Outside a store transaction, whose planner settings old servers do not have.
-        let mut connection = self.dedicated_connection().await?;
-        let settings = "SELECT current_setting('server_version_num')::integer / 10000, \
-                               current_setting('server_encoding'), current_setting('synchronous_commit') = 'off', \
-                               EXISTS (SELECT FROM pg_class WHERE relnamespace = to_regnamespace('countersign') \
-                                          AND relname = 'outbox_event' AND pg_relation_size(oid) > 0), \
-                               least(current_setting('max_connections')::integer \
-                                       - current_setting('superuser_reserved_connections')::integer, \
-                                     (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user), \
-                                     (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
-        let read = async {
-            let rows = super::query::run(&mut connection, settings).await?;
-            let mut platform = check_platform(rows.first().ok_or(sqlx::Error::RowNotFound)?)?;
-            let missing = format!(
-                "{} AND EXISTS (SELECT FROM pg_class \
-                                 WHERE relnamespace = to_regnamespace('countersign') AND relname = 'outbox_event')",
-                super::roles::MISSING
-            );
-            platform.missing_roles = super::query::texts(&mut connection, &missing).await?;
-            Ok::<_, sqlx::Error>(platform)
-        };
-        let platform = read.await.map_err(crate::errors::Fault::from)?;
-        drop(sqlx::Connection::close(connection).await);
+        let mut connection = Connection::open(self).await?;
+        let platform = read_platform(&mut connection).await.map_err(Fault::from)?;
+        connection.close().await;
         Ok(platform)
     }
 
@@ -162,14 +148,25 @@ impl PostgresStore {
     }
 }
 
-fn check_platform(row: &PgRow) -> sqlx::Result<Platform> {
-    let (version, encoding, asynchronous_commit, has_events, connections): (i32, &str, _, _, i32) =
-        FromRow::from_row(row)?;
+async fn read_platform(connection: &mut Connection) -> sqlx::Result<Platform> {
+    let settings = "SELECT current_setting('server_version_num')::integer / 10000, \
+                           current_setting('server_encoding'), current_setting('synchronous_commit') = 'off', \
+                           least(current_setting('max_connections')::integer \
+                                   - current_setting('superuser_reserved_connections')::integer, \
+                                 (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user), \
+                                 (SELECT nullif(datconnlimit, -1) FROM pg_database WHERE datname = current_database()))";
+    let settings: Option<(i32, String, bool, i32)> = connection.all(settings).await?.pop();
+    let (version, encoding, asynchronous_commit, connections) =
+        settings.ok_or(sqlx::Error::RowNotFound)?;
+
+    let missing_roles = format!("{} AND EXISTS ({EVENT_TABLE})", super::roles::MISSING);
     let mut platform = Platform {
         asynchronous_commit,
         connection_limit: connections.unsigned_abs(),
+        missing_roles: connection.texts(&missing_roles).await?,
         ..Platform::default()
     };
+
     if version < OLDEST_MAJOR_VERSION {
         platform.unsupported = Some(format!(
             "PostgreSQL {version} is not supported; upgrade the server to PostgreSQL {OLDEST_MAJOR_VERSION} or later"
@@ -179,10 +176,22 @@ fn check_platform(row: &PgRow) -> sqlx::Result<Platform> {
             "database encoding {encoding} is not supported, because appends with non-ASCII text can fail; use a \
              database created with ENCODING 'UTF8'"
         ));
-        match has_events {
-            true => platform.warning = reason,
-            false => platform.unsupported = reason,
+        if has_events(connection).await? {
+            platform.warning = reason;
+        } else {
+            platform.unsupported = reason;
         }
     }
     Ok(platform)
+}
+
+/// Reading a table's size waits for a concurrent migration's lock, so it runs in a transaction,
+/// where it has no deadline.
+async fn has_events(connection: &mut Connection) -> sqlx::Result<bool> {
+    let is_filled = format!("{EVENT_TABLE} AND pg_relation_size(oid) > 0");
+
+    connection.begin().await?;
+    let rows = connection.run(&is_filled).await?;
+    connection.rollback().await?;
+    Ok(!rows.is_empty())
 }

@@ -6,9 +6,9 @@
 
 mod blockers;
 mod citus;
+mod connection;
 mod inspect;
 mod layout1;
-mod query;
 mod receipts;
 mod roles;
 mod script;
@@ -22,10 +22,9 @@ pub use script::{SCHEMA_VERSION, migration_script};
 use crate::PostgresStore;
 use crate::errors::Fault;
 use application_core::store::StoreError;
-use query::{all, run, texts};
+use connection::Connection;
 use source::{CATALOG_DIGEST, LATEST_VERSION, REPEATABLE, VERSIONED, Versioned, repeatable_digest};
 use sqlx::postgres::PgRow;
-use sqlx::{Connection as _, PgConnection};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -99,22 +98,22 @@ impl PostgresStore {
                 }
             }
         }
-        drop(connection.close().await);
+        connection.close().await;
         Ok(())
     }
 
     /// Rejects an unsupported server before anything is changed.
-    async fn connect_to_migrate(&self) -> Result<PgConnection, StoreError> {
+    async fn connect_to_migrate(&self) -> Result<Connection, StoreError> {
         if let Some(reason) = self.platform().await?.unsupported {
             return Err(Fault::Unready(reason).into());
         }
-        Ok(self.dedicated_connection().await?)
+        Ok(Connection::open(self).await?)
     }
 }
 
 async fn step_with_retries(
     store: &PostgresStore,
-    connection: &mut PgConnection,
+    connection: &mut Connection,
     task: Task<'_>,
     report: &mut (dyn FnMut(String) + Send),
 ) -> Result<Step, Fault> {
@@ -127,15 +126,15 @@ async fn step_with_retries(
         };
         match attempt {
             Ok(step @ (Step::More(_) | Step::Last(_))) => {
-                run(connection, "COMMIT").await.map_err(Fault::of_commit)?;
+                connection.commit().await?;
                 return Ok(step);
             }
             Ok(step) => {
-                run(connection, "ROLLBACK").await?;
+                connection.rollback().await?;
                 return Ok(step);
             }
             Err(error) if !Fault::is_contention(&error) => return Err(error.into()),
-            Err(_) => run(connection, "ROLLBACK").await?,
+            Err(_) => connection.rollback().await?,
         };
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + LOCK_RETRIES);
         let was_long = blockers.wait(connection, deadline, report).await?;
@@ -151,23 +150,20 @@ async fn step_with_retries(
     }
 }
 
-async fn step(
-    connection: &mut PgConnection,
-    task: Task<'_>,
-    may_queue: bool,
-) -> sqlx::Result<Step> {
-    run(connection, include_str!("begin.sql")).await?;
+async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> sqlx::Result<Step> {
+    connection.begin().await?;
+    connection.run(include_str!("begin.sql")).await?;
     if !may_queue {
         // Give up quickly, because a long transaction may hold the lock. `may_queue` allows a longer wait once two
         // attempts in a row were blocked only by short transactions or autovacuum.
-        run(connection, "SET LOCAL lock_timeout = '200ms'").await?;
+        connection.run("SET LOCAL lock_timeout = '200ms'").await?;
     }
     if let Task::Layout1(from) = task {
         return layout1::step(connection, from).await;
     }
     let occupied =
         "SELECT WHERE to_regclass('countersign.outbox_delivery_attempt_observation') IS NOT NULL";
-    if !run(connection, occupied).await?.is_empty() {
+    if !connection.run(occupied).await?.is_empty() {
         return Ok(Step::Rejected(
             "schema countersign holds a layout 1 outbox, \
              whose table names this release needs; stop the programs \
@@ -177,11 +173,11 @@ async fn step(
         ));
     }
     let history = "SELECT version, encode(checksum, 'hex') FROM countersign.migration";
-    let history: Vec<(i64, String)> = all(connection, history).await?;
+    let history: Vec<(i64, String)> = connection.all(history).await?;
     // When a schema with only the deduplication tables (`receipts`) is extended, all migrations up to theirs share one
     // transaction. Otherwise an earlier release would take those tables as proof that their migration was applied.
     let has_receipts = "SELECT WHERE to_regclass('countersign.inbox_receipt') IS NOT NULL";
-    let extends_receipts = history.is_empty() && !run(connection, has_receipts).await?.is_empty();
+    let extends_receipts = history.is_empty() && !connection.run(has_receipts).await?.is_empty();
     let mut changes = Vec::new();
     for (migration, version) in VERSIONED.iter().zip(1..) {
         match history.iter().find(|(applied, _)| *applied == version) {
@@ -207,14 +203,14 @@ async fn step(
         changes.extend(citus::install(connection).await?);
         changes.extend(install_definitions(connection).await?);
     }
-    changes.extend(texts(connection, include_str!("seed.sql")).await?);
+    changes.extend(connection.texts(include_str!("seed.sql")).await?);
     changes.extend(repair_sequences(connection).await?);
     Ok(Step::Last(changes))
 }
 
 /// Applies a migration, or only records it if its objects exist already.
 async fn apply(
-    connection: &mut PgConnection,
+    connection: &mut Connection,
     migration: &Versioned,
     version: i64,
 ) -> sqlx::Result<String> {
@@ -223,7 +219,7 @@ async fn apply(
         "SELECT FROM pg_class WHERE relnamespace = 'countersign'::regnamespace AND relname = '{marker}' UNION ALL \
          SELECT FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND proname = '{marker}'"
     );
-    let action = if run(connection, &exists).await?.is_empty() {
+    let action = if connection.run(&exists).await?.is_empty() {
         run_file(connection, &migration.statements()).await?;
         "applied"
     } else {
@@ -235,16 +231,16 @@ async fn apply(
         migration.description(),
         migration.checksum()
     );
-    run(connection, &record).await?;
+    connection.run(&record).await?;
     Ok(format!("{action} migration {}", migration.name))
 }
 
 /// Applies the repeatable migrations if they, or the catalog that they produced, have changed.
-async fn install_definitions(connection: &mut PgConnection) -> sqlx::Result<Option<String>> {
+async fn install_definitions(connection: &mut Connection) -> sqlx::Result<Option<String>> {
     let digests = format!("'{}', ({CATALOG_DIGEST})", repeatable_digest());
     let current =
         format!("SELECT FROM installation WHERE (source_digest, catalog_digest) = ({digests})");
-    if !run(connection, &current).await?.is_empty() {
+    if !connection.run(&current).await?.is_empty() {
         return Ok(None);
     }
     run_file(connection, REPEATABLE).await?;
@@ -252,35 +248,35 @@ async fn install_definitions(connection: &mut PgConnection) -> sqlx::Result<Opti
         "INSERT INTO installation (source_digest, catalog_digest) VALUES ({digests}) ON CONFLICT (only_row) \
          DO UPDATE SET source_digest = excluded.source_digest, catalog_digest = excluded.catalog_digest"
     );
-    run(connection, &record).await?;
+    connection.run(&record).await?;
     Ok(Some("installed functions and privileges".to_owned()))
 }
 
-async fn repair_sequences(connection: &mut PgConnection) -> sqlx::Result<Vec<String>> {
-    if run(connection, LAGGING_SEQUENCES).await?.is_empty() {
+async fn repair_sequences(connection: &mut Connection) -> sqlx::Result<Vec<String>> {
+    if connection.run(LAGGING_SEQUENCES).await?.is_empty() {
         return Ok(Vec::new());
     }
     let stop_writers = "SELECT hold_appends(); LOCK TABLE outbox_worker, inbox_hold IN SHARE MODE; \
                         UPDATE outbox_lane SET revision = revision + 1";
-    run(connection, stop_writers).await?;
-    let mut changes = texts(connection, include_str!("reorder.sql")).await?;
-    for (sequence, stored) in all::<(String, i64)>(connection, LAGGING_SEQUENCES).await? {
+    connection.run(stop_writers).await?;
+    let mut changes = connection.texts(include_str!("reorder.sql")).await?;
+    for (sequence, stored) in connection.all::<(String, i64)>(LAGGING_SEQUENCES).await? {
         // Unlike setval, RESTART rolls back together with the reordering.
         let restart = format!("ALTER SEQUENCE {sequence} RESTART WITH {}", stored + 1);
-        run(connection, &restart).await?;
+        connection.run(&restart).await?;
         changes.push(format!("advanced sequence {sequence} past {stored}"));
     }
     Ok(changes)
 }
 
 /// Runs a migration, also if roles that it grants to are missing.
-async fn run_file(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Vec<PgRow>> {
-    if run(connection, roles::MISSING).await?.is_empty() {
-        return run(connection, sql).await;
+async fn run_file(connection: &mut Connection, sql: &str) -> sqlx::Result<Vec<PgRow>> {
+    if connection.run(roles::MISSING).await?.is_empty() {
+        return connection.run(sql).await;
     }
     let block = format!(
         "DO $countersign$ BEGIN {} END $countersign$",
         roles::execute(sql)
     );
-    run(connection, &block).await
+    connection.run(&block).await
 }

@@ -2,11 +2,12 @@
 //!
 //! Invariant: its tables and functions are cut from the migration files, so that a full migration can keep them.
 
+use super::connection::Connection;
 use super::script::{prelude, statement};
 use super::source::{REPEATABLE, VERSIONED};
 use crate::PostgresStore;
+use crate::errors::Fault;
 use application_core::store::StoreError;
-use sqlx::Connection as _;
 
 /// The migration that ends with the receipt tables.
 pub(super) const VERSION: i64 = 21;
@@ -77,16 +78,23 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn migrate_receipts(&self) -> Result<bool, StoreError> {
         let mut connection = self.connect_to_migrate().await?;
-        let install = format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {}; \
-             SELECT WHERE to_regrole('countersign_consumer') IS NOT NULL; COMMIT",
-            receipts_script()
-        );
-        let result = super::query::run(&mut connection, &install).await;
-        drop(connection.close().await);
-        match result {
-            Ok(role) => Ok(!role.is_empty()),
-            Err(error) => Err(self.explain_to_owner(error.into()).await),
+        let installed = install(&mut connection).await;
+        connection.close().await;
+
+        match installed {
+            Ok(has_role) => Ok(has_role),
+            Err(fault) => Err(self.explain_to_owner(fault).await),
         }
     }
+}
+
+async fn install(connection: &mut Connection) -> Result<bool, Fault> {
+    connection.begin().await?;
+    connection.run(&receipts_script()).await?;
+
+    let role = "SELECT WHERE to_regrole('countersign_consumer') IS NOT NULL";
+    let has_role = !connection.run(role).await?.is_empty();
+
+    connection.commit().await?;
+    Ok(has_role)
 }

@@ -50,7 +50,7 @@ END IF;
     ))
 }
 
-/// `begin.sql` for a transaction that is already open.
+/// `begin.sql` as a PL/pgSQL statement.
 pub(super) fn prelude() -> String {
     let lines = include_str!("begin.sql").lines();
     let lines: Vec<_> = lines

@@ -16,6 +16,7 @@ mod inbox;
 mod interactions;
 mod limits;
 mod locks;
+mod migrate_outages;
 mod network;
 mod packaged;
 mod polled_import;

@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 const PORT: u16 = 6432;
 
 /// A stock `PgBouncer` in transaction mode, with two server connections.
-struct Pooler {
+pub(crate) struct Pooler {
     folder: TempDir,
     process: Child,
 }
@@ -31,7 +31,7 @@ impl Pooler {
         Self::with(server, "").await
     }
 
-    async fn with(server: &PgConnectOptions, more_settings: &str) -> Self {
+    pub(crate) async fn with(server: &PgConnectOptions, more_settings: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         fs::set_permissions(&folder, Permissions::from_mode(0o777)).expect("open to the pooler");
         let (settings, users) = (
@@ -85,7 +85,7 @@ impl Pooler {
         )
     }
 
-    fn options(&self, server: &PgConnectOptions) -> PgConnectOptions {
+    pub(crate) fn options(&self, server: &PgConnectOptions) -> PgConnectOptions {
         self.url(server).parse().expect("a URL")
     }
 }

@@ -3,15 +3,15 @@
 //! Invariant: every step is one transaction that also records the import's progress, and all rows are copied inside the
 //! server. Ids, envelopes, hashes and keys do not change, and nothing is fenced until every row has been checked.
 
-use super::query::{all, run, texts};
+use super::connection::Connection;
 use super::{Step, Task, step_with_retries};
 use crate::PostgresStore;
 use crate::columns::{from_row, scalar};
 use crate::errors::Fault;
 use application_core::store::StoreError;
-use sqlx::{Connection as _, FromRow as _, PgConnection, Row as _};
+use sqlx::{FromRow as _, Row as _};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// Rows per transaction.
 const BATCH: &str = "5000";
@@ -59,12 +59,16 @@ impl PostgresStore {
     ///
     /// # Errors
     /// [`StoreError::Refused`] lists rows that cannot be imported without a guess. Completed steps stay applied.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the old relay can only be polled"
+    )]
     pub async fn import_layout1(
         &self,
         from: &Layout1,
         mut report: impl FnMut(String) + Send,
     ) -> Result<Layout1Import, StoreError> {
-        let mut connection = self.dedicated_connection().await?;
+        let mut connection = Connection::open(self).await?;
         let mut waiting_since = None;
         let outcome = loop {
             match step_with_retries(self, &mut connection, Task::Layout1(from), &mut report).await?
@@ -86,21 +90,20 @@ impl PostgresStore {
                         let reason = format!("timed out {reason}; {remedy}");
                         return Err(Fault::Unavailable(reason).into());
                     }
-                    let pause = "SET LOCAL statement_timeout = 0; SELECT pg_sleep(0.5)";
-                    run(&mut connection, pause).await.map_err(Fault::from)?;
+                    sleep(Duration::from_millis(500)).await;
                 }
             }
         };
-        drop(connection.close().await);
+        connection.close().await;
         Ok(outcome)
     }
 }
 
 /// Performs the next step of the import in the open transaction.
-pub(super) async fn step(connection: &mut PgConnection, from: &Layout1) -> sqlx::Result<Step> {
-    let sources: Vec<Source> = all(connection, &format!("{DISCOVER} ORDER BY 1")).await?;
+pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::Result<Step> {
+    let sources: Vec<Source> = connection.all(&format!("{DISCOVER} ORDER BY 1")).await?;
     // Compiling a batch's statements would take longer than running them.
-    run(connection, "SET LOCAL jit = off").await?;
+    connection.run("SET LOCAL jit = off").await?;
     if let Some(source) = sources.iter().find(|source| source.is_in_progress()) {
         return source.advance(connection).await;
     }
@@ -129,7 +132,7 @@ pub(super) async fn step(connection: &mut PgConnection, from: &Layout1) -> sqlx:
     for source in new {
         let skip = "INSERT INTO layout1_import (source, phase) VALUES ({name}, 'SKIPPED') \
                     RETURNING format('left the layout 1 outbox in schema %I alone', source)";
-        changes.extend(texts(connection, &source.sql(skip)).await?);
+        changes.extend(connection.texts(&source.sql(skip)).await?);
     }
     Ok(Step::Last(changes))
 }
@@ -139,7 +142,7 @@ impl Source {
         !matches!(self.phase.as_deref(), None | Some("SKIPPED" | "DONE"))
     }
 
-    async fn begin(&self, connection: &mut PgConnection) -> sqlx::Result<Step> {
+    async fn begin(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         match self.check(connection, "nothing was imported").await? {
             Some(refusal) => Ok(refusal),
             None => {
@@ -149,17 +152,17 @@ impl Source {
         }
     }
 
-    async fn advance(&self, connection: &mut PgConnection) -> sqlx::Result<Step> {
+    async fn advance(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         let sql = match self.phase.as_deref().unwrap_or_default() {
             "DRAINING" => {
                 // Checked before locking, so that appends do not queue while the old relay finishes.
                 let claims = self.sql(include_str!("claims.sql"));
-                if let Some(reason) = texts(connection, &claims).await?.pop() {
+                if let Some(reason) = connection.texts(&claims).await?.pop() {
                     return Ok(Step::Waiting(reason));
                 }
                 let lock = "LOCK TABLE {old}.outbox_event, {old}.outbox_delivery IN SHARE ROW EXCLUSIVE MODE";
-                run(connection, &self.sql(lock)).await?;
-                if let Some(reason) = texts(connection, &claims).await?.pop() {
+                connection.run(&self.sql(lock)).await?;
+                if let Some(reason) = connection.texts(&claims).await?.pop() {
                     return Ok(Step::Waiting(reason));
                 }
                 include_str!("fence.sql")
@@ -180,28 +183,32 @@ impl Source {
     /// Checks every row. `consequence` tells the user what state a refusal leaves.
     async fn check(
         &self,
-        connection: &mut PgConnection,
+        connection: &mut Connection,
         consequence: &str,
     ) -> sqlx::Result<Option<Step>> {
-        let mut problems = texts(connection, &self.sql(include_str!("access.sql"))).await?;
+        let mut problems = connection
+            .texts(&self.sql(include_str!("access.sql")))
+            .await?;
         if problems.is_empty() {
             let unpublished = self.sql(include_str!("unpublished.sql"));
-            if let Some(missing) = texts(connection, &unpublished).await?.pop() {
+            if let Some(missing) = connection.texts(&unpublished).await?.pop() {
                 return Ok(Some(Step::NeedsContracts(format!(
                     "the layout 1 outbox in schema {} cannot be imported without {missing}; convert the old profile \
                      with `countersign config convert`, or run `countersign migrate --skip-import` to leave it alone",
                     self.name
                 ))));
             }
-            problems = texts(connection, &self.sql(include_str!("mismatch.sql"))).await?;
+            problems = connection
+                .texts(&self.sql(include_str!("mismatch.sql")))
+                .await?;
         }
         Ok((!problems.is_empty()).then(|| self.rejection(consequence, &problems)))
     }
 
     /// Runs a step's statements. Each row is a line of progress; a second column that is not null rejects the step.
-    async fn apply(&self, connection: &mut PgConnection, sql: &str) -> sqlx::Result<Step> {
+    async fn apply(&self, connection: &mut Connection, sql: &str) -> sqlx::Result<Step> {
         let mut changes = Vec::new();
-        for row in run(connection, &self.sql(sql)).await? {
+        for row in connection.run(&self.sql(sql)).await? {
             if row.len() > 1
                 && let (_, Some(problem)) = <(Option<&str>, _)>::from_row(&row)?
             {

@@ -291,7 +291,8 @@ fn extended_scripts() -> Result<Vec<Step>> {
 pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
     // Starting, draining and checking come on top of the faults.
     let limit = Duration::from_mins(minutes + minutes / 2 + 10);
-    let mut faults = nextest::run_within(limit, "binary(faults) and not test(/^admin::soak::/)")?;
+    let tests = "binary(faults) and not test(/^(admin::soak|silent::release_tier)::/)";
+    let mut faults = nextest::run_within(limit, tests)?;
     faults
         .args(["--success-output", "immediate", "--test-threads", "2"])
         .env("COUNTERSIGN_FAULT_SECONDS", (minutes * 60).to_string())

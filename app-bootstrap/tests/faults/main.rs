@@ -18,6 +18,7 @@ mod lost_commits;
 mod pause;
 mod postgres;
 mod scheduling;
+mod silent;
 mod soak;
 mod subscription;
 mod topics;

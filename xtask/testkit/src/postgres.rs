@@ -88,7 +88,8 @@ pub async fn create_from_template(name: &str, key: impl Hash, fill: impl AsyncFn
     execute(&url(&server, name), NEW_STORE_ID).await;
 }
 
-const NEW_STORE_ID: &str =
+/// Gives a copy of a template a store id of its own.
+pub const NEW_STORE_ID: &str =
     "SET session_replication_role = replica; UPDATE countersign.outbox_gate SET store_id = DEFAULT";
 
 fn template_name(key: impl Hash) -> String {

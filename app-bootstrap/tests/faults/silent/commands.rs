@@ -1,0 +1,109 @@
+//! `countersign prepare`, which migrates, checks and publishes. An outage may fail it, but it must
+//! end by itself and succeed when it is repeated.
+
+use super::scenario::{Plan, RECOVERY_LIMIT};
+use super::site::{Dependency, Site};
+use crate::app::{LIMIT, TestApp, within};
+use crate::{Random, pass};
+use std::process::Output;
+use std::time::{Duration, Instant};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+/// The server's idle timeout for a migration, the interval between probes and the grace period.
+const LONGEST_DEADLINE: Duration = Duration::from_secs(60 + 5 + 10);
+
+pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
+    let messages = match site.dependency {
+        Dependency::Postgres => {
+            site.execute("DROP SCHEMA countersign CASCADE").await;
+            // About as many as a first installation takes.
+            2_000
+        }
+        Dependency::Registry => {
+            add_avro_contract(&site.app).await;
+            // A published contract needs the registry no more.
+            2
+        }
+        other => other.messages(),
+    };
+    let outage = Plan::draw(&mut random, messages);
+    outage.arm(site);
+
+    let condition = format!("{}: the outage starts", site.case);
+    let interrupted = within(2 * LIMIT, &condition, async || {
+        let mut run = prepare(&site.app, &site.database);
+        tokio::select! {
+            biased;
+            () = site.proxy.outage_started() => Some(run),
+            output = &mut run => {
+                assert_success(site, &output.unwrap());
+                None
+            }
+        }
+    })
+    .await;
+    pass(outage.length).await;
+    site.proxy.end_outage();
+
+    let recovered = Instant::now();
+    let ended = timeout(LONGEST_DEADLINE + RECOVERY_LIMIT, interrupted).await;
+    let output = ended.expect(&site.case).unwrap();
+    println!(
+        "{}: {} after {:.1?}",
+        site.case,
+        output.status,
+        recovered.elapsed()
+    );
+    assert!(
+        matches!(output.status.code(), Some(0 | 1 | 7)),
+        "{output:?}"
+    );
+
+    let repeated = prepare(&site.app, &site.database).await.unwrap();
+    assert_success(site, &repeated);
+}
+
+fn prepare(app: &TestApp, database: &str) -> JoinHandle<Output> {
+    let mut command = app.command(&["prepare"]);
+    command.env("DATABASE_URL", database);
+    spawn_blocking(move || testkit::wait::output(3 * LIMIT, &mut command))
+}
+
+fn assert_success(site: &Site, output: &Output) {
+    assert!(output.status.success(), "{}: {output:?}", site.case);
+}
+
+async fn add_avro_contract(app: &TestApp) {
+    let topic = format!("{}.avro", app.topic);
+    app.create_topic(&topic, 1).await;
+    let table = format!("[destinations.avro]\ntopic = '{topic}'\nformat = 'avro'\n[kafka]");
+    app.edit("[kafka]", &table);
+
+    let add = "contracts add --name shop.avro --to avro --aggregate order --avro order1.avsc";
+    app.run(&Vec::from_iter(add.split(' ')));
+}
+
+mod release_tier {
+    use super::super::site::proxy_database;
+    use super::*;
+    use crate::tcp_proxy::Outage;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prepare_reports_an_unconfirmed_publication() {
+        let app = TestApp::migrated().await;
+        let (proxy, url) = proxy_database(&app.url).await;
+        let mut is_publishing = false;
+        proxy.start_outage_at(Outage::Silent, move |message| {
+            let message = String::from_utf8_lossy(message);
+            is_publishing |= message.contains("SELECT countersign.publish_contract_as(");
+            is_publishing && message.contains("COMMIT\0")
+        });
+
+        let output = prepare(&app, &url).await.unwrap();
+
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains("run the command again"), "{error}");
+    }
+}

@@ -30,23 +30,23 @@ async fn the_relay_resumes_after_postgres_was_silent() {
     let app = TestApp::ready().await;
     let (mut proxy, url) = site::proxy_database(&app.url).await;
     let serving = app.serve_with("countersign.toml", &[("DATABASE_URL", &url)]);
-    app.append(0..6).await;
-    await_row_count(&app, "outbox_waiting", 0).await;
 
-    // Closing the open connections saves the wait for their deadlines.
+    // The fetch of an idle relay begins with this query.
     proxy.start_outage_at(Outage::Silent, |message| {
         String::from_utf8_lossy(message).contains("countersign.any_pending()")
     });
     proxy.outage_started().await;
+
+    // Closing the open connections saves the wait for their deadlines.
     proxy.cut().await;
     proxy.restore().await;
 
-    app.append(6..12).await;
+    app.append(0..6).await;
     pass(Duration::from_secs(20)).await;
     await_row_count(&app, "outbox_waiting", 6).await;
     proxy.end_outage();
 
     await_row_count(&app, "outbox_waiting", 0).await;
-    app.records(12).await;
+    app.records(6).await;
     assert_eq!(serving.stop().await, Some(0));
 }

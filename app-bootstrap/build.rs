@@ -19,26 +19,13 @@ const CRATES: &[&str] = &[
     "app-bootstrap",
 ];
 /// What lies beside a crate's sources and is in no release.
-const OTHERS: &[&str] = &[
-    "tests",
-    "benches",
-    "browser",
-    "examples",
-    "conformance",
-    "clients",
-    "golden",
-];
+const OTHERS: &[&str] =
+    &["tests", "benches", "browser", "examples", "conformance", "clients", "golden"];
 
 fn main() -> io::Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut sources = [
-        "Cargo.toml",
-        "Cargo.lock",
-        "rust-toolchain.toml",
-        "runbooks",
-    ]
-    .map(PathBuf::from)
-    .to_vec();
+    let mut sources =
+        ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "runbooks"].map(PathBuf::from).to_vec();
     sources.extend(
         ["readiness-cards.yaml", "profile-compatibility.yaml"]
             .map(|name| Path::new("config/messaging").join(name)),
@@ -51,11 +38,7 @@ fn main() -> io::Result<()> {
         println!("cargo::rerun-if-changed={}", root.join(source).display());
         add(&root, source, &mut digest)?;
     }
-    let hex: String = digest
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let hex: String = digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     println!("cargo::rustc-env=COUNTERSIGN_SOURCES=sha256:{hex}");
 
     let lock = fs::read_to_string(root.join("Cargo.lock"))?;
@@ -69,16 +52,9 @@ fn locked_versions(lock: &str, name: &str) -> String {
     let versions = lock.split("[[package]]").filter_map(|package| {
         let field = |key: &str| {
             let mut lines = package.lines();
-            lines.find_map(|line| {
-                line.strip_prefix(key)?
-                    .strip_prefix(" = \"")?
-                    .strip_suffix('"')
-            })
+            lines.find_map(|line| line.strip_prefix(key)?.strip_prefix(" = \"")?.strip_suffix('"'))
         };
-        let (version, mark) = (
-            field("version")?,
-            field("checksum").map_or(" (patched)", |_| ""),
-        );
+        let (version, mark) = (field("version")?, field("checksum").map_or(" (patched)", |_| ""));
         (field("name")? == name).then(|| format!("{version}{mark}"))
     });
     versions.collect::<Vec<_>>().join(" and ")
@@ -119,11 +95,7 @@ fn add(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
 /// Sorted, so that every machine reads them alike.
 fn names(folder: &Path) -> io::Result<Vec<String>> {
     let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().into_string()));
-    let mut names: Vec<_> = names
-        .collect::<io::Result<Vec<_>>>()?
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut names: Vec<_> = names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect();
     names.sort();
     Ok(names)
 }

@@ -1,9 +1,6 @@
 //! The append freeze of a cutover in each direction, under load and without ACL steps: `cargo xtask bench cutover`.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot continue ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use cutover_fixture::{Appended, Load, Outbox};
 use report::Report;

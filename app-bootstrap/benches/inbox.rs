@@ -1,10 +1,7 @@
 //! Webhook delivery through `countersign serve`, to a receiver that takes 200 ms, from a topic of three partitions.
 //! `cargo xtask bench inbox` runs it together with the benchmark of Rust handlers.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot continue ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use app::{TestApp, eventually};
 use receiver::{Receiver, append};
@@ -31,11 +28,7 @@ async fn main() {
     let quick = std::env::args().any(|argument| argument == "--quick");
     let mut report = Report::default();
     // Events to deliver per concurrent request, events in the backlog, and latency samples.
-    let (rounds, backlog, samples) = if quick {
-        (2, 512, 10)
-    } else {
-        (50, 30_000, 1_000)
-    };
+    let (rounds, backlog, samples) = if quick { (2, 512, 10) } else { (50, 30_000, 1_000) };
     let small = throughput(&mut report, 32, rounds, backlog).await;
     if !quick {
         throughput(&mut report, 256, rounds, backlog).await;
@@ -72,10 +65,7 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     append(&app, "order", backlog, 4_000).await;
     let mut database = app.connect().await;
     let mut count = async |sql: &'static str| -> i64 {
-        sqlx::query_scalar(sql)
-            .fetch_one(&mut database)
-            .await
-            .unwrap()
+        sqlx::query_scalar(sql).fetch_one(&mut database).await.unwrap()
     };
     let relay = app.serve();
     eventually("the backlog is in the topic", async || {
@@ -97,10 +87,7 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
     let rate = events as f64 / (requests[events - 1].at - requests[0].at + LATENCY).as_secs_f64();
     let name = format!("concurrency_{concurrency}_backlog_{backlog}");
     report.value(&name, rate, "events/s");
-    report.ratio(
-        &format!("{name}_vs_ideal"),
-        rate * LATENCY.as_secs_f64() / concurrency as f64,
-    );
+    report.ratio(&format!("{name}_vs_ideal"), rate * LATENCY.as_secs_f64() / concurrency as f64);
     report.value(&format!("{name}_connections"), connections as f64, "");
     report.value(&format!("{name}_memory"), memory, "MiB");
     memory
@@ -110,13 +97,11 @@ async fn throughput(report: &mut Report, concurrency: usize, rounds: usize, back
 async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> f64 {
     let (app, receiver) = app().await;
     receiver.subscribe(&app, "bench", "");
-    receiver.answer(move |aggregate, _| {
-        if aggregate.starts_with("bad") {
-            status
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(
+        move |aggregate, _| {
+            if aggregate.starts_with("bad") { status } else { "200 OK" }
+        },
+    );
     let _relay = app.serve();
     append(&app, "warm", 30, 30).await;
     receiver.accepts(30).await;
@@ -129,20 +114,12 @@ async fn healthy_p99(samples: usize, status: &'static str, arrival: Arrival) -> 
             Arrival::AtOnce if number == samples / 20 => append(&app, "bad", 500, 200).await,
             Arrival::Spread if number % 2 == 0 => {
                 let id = format!("bad-{}", number / 2 % 200);
-                sqlx::query(one)
-                    .bind(id)
-                    .execute(&mut database)
-                    .await
-                    .unwrap();
+                sqlx::query(one).bind(id).execute(&mut database).await.unwrap();
             }
             _ => {}
         }
         let id = format!("good-{number}");
-        sqlx::query(one)
-            .bind(&id)
-            .execute(&mut database)
-            .await
-            .unwrap();
+        sqlx::query(one).bind(&id).execute(&mut database).await.unwrap();
         committed.insert(id, Instant::now());
     }
     receiver.accepts(30 + samples).await;

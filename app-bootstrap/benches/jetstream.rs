@@ -51,18 +51,14 @@ async fn main() {
 
 async fn publish(shop: &JetStreamApp, samples: &[StoredMessage], count: u32) {
     let client = async_nats::connect(shop.nats.urls()).await.unwrap();
-    let requests = samples
-        .iter()
-        .cycle()
-        .zip(0..count)
-        .map(|(sample, number)| {
-            let mut headers = HeaderMap::new();
-            for (name, value) in &sample.headers {
-                headers.insert(name.as_str(), value.as_str());
-            }
-            headers.insert("Nats-Msg-Id", format!("{number:032}"));
-            client.request_with_headers("shop.events", headers, sample.body.clone().into())
-        });
+    let requests = samples.iter().cycle().zip(0..count).map(|(sample, number)| {
+        let mut headers = HeaderMap::new();
+        for (name, value) in &sample.headers {
+            headers.insert(name.as_str(), value.as_str());
+        }
+        headers.insert("Nats-Msg-Id", format!("{number:032}"));
+        client.request_with_headers("shop.events", headers, sample.body.clone().into())
+    });
     let mut responses = futures_util::stream::iter(requests).buffer_unordered(MAX_IN_FLIGHT);
     while let Some(response) = responses.next().await {
         response.unwrap();

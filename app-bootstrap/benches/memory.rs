@@ -1,10 +1,7 @@
 //! The memory of `countersign serve` during a backlog, and its cost while idle. `cargo xtask bench memory` runs it; name any
 //! of `backlog`, `relay`, `drain`, `fetch`, `idle` and `blocked` after `--` to run only those.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot continue ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,10 +17,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 
 #[tokio::main]
 async fn main() {
-    let named: Vec<_> = std::env::args()
-        .skip(1)
-        .filter(|word| !word.starts_with('-'))
-        .collect();
+    let named: Vec<_> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let runs = |part: &str| named.is_empty() || named.iter().any(|word| word == part);
     let mut report = Report::default();
     if std::env::args().any(|argument| argument == "--quick") {
@@ -40,12 +34,8 @@ async fn main() {
         ] {
             let (app, serving) = serve(subscriptions, partitions).await;
             let records = BACKLOG_BYTES / bytes / (0..partitions).len();
-            Backlog {
-                bytes,
-                compression,
-                ..Backlog::new("key", 0..partitions, records)
-            }
-            .write(&app);
+            Backlog { bytes, compression, ..Backlog::new("key", 0..partitions, records) }
+                .write(&app);
             report.value(name, settled_memory(&serving).await, "MiB");
         }
     }
@@ -60,11 +50,7 @@ async fn main() {
     if runs("fetch") {
         for compression in ["zstd", "lz4", "none"] {
             let (ratio, memory) = fetch_ratio(60_000, compression).await;
-            report.value(
-                &format!("fetch_{compression}"),
-                ratio,
-                "times a plain consumer's bytes",
-            );
+            report.value(&format!("fetch_{compression}"), ratio, "times a plain consumer's bytes");
             report.value(&format!("fetch_{compression}_memory"), memory, "MiB");
         }
     }
@@ -73,10 +59,8 @@ async fn main() {
     }
     if runs("blocked") {
         let (few, many) = tokio::join!(blocked(200), blocked(20_000));
-        let ([_, few], [_, many]) = tokio::join!(
-            database_load(&few.0, IDLE_TIME),
-            database_load(&many.0, IDLE_TIME)
-        );
+        let ([_, few], [_, many]) =
+            tokio::join!(database_load(&few.0, IDLE_TIME), database_load(&many.0, IDLE_TIME));
         report.value("idle_with_200_blocked_records", few, "buffers/s");
         report.value("idle_with_20000_blocked_records", many, "buffers/s");
     }
@@ -134,9 +118,7 @@ async fn drain(report: &mut Report, name: &str, dead: usize, records: usize) -> 
     Backlog::new("key", 0..12, records).write(&app);
     let serving = app.serve();
     // Timing from the first request would leave out the records that are decoded ahead of it.
-    serving
-        .logged(&format!("subscription=\"s{dead}\"}}: partitions assigned"))
-        .await;
+    serving.logged(&format!("subscription=\"s{dead}\"}}: partitions assigned")).await;
     let start = std::time::Instant::now();
     receiver.accepts(12 * records).await;
     receiver.assert_each_once_in_order();
@@ -151,33 +133,19 @@ async fn idle(report: &mut Report) {
     let measure = async |(app, serving): &(TestApp, Serving)| {
         let [transactions, _] = database_load(app, IDLE_TIME).await;
         let count = |folder| {
-            std::fs::read_dir(format!("/proc/{}/{folder}", serving.id()))
-                .unwrap()
-                .count() as f64
+            std::fs::read_dir(format!("/proc/{}/{folder}", serving.id())).unwrap().count() as f64
         };
         (transactions, count("task"), count("fd"))
     };
     // They start one at a time, because 71 subscriptions that start together overload a small machine.
-    let running = [
-        serve(1, 12).await,
-        serve(20, 12).await,
-        serve(20, 60).await,
-        serve(30, 12).await,
-    ];
+    let running =
+        [serve(1, 12).await, serve(20, 12).await, serve(20, 60).await, serve(30, 12).await];
     // The apps outlive the measurements, because dropping a database blocks this task until the others' logins have ended.
     let [one, few, many, most] = running.each_ref().map(measure);
     let (one, few, many, (_, threads, files)) = tokio::join!(one, few, many, most);
     report.value("idle_1_subscription", one.0, "transactions/s");
-    report.value(
-        "idle_20_subscriptions_12_partitions",
-        few.0,
-        "transactions/s",
-    );
-    report.value(
-        "idle_20_subscriptions_60_partitions",
-        many.0,
-        "transactions/s",
-    );
+    report.value("idle_20_subscriptions_12_partitions", few.0, "transactions/s");
+    report.value("idle_20_subscriptions_60_partitions", many.0, "transactions/s");
     report.value("idle_30_subscriptions_threads", threads, "");
     report.value("idle_30_subscriptions_files", files, "");
 }
@@ -185,17 +153,8 @@ async fn idle(report: &mut Report) {
 /// Returns once the records wait behind one held record in each of four partitions.
 async fn blocked(records: usize) -> (TestApp, Serving) {
     let app = app(4, &dead_receivers(1), "", "record-bytes = 8192").await;
-    let blocked = Backlog {
-        keys: 1,
-        bytes: 100,
-        ..Backlog::new("key", 0..4, records / 4)
-    };
-    Backlog {
-        records: 1,
-        bytes: 10_000,
-        ..blocked.clone()
-    }
-    .write(&app);
+    let blocked = Backlog { keys: 1, bytes: 100, ..Backlog::new("key", 0..4, records / 4) };
+    Backlog { records: 1, bytes: 10_000, ..blocked.clone() }.write(&app);
     blocked.write(&app);
     let serving = app.serve();
     await_row_count(&app, "inbox_hold", records + 4).await;

@@ -52,10 +52,6 @@ impl Future for Stopped {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         self.0.waker.register(context.waker());
-        if self.is_requested() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
+        if self.is_requested() { Poll::Ready(()) } else { Poll::Pending }
     }
 }

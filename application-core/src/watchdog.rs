@@ -50,10 +50,7 @@ struct UnwatchedStep<'a>(&'a Liveness);
 impl Watchdog {
     /// Starts watching a task.
     pub fn watch(&self, name: &'static str) -> Liveness {
-        let task = Arc::new(Task {
-            name,
-            ..Task::default()
-        });
+        let task = Arc::new(Task { name, ..Task::default() });
 
         let mut tasks = self.tasks();
         tasks.retain(|task| task.strong_count() > 0);
@@ -79,9 +76,7 @@ impl Watchdog {
     }
 
     fn tick(&self, limits: Limits) -> Option<Stuck> {
-        self.tasks()
-            .iter()
-            .find_map(|task| task.upgrade()?.tick(limits))
+        self.tasks().iter().find_map(|task| task.upgrade()?.tick(limits))
     }
 
     fn tasks(&self) -> MutexGuard<'_, Vec<Weak<Task>>> {
@@ -95,16 +90,9 @@ impl Task {
             return None;
         }
 
-        let limit = if self.has_long_calls.load(Relaxed) {
-            limits.long
-        } else {
-            limits.ordinary
-        };
+        let limit = if self.has_long_calls.load(Relaxed) { limits.long } else { limits.ordinary };
         let silence = TICK * self.ticks_since_stamp.fetch_add(1, Relaxed);
-        (silence >= limit).then_some(Stuck {
-            task: self.name,
-            limit,
-        })
+        (silence >= limit).then_some(Stuck { task: self.name, limit })
     }
 }
 
@@ -156,10 +144,8 @@ mod tests {
     use futures_util::FutureExt as _;
     use std::future::{pending, ready};
 
-    const LIMITS: Limits = Limits {
-        ordinary: Duration::from_secs(10),
-        long: Duration::from_secs(50),
-    };
+    const LIMITS: Limits =
+        Limits { ordinary: Duration::from_secs(10), long: Duration::from_secs(50) };
 
     /// The ticks that pass without a finding, or `None` if a thousand do.
     fn ticks_until_stuck(watchdog: &Watchdog) -> Option<u32> {
@@ -177,13 +163,7 @@ mod tests {
             watchdog.tick(LIMITS)
         });
 
-        assert_eq!(
-            stuck,
-            Some(Stuck {
-                task: "relay",
-                limit: LIMITS.ordinary
-            })
-        );
+        assert_eq!(stuck, Some(Stuck { task: "relay", limit: LIMITS.ordinary }));
     }
 
     #[test]

@@ -78,10 +78,8 @@ impl AuditRow {
 
     fn sealed_after(&self, before: Option<&Sha256Digest>) -> Sha256Digest {
         let before = before.map_or(&[][..], |before| before.as_bytes());
-        let (number, acted_at) = (
-            self.number.to_string(),
-            self.acted_at.epoch_micros().to_string(),
-        );
+        let (number, acted_at) =
+            (self.number.to_string(), self.acted_at.epoch_micros().to_string());
         let entry = &self.entry;
         let texts = [
             Some(&number),
@@ -98,9 +96,9 @@ impl AuditRow {
             Some(&entry.details),
         ];
         let sealed = CanonicalHasher::new(DOMAIN).part(before);
-        let sealed = texts.into_iter().fold(sealed, |sealed, text| {
-            sealed.part(text.map_or(&[], |text| text.as_bytes()))
-        });
+        let sealed = texts
+            .into_iter()
+            .fold(sealed, |sealed, text| sealed.part(text.map_or(&[], |text| text.as_bytes())));
         sealed.finish()
     }
 }

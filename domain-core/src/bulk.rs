@@ -132,11 +132,8 @@ mod tests {
 
     #[test]
     fn paces_by_rate_and_pauses_after_the_canary() {
-        let pace = |canary, rate, millis| Pace {
-            canary,
-            rate,
-            idle: Duration::from_millis(millis),
-        };
+        let pace =
+            |canary, rate, millis| Pace { canary, rate, idle: Duration::from_millis(millis) };
         assert_eq!(pace(0, 0, 0).part(500), 500);
         assert_eq!(pace(3, 0, 0).part(500), 3);
         assert_eq!(pace(0, 10, 650).part(500), 6);

@@ -57,16 +57,10 @@ pub fn breaches(
     });
     let growth = earlier.map_or(0, |earlier| growth_per_second(earlier, now));
     [
-        (
-            now.unresolved > quota.unresolved,
-            CapacityBreach::Unresolved,
-        ),
+        (now.unresolved > quota.unresolved, CapacityBreach::Unresolved),
         (age > quota.oldest_age, CapacityBreach::OldestAge),
         (growth > quota.growth_per_second, CapacityBreach::Growth),
-        (
-            now.store_bytes > quota.store_bytes,
-            CapacityBreach::StoreBytes,
-        ),
+        (now.store_bytes > quota.store_bytes, CapacityBreach::StoreBytes),
     ]
     .into_iter()
     .filter_map(|(exceeded, breach)| exceeded.then_some(breach))
@@ -76,10 +70,7 @@ pub fn breaches(
 /// Whole deliveries a second, rounded down; zero while the backlog shrinks or no time has passed.
 fn growth_per_second(earlier: &BacklogSample, now: &BacklogSample) -> u64 {
     let added = u128::from(now.unresolved.saturating_sub(earlier.unresolved));
-    let micros = now
-        .at
-        .epoch_micros()
-        .saturating_sub(earlier.at.epoch_micros());
+    let micros = now.at.epoch_micros().saturating_sub(earlier.at.epoch_micros());
     match u128::try_from(micros) {
         Ok(micros) if micros > 0 => u64::try_from(added * 1_000_000 / micros).unwrap_or(u64::MAX),
         _ => 0,
@@ -104,12 +95,7 @@ mod tests {
         store_bytes: u64,
     ) -> BacklogSample {
         let at = |second: i64| DatabaseInstant::from_epoch_micros(second * 1_000_000);
-        BacklogSample {
-            at: at(second),
-            unresolved,
-            oldest: oldest.map(at),
-            store_bytes,
-        }
+        BacklogSample { at: at(second), unresolved, oldest: oldest.map(at), store_bytes }
     }
 
     #[test]

@@ -96,11 +96,7 @@ impl FromStr for Lsn {
 
     fn from_str(text: &str) -> Result<Self, InvalidLsn> {
         let (high, low) = text.split_once('/').ok_or(InvalidLsn)?;
-        let half = |digits| {
-            u32::from_str_radix(digits, 16)
-                .map(u64::from)
-                .map_err(|_| InvalidLsn)
-        };
+        let half = |digits| u32::from_str_radix(digits, 16).map(u64::from).map_err(|_| InvalidLsn);
         Ok(Self((half(high)? << 32) | half(low)?))
     }
 }

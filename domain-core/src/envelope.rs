@@ -168,11 +168,7 @@ impl<'a> Rest<'a> {
     }
 
     fn expect(&mut self, literal: &str) -> Result<(), LayoutError> {
-        if self.starts_with(literal) {
-            Ok(())
-        } else {
-            Err(LayoutError(self.at))
-        }
+        if self.starts_with(literal) { Ok(()) } else { Err(LayoutError(self.at)) }
     }
 
     /// Reads a string and consumes its closing quote.
@@ -187,11 +183,7 @@ impl<'a> Rest<'a> {
     }
 
     fn optional(&mut self, before: &str) -> Result<Option<&'a str>, LayoutError> {
-        if self.starts_with(before) {
-            self.text().map(Some)
-        } else {
-            Ok(None)
-        }
+        if self.starts_with(before) { self.text().map(Some) } else { Ok(None) }
     }
 
     fn escaped_text(&mut self) -> Result<Cow<'a, str>, LayoutError> {
@@ -221,9 +213,8 @@ impl<'a> Rest<'a> {
 
     fn number<N: std::str::FromStr>(&mut self) -> Result<N, LayoutError> {
         let left = self.left();
-        let end = left
-            .find(|character: char| !character.is_ascii_digit())
-            .ok_or(LayoutError(self.at))?;
+        let end =
+            left.find(|character: char| !character.is_ascii_digit()).ok_or(LayoutError(self.at))?;
         let canonical = end == 1 || !left.starts_with('0');
         let number = left[..end].parse().ok().filter(|_| canonical);
         let number = number.ok_or(LayoutError(self.at))?;

@@ -93,10 +93,7 @@ mod tests {
             let applied = Approved.after(Apply, requester, "carol", Some(approver));
             assert_eq!(applied.is_ok(), allowed, "{requester} {approver}");
         }
-        assert_eq!(
-            Previewed.after(Apply, "bob", "ada", None),
-            Err(StepError::SecondPerson)
-        );
+        assert_eq!(Previewed.after(Apply, "bob", "ada", None), Err(StepError::SecondPerson));
     }
 
     #[test]
@@ -110,11 +107,7 @@ mod tests {
         ];
         let all = ErasureState::ALL.iter().flat_map(|state| {
             ErasureStep::ALL.iter().filter_map(|step| {
-                Some((
-                    *state,
-                    *step,
-                    state.after(*step, "carol", "ada", Some("bob")).ok()?,
-                ))
+                Some((*state, *step, state.after(*step, "carol", "ada", Some("bob")).ok()?))
             })
         });
         assert_eq!(all.collect::<Vec<_>>(), allowed);

@@ -131,11 +131,7 @@ impl Failure {
     pub fn new(certainty: Certainty, class: FailureClass, reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         reason.truncate(reason.floor_char_boundary(Self::MAXIMUM_REASON));
-        Self {
-            certainty,
-            class,
-            reason,
-        }
+        Self { certainty, class, reason }
     }
 
     /// Attributes a timeout or disconnect to a broker quota.
@@ -163,10 +159,6 @@ impl Failure {
 
     /// The code for logs, metrics and runbooks: [`THROTTLED`], or else the class.
     pub fn code(&self) -> &'static str {
-        if self.is_throttled() {
-            THROTTLED
-        } else {
-            self.class.as_str()
-        }
+        if self.is_throttled() { THROTTLED } else { self.class.as_str() }
     }
 }

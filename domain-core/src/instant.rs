@@ -51,10 +51,7 @@ impl OccurredAt {
     /// [`InstantError`] with the bound.
     pub fn from_epoch_millis(millis: i64) -> Result<Self, InstantError> {
         let nanos = millis.rem_euclid(1000) * 1_000_000;
-        Self::new(
-            millis.div_euclid(1000),
-            u32::try_from(nanos).expect("less than a second"),
-        )
+        Self::new(millis.div_euclid(1000), u32::try_from(nanos).expect("less than a second"))
     }
 
     /// Whole seconds since 1970-01-01T00:00:00Z.
@@ -70,9 +67,7 @@ impl OccurredAt {
     /// Milliseconds since 1970-01-01T00:00:00Z, rounded down. Saturates at about 292 million years, which no envelope
     /// can hold.
     pub fn epoch_millis(self) -> i64 {
-        self.seconds
-            .saturating_mul(1000)
-            .saturating_add(i64::from(self.nanos / 1_000_000))
+        self.seconds.saturating_mul(1000).saturating_add(i64::from(self.nanos / 1_000_000))
     }
 }
 
@@ -128,11 +123,8 @@ mod tests {
 
     #[test]
     fn milliseconds_round_down() {
-        let millis = |seconds, nanos| {
-            OccurredAt::new(seconds, nanos)
-                .expect("in range")
-                .epoch_millis()
-        };
+        let millis =
+            |seconds, nanos| OccurredAt::new(seconds, nanos).expect("in range").epoch_millis();
         assert_eq!(millis(1, 999_999), 1000);
         assert_eq!(millis(-1, 999_999_999), -1);
         assert_eq!(millis(-1, 0), -1000);
@@ -154,9 +146,6 @@ mod tests {
             OccurredAt::new(MAXIMUM_SECONDS + 1, 0),
             Err(InstantError::Seconds(MAXIMUM_SECONDS + 1))
         );
-        assert_eq!(
-            OccurredAt::new(0, 1_000_000_000),
-            Err(InstantError::Nanos(1_000_000_000))
-        );
+        assert_eq!(OccurredAt::new(0, 1_000_000_000), Err(InstantError::Nanos(1_000_000_000)));
     }
 }

@@ -65,11 +65,7 @@ impl TailCursor {
             (false, false) => self.writers.clone(),
             (false, true) => Vec::new(),
         };
-        let next = Self {
-            after,
-            gaps,
-            writers,
-        };
+        let next = Self { after, gaps, writers };
         (next, passed)
     }
 
@@ -115,9 +111,7 @@ mod tests {
         for seed in 1..=50_u64 {
             let mut state = seed;
             let mut random = |below: u64| {
-                state = state
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 33) % below
             };
             let (mut open, mut committed) = (BTreeMap::<String, Vec<i64>>::new(), Vec::new());
@@ -128,15 +122,13 @@ mod tests {
                     let writer = format!("{}/{}", random(8), round / 10);
                     open.entry(writer).or_default().push(drawn);
                 }
-                open.retain(
-                    |_, positions| match random(if round < 60 { 12 } else { 2 }) {
-                        0 => {
-                            committed.append(positions);
-                            false
-                        }
-                        one => one != 1,
-                    },
-                );
+                open.retain(|_, positions| match random(if round < 60 { 12 } else { 2 }) {
+                    0 => {
+                        committed.append(positions);
+                        false
+                    }
+                    one => one != 1,
+                });
                 committed.sort_unstable();
                 let in_gap =
                     |one: i64| cursor.gaps.iter().any(|gap| (gap.0..=gap.1).contains(&one));
@@ -163,16 +155,7 @@ mod tests {
     #[test]
     fn rejects_malformed_cursors() {
         let largest = format!("{}__", i64::MAX);
-        for text in [
-            "",
-            "7",
-            "-1__",
-            "9_5-3_",
-            "9_1-4.3-5_",
-            "4_1-9_",
-            "1__\0",
-            &largest,
-        ] {
+        for text in ["", "7", "-1__", "9_5-3_", "9_1-4.3-5_", "4_1-9_", "1__\0", &largest] {
             assert_eq!(TailCursor::parse(text), None, "{text:?}");
         }
     }

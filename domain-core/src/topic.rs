@@ -86,10 +86,7 @@ impl OffsetStamp {
         let (topic_id, cluster_id) = ids.split_once(':')?;
         let id = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         Some(Self {
-            identity: TopicIdentity {
-                cluster_id: id(cluster_id),
-                topic_id: id(topic_id),
-            },
+            identity: TopicIdentity { cluster_id: id(cluster_id), topic_id: id(topic_id) },
             revision: revision.parse().ok()?,
         })
     }
@@ -119,9 +116,7 @@ mod tests {
     use super::*;
 
     fn identity(ids: &str) -> TopicIdentity {
-        OffsetStamp::parse(&format!("countersign:0:{ids}"))
-            .unwrap()
-            .identity
+        OffsetStamp::parse(&format!("countersign:0:{ids}")).unwrap().identity
     }
 
     #[test]
@@ -146,11 +141,7 @@ mod tests {
 
     #[test]
     fn stamps_round_trip() {
-        for text in [
-            "countersign:3:t:c",
-            "countersign:0::",
-            "countersign:1:t:host:9093",
-        ] {
+        for text in ["countersign:3:t:c", "countersign:0::", "countersign:1:t:host:9093"] {
             assert_eq!(OffsetStamp::parse(text).unwrap().to_string(), text);
         }
     }
@@ -167,10 +158,7 @@ mod tests {
             ("countersign:1:t:c", 2, false),
             ("countersign:3:t:c", 2, true),
         ] {
-            let commit = Commit {
-                offset: 7,
-                stamp: OffsetStamp::parse(metadata),
-            };
+            let commit = Commit { offset: 7, stamp: OffsetStamp::parse(metadata) };
             assert_eq!(
                 commit.offset_in(&identity("t:c"), reset_revision),
                 valid.then_some(7),

@@ -81,10 +81,7 @@ mod tests {
         let padded = |text: &str, length: usize| text.to_owned() + &" ".repeat(length - text.len());
         let kept = normalize(Some(&padded(parent, 32_768)), Some(&padded("a=1", 32_768)));
         assert_eq!(kept, (Some(parent.to_owned()), Some("a=1".to_owned())));
-        assert_eq!(
-            normalize(Some(parent), Some(&padded("a=1", 32_769))).1,
-            None
-        );
+        assert_eq!(normalize(Some(parent), Some(&padded("a=1", 32_769))).1, None);
         assert_eq!(normalize(Some(&padded(parent, 32_769)), None).0, None);
     }
 }

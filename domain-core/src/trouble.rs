@@ -50,10 +50,7 @@ named!(
 impl State {
     /// Whether the event needs an operator: it has failed, or its publication is unverified.
     pub fn is_trouble(self) -> bool {
-        matches!(
-            self,
-            Self::Exhausted | Self::Hold | Self::LegacyRecordedUnverified
-        )
+        matches!(self, Self::Exhausted | Self::Hold | Self::LegacyRecordedUnverified)
     }
 
     /// The state after a disposition, or `None` if it is not allowed. None is allowed while the event is in flight.
@@ -108,16 +105,8 @@ mod tests {
                 ("HOLD", "REMEDIATE_AND_REQUEUE", "READY"),
                 ("HOLD", "SKIP_WITH_GAP", "SKIPPED"),
                 ("HOLD", "COMPENSATE", "COMPENSATED"),
-                (
-                    "LEGACY_RECORDED_UNVERIFIED",
-                    "REMEDIATE_AND_REQUEUE",
-                    "READY"
-                ),
-                (
-                    "LEGACY_RECORDED_UNVERIFIED",
-                    "ACCEPT_LEGACY",
-                    "LEGACY_ACCEPTED_UNVERIFIED"
-                ),
+                ("LEGACY_RECORDED_UNVERIFIED", "REMEDIATE_AND_REQUEUE", "READY"),
+                ("LEGACY_RECORDED_UNVERIFIED", "ACCEPT_LEGACY", "LEGACY_ACCEPTED_UNVERIFIED"),
             ]
         );
     }

@@ -114,20 +114,13 @@ impl CleanupRule {
         starts: Vec<i64>,
         until: i64,
     ) -> Self {
-        let any_prefix = Cleanup {
-            limits_size: true,
-            ..Cleanup::default()
-        };
+        let any_prefix = Cleanup { limits_size: true, ..Cleanup::default() };
         let facts = TopicFacts {
             identity,
             cleanup: cleanup.unwrap_or(any_prefix),
             start_offsets: (0..).zip(starts).collect(),
         };
-        Self {
-            facts,
-            is_known: cleanup.is_some(),
-            until,
-        }
+        Self { facts, is_known: cleanup.is_some(), until }
     }
 
     /// Whether the topic was compacted.
@@ -197,11 +190,7 @@ impl TopicRead<'_> {
     }
 
     fn under<'r>(&'r self, rule: &'r CleanupRule) -> TopicRead<'r> {
-        TopicRead {
-            facts: Some(&rule.facts),
-            now: rule.until,
-            ..*self
-        }
+        TopicRead { facts: Some(&rule.facts), now: rule.until, ..*self }
     }
 
     fn change_since(&self, event: &UnmatchedEvent) -> Option<TopicChange> {
@@ -271,10 +260,7 @@ mod tests {
     const DAY: i64 = 86_400_000;
 
     fn incarnation(id: &str) -> TopicIdentity {
-        TopicIdentity {
-            cluster_id: None,
-            topic_id: Some(id.to_owned()),
-        }
+        TopicIdentity { cluster_id: None, topic_id: Some(id.to_owned()) }
     }
 
     /// Explains an event that was delivered on day 0 at offset 5, to a log that starts at offset 10 on day 1.
@@ -318,15 +304,9 @@ mod tests {
             [6, 8].map(|day| explain(WEEK, day, |e| e.delivered_to = sent_to("t", "b"))),
             [Missing, Expired]
         );
-        assert_eq!(
-            explain(WEEK, 8, |e| e.delivered_to = sent_to("u", "b")),
-            OtherTopic
-        );
+        assert_eq!(explain(WEEK, 8, |e| e.delivered_to = sent_to("u", "b")), OtherTopic);
         assert_eq!(explain(WEEK, 8, |e| e.offset = None), Expired);
-        assert_eq!(
-            explain(WEEK, 30, |e| (e.offset, e.timestamp) = (None, 2 * DAY)),
-            Missing
-        );
+        assert_eq!(explain(WEEK, 30, |e| (e.offset, e.timestamp) = (None, 2 * DAY)), Missing);
     }
 
     #[test]
@@ -335,13 +315,7 @@ mod tests {
         assert_eq!(explain(COMPACT, 8, |_| {}), Missing);
         assert_eq!(explain(COMPACT, 0, |e| e.superseded = true), Compacted);
         assert_eq!(explain("", 0, |e| e.superseded = true), Missing);
-        assert_eq!(
-            explain(COMPACT, 2, |e| e.tombstone_timestamp = Some(0)),
-            Compacted
-        );
-        assert_eq!(
-            explain(COMPACT, 0, |e| e.tombstone_timestamp = Some(0)),
-            Missing
-        );
+        assert_eq!(explain(COMPACT, 2, |e| e.tombstone_timestamp = Some(0)), Compacted);
+        assert_eq!(explain(COMPACT, 0, |e| e.tombstone_timestamp = Some(0)), Missing);
     }
 }

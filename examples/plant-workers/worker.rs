@@ -30,14 +30,8 @@ struct Answer {
 
 async fn inspect(ask: Ask) -> Result<Answer, Infallible> {
     let approved = ask.site.starts_with("hall");
-    println!(
-        "{} (Rust): {}, approved: {approved}",
-        ask.correlation.peer, ask.site
-    );
-    Ok(Answer {
-        correlation: ask.correlation,
-        approved,
-    })
+    println!("{} (Rust): {}, approved: {approved}", ask.correlation.peer, ask.site);
+    Ok(Answer { correlation: ask.correlation, approved })
 }
 
 #[tokio::main]

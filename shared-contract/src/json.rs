@@ -91,10 +91,7 @@ impl<'de> Visitor<'de> for Strict {
         while let Some(name) = members.next_key::<String>()? {
             without_nul::<A::Error>(&name)?;
             // An error inside the value is reported before a duplicate name.
-            if object
-                .insert(name, members.next_value_seed(inside)?)
-                .is_some()
-            {
+            if object.insert(name, members.next_value_seed(inside)?).is_some() {
                 return Err(A::Error::custom(
                     "duplicate key: the same name appears twice in one object",
                 ));
@@ -105,11 +102,7 @@ impl<'de> Visitor<'de> for Strict {
 }
 
 fn without_nul<E: Error>(text: &str) -> Result<&str, E> {
-    if text.contains('\0') {
-        Err(E::custom("U+0000 is not allowed"))
-    } else {
-        Ok(text)
-    }
+    if text.contains('\0') { Err(E::custom("U+0000 is not allowed")) } else { Ok(text) }
 }
 
 #[cfg(test)]
@@ -142,10 +135,7 @@ mod tests {
             assert!(refusal.contains(rule), "{rule}: {refusal}");
         }
         let kept = r#"{"a":[1.50,-0,12345678901234567890,null,"\ud83d\ude80"],"b":{"a":true}}"#;
-        assert_eq!(
-            read(kept.as_bytes(), 2).ok(),
-            serde_json::from_str(kept).ok()
-        );
+        assert_eq!(read(kept.as_bytes(), 2).ok(), serde_json::from_str(kept).ok());
     }
 
     #[test]

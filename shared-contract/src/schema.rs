@@ -107,15 +107,13 @@ pub fn json_sha256(value: &Value) -> String {
         Value::Bool(true) => tagged("t", &[]),
         Value::Bool(false) => tagged("f", &[]),
         // Adding zero turns −0 into 0.
-        Value::Number(number) => tagged(
-            "d",
-            &(number.as_f64().unwrap_or(f64::NAN) + 0.0).to_be_bytes(),
-        ),
+        Value::Number(number) => {
+            tagged("d", &(number.as_f64().unwrap_or(f64::NAN) + 0.0).to_be_bytes())
+        }
         Value::String(text) => tagged("s", text.as_bytes()),
-        Value::Array(items) => tagged(
-            "a",
-            items.iter().map(json_sha256).collect::<String>().as_bytes(),
-        ),
+        Value::Array(items) => {
+            tagged("a", items.iter().map(json_sha256).collect::<String>().as_bytes())
+        }
         Value::Object(members) => {
             let member =
                 |(name, value): (&String, _)| tagged("s", name.as_bytes()) + &json_sha256(value);
@@ -186,10 +184,7 @@ mod tests {
             findings.contains("/m/*: ") && !findings.contains("ada") && !findings.contains("DE89"),
             "{findings}"
         );
-        assert_eq!(
-            schema.check(&serde_json::json!({"a": "abc", "b": [1]})),
-            Ok(())
-        );
+        assert_eq!(schema.check(&serde_json::json!({"a": "abc", "b": [1]})), Ok(()));
         assert!(schema.check(&serde_json::json!([])).is_err());
     }
 
@@ -210,19 +205,10 @@ mod tests {
         let check = |payload| schema.check(&payload).expect_err("invalid").0;
         for (payload, expected) in [
             (r#"{"order id":1}"#, "/order id: value is not of type"),
-            (
-                r#"{"a/b":{}}"#,
-                "/a~1b/total: \"total\" is a required property",
-            ),
-            (
-                r#"{"a/b":{"total":1,"größe":1}}"#,
-                "/a~1b/größe: unexpected property",
-            ),
+            (r#"{"a/b":{}}"#, "/a~1b/total: \"total\" is a required property"),
+            (r#"{"a/b":{"total":1,"größe":1}}"#, "/a~1b/größe: unexpected property"),
             (r#"{"Order.ID\n":1}"#, "/Order.ID\\n: unexpected property"),
-            (
-                r#"{"empty":{"colour":1}}"#,
-                "/empty/colour: unexpected property",
-            ),
+            (r#"{"empty":{"colour":1}}"#, "/empty/colour: unexpected property"),
             (r#"{"ada@example.org":1}"#, "/*: unexpected property"),
         ] {
             let findings = check(serde_json::from_str(payload).expect("JSON"));
@@ -233,10 +219,7 @@ mod tests {
         }
         // A hidden name does not hide the others.
         let mixed = check(serde_json::json!({"colour": 1, "+49 171 2345678": 1})).concat();
-        assert!(
-            mixed.contains("/colour: ") && !mixed.contains("171"),
-            "{mixed}"
-        );
+        assert!(mixed.contains("/colour: ") && !mixed.contains("171"), "{mixed}");
         let many =
             (0..1_000).map(|index| (format!("order{}id", " ".repeat(index + 2)), Value::Null));
         let findings = check(Value::Object(many.collect()));
@@ -251,10 +234,7 @@ mod tests {
             (r#"{"a":{"pattern":"(a"}}"#, "pattern"),
             (r#"{"a":{"pattern":"(?=a)a"}}"#, "pattern"),
             (r#"{"a":{"format":"date_time"}}"#, "date_time"),
-            (
-                r#"{"a":{"$ref":"https://example.org/a.json"}}"#,
-                "example.org",
-            ),
+            (r#"{"a":{"$ref":"https://example.org/a.json"}}"#, "example.org"),
             (r##"{"a":{"$ref":"#/$defs/lost"}}"##, "lost"),
             (r#"{"a":1,"a":1}"#, "twice"),
         ] {

@@ -30,12 +30,7 @@ impl Describer {
             let properties = value["properties"].as_object().into_iter().flatten();
             declared.extend(properties.map(|(name, _)| fold(name)));
             pending.extend(value.as_array().into_iter().flatten());
-            pending.extend(
-                value
-                    .as_object()
-                    .into_iter()
-                    .flat_map(|object| object.values()),
-            );
+            pending.extend(value.as_object().into_iter().flat_map(|object| object.values()));
         }
         Self { declared }
     }
@@ -48,11 +43,7 @@ impl Describer {
         limit: usize,
     ) -> Vec<String> {
         let parent = self.pointer(error.instance_path().as_str());
-        let place = if parent.is_empty() {
-            "payload"
-        } else {
-            &parent
-        };
+        let place = if parent.is_empty() { "payload" } else { &parent };
         let finding = match error.kind() {
             Kind::AdditionalProperties { unexpected }
             | Kind::UnevaluatedProperties { unexpected } => {
@@ -64,9 +55,7 @@ impl Describer {
                 let names = object.keys().take(limit);
                 return names.map(|name| self.unexpected(&parent, name)).collect();
             }
-            Kind::Required {
-                property: Value::String(name),
-            } => {
+            Kind::Required { property: Value::String(name) } => {
                 format!("{parent}/{}: {}", escape(name), error.masked())
             }
             // The outer error would quote the name.
@@ -120,10 +109,7 @@ fn closed_object<'p>(
     error: &ValidationError<'_>,
     payload: &'p Value,
 ) -> Option<&'p Map<String, Value>> {
-    let owner = error
-        .schema_path()
-        .as_str()
-        .strip_suffix("/additionalProperties")?;
+    let owner = error.schema_path().as_str().strip_suffix("/additionalProperties")?;
     let object = payload.pointer(error.instance_path().as_str())?.as_object();
     object.filter(|_| !owner.ends_with("/properties"))
 }
@@ -144,8 +130,5 @@ fn fold(name: &str) -> String {
 
 /// One step of a JSON Pointer (RFC 6901), safe to print on one line.
 fn escape(name: &str) -> String {
-    name.replace('~', "~0")
-        .replace('/', "~1")
-        .escape_debug()
-        .to_string()
+    name.replace('~', "~0").replace('/', "~1").escape_debug().to_string()
 }

@@ -27,21 +27,15 @@ pub(crate) struct Options {
 
 impl Options {
     /// The run of the release tier.
-    pub(crate) const RELEASE: Self = Self {
-        actions: 25,
-        seeds: 50,
-        replay: None,
-        without_rules: false,
-    };
+    pub(crate) const RELEASE: Self =
+        Self { actions: 25, seeds: 50, replay: None, without_rules: false };
 
     pub(crate) fn steps(&self, first_seed: u64) -> Result<Vec<Step>> {
         if self.without_rules {
             let tests = "binary(faults) and test(/^admin::soak::reports_loss::/)";
             let mut command = nextest::run_only(tests)?;
             command.args(["--test-threads", "2"]);
-            return Ok(vec![
-                Step::new("administration without rules", command).within(LONG_LIMIT),
-            ]);
+            return Ok(vec![Step::new("administration without rules", command).within(LONG_LIMIT)]);
         }
         let seeds = (0..self.seeds).map(|number| first_seed.wrapping_add(number));
         seeds.map(|seed| self.step(seed)).collect()
@@ -88,10 +82,6 @@ mod tests {
         }
         let replay = commands("--seed 7 --replay back_up,restore:1").concat();
         assert!(replay.contains("COUNTERSIGN_ADMIN_REPLAY=\"back_up,restore:1\""));
-        assert!(
-            commands("--without-rules")
-                .concat()
-                .contains("reports_loss")
-        );
+        assert!(commands("--without-rules").concat().contains("reports_loss"));
     }
 }

@@ -41,10 +41,7 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
     for (name, value) in [
         ("NODE_ID", "1"),
         ("PROCESS_ROLES", "broker,controller"),
-        (
-            "LISTENERS",
-            "PLAINTEXT://:9092,INTERNAL://127.0.0.1:9094,CONTROLLER://127.0.0.1:9093",
-        ),
+        ("LISTENERS", "PLAINTEXT://:9092,INTERNAL://127.0.0.1:9094,CONTROLLER://127.0.0.1:9093"),
         ("CONTROLLER_LISTENER_NAMES", "CONTROLLER"),
         ("INTER_BROKER_LISTENER_NAME", "INTERNAL"),
         (
@@ -72,15 +69,13 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
 }
 
 fn start(image: ContainerRequest<GenericImage>, port: u16, inner: u16) -> Result<Running> {
-    let image = image
-        .with_mapped_port(port, inner.tcp())
-        .with_host_config_modifier(|config| {
-            let published = config.port_bindings.iter_mut();
-            let published = published.flat_map(|map| map.values_mut());
-            for binding in published.flatten().flatten() {
-                binding.host_ip = Some("127.0.0.1".to_owned());
-            }
-        });
+    let image = image.with_mapped_port(port, inner.tcp()).with_host_config_modifier(|config| {
+        let published = config.port_bindings.iter_mut();
+        let published = published.flat_map(|map| map.values_mut());
+        for binding in published.flatten().flatten() {
+            binding.host_ip = Some("127.0.0.1".to_owned());
+        }
+    });
     image.start().context("start a container")
 }
 

@@ -26,11 +26,7 @@ pub(crate) struct Count {
 impl Count {
     /// One check without a harness.
     pub(crate) fn of_check(passed: bool) -> Self {
-        Self {
-            passed: u64::from(passed),
-            failed: u64::from(!passed),
-            ..Self::default()
-        }
+        Self { passed: u64::from(passed), failed: u64::from(!passed), ..Self::default() }
     }
 
     pub(crate) fn add(&mut self, other: Self) {
@@ -77,8 +73,7 @@ impl Count {
         let name = test.rsplit(' ').next()?.to_owned();
         // A test that is still running has a time like `>120.000`.
         if let Ok(seconds) = seconds.trim().parse() {
-            self.times
-                .push((Duration::from_secs_f64(seconds), test.to_owned()));
+            self.times.push((Duration::from_secs_f64(seconds), test.to_owned()));
         }
         match status {
             "PASS" | "LEAK" => {
@@ -95,10 +90,7 @@ impl Count {
     }
 
     fn read_harness(&mut self, line: &str) -> bool {
-        match line
-            .strip_prefix("test ")
-            .and_then(|rest| rest.split_once(" ... "))
-        {
+        match line.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) {
             Some((name, "FAILED")) => self.failures.push(name.to_owned()),
             Some((name, result)) if result.starts_with("ignored") => {
                 self.skipped.push(name.to_owned())
@@ -107,17 +99,13 @@ impl Count {
             Some((name, _)) => self.successes.push(name.to_owned()),
             None => {}
         }
-        let Some((_, counts)) = line
-            .strip_prefix("test result: ")
-            .and_then(|rest| rest.split_once(". "))
+        let Some((_, counts)) =
+            line.strip_prefix("test result: ").and_then(|rest| rest.split_once(". "))
         else {
             return false;
         };
         for count in counts.split("; ") {
-            match count
-                .split_once(' ')
-                .map(|(number, what)| (number.parse::<u64>(), what))
-            {
+            match count.split_once(' ').map(|(number, what)| (number.parse::<u64>(), what)) {
                 Some((Ok(number), "passed")) => self.passed += number,
                 Some((Ok(number), "failed")) => self.failed += number,
                 Some((Ok(number), "ignored")) => self.ignored += number,
@@ -148,24 +136,14 @@ mod tests {
         assert!(count.read("test result: FAILED. 4 passed; 1 failed; 0 ignored"));
         assert_eq!(
             (count.line().as_str(), count.failures, count.successes),
-            (
-                "4 passed, 1 failed",
-                vec!["a::b".to_owned()],
-                vec!["a::c".to_owned()]
-            )
+            ("4 passed, 1 failed", vec!["a::b".to_owned()], vec!["a::c".to_owned()])
         );
     }
 
     #[test]
     fn keeps_the_message_of_a_panic() {
         let (mut count, place) = (Count::default(), "thread 'a::b' (7) panicked at a.rs:1:2:");
-        for line in [
-            "before",
-            place,
-            "    left: 1",
-            "note: run with `RUST_BACKTRACE=1`",
-            "after",
-        ] {
+        for line in ["before", place, "    left: 1", "note: run with `RUST_BACKTRACE=1`", "after"] {
             count.read(line);
         }
         assert_eq!(count.panics, [place, "left: 1"]);

@@ -43,10 +43,7 @@ impl Demo {
         };
         let build = deployable::path()?.with_file_name("");
         let mut command = Command::new(root().join(script));
-        command
-            .arg(&build)
-            .env("PLANT_BUILD", &build)
-            .env("PATH", setup::path());
+        command.arg(&build).env("PLANT_BUILD", &build).env("PATH", setup::path());
         // The server stops when this is dropped.
         let mut postgres = None;
         if self == Self::Sessions {
@@ -55,9 +52,6 @@ impl Demo {
             server.wait()?;
             command.env("DATABASE_URL", server.url());
         }
-        Ok(command
-            .status()
-            .with_context(|| format!("start {script}"))?
-            .success())
+        Ok(command.status().with_context(|| format!("start {script}"))?.success())
     }
 }

@@ -23,10 +23,11 @@ pub(crate) fn build() -> Result<Value> {
     // Dependencies get the same features as in the test build, so that only app-bootstrap is compiled twice: the same
     // packages are selected, and `--examples` brings in the dev-dependencies.
     let mut build = cargo();
-    build
-        .args(["build", "--locked", "--no-default-features"])
-        .args(nextest::WORKSPACE)
-        .args(["--bin", "countersign", "--examples"]);
+    build.args(["build", "--locked", "--no-default-features"]).args(nextest::WORKSPACE).args([
+        "--bin",
+        "countersign",
+        "--examples",
+    ]);
     Step::build("the deployable build", build)?;
     let path = path()?;
     std::fs::copy(path.with_file_name("countersign"), &path)

@@ -36,20 +36,14 @@ impl Check {
         if result.exists() {
             std::fs::remove_file(result).with_context(|| format!("remove {RESULT}"))?;
         }
-        Ok(Self {
-            commit: clean_commit(root()).ok(),
-            cards: deployable::build()?,
-        })
+        Ok(Self { commit: clean_commit(root()).ok(), cards: deployable::build()? })
     }
 
     /// The filterset of the required scenarios.
     pub(crate) fn filterset(&self) -> Result<String> {
         let scenarios = scenarios(&self.cards)?.into_iter();
         let names = scenarios.filter_map(|scenario| scenario.rsplit("::").next());
-        Ok(format!(
-            "test(/(^|::)({})$/)",
-            Vec::from_iter(names).join("|")
-        ))
+        Ok(format!("test(/(^|::)({})$/)", Vec::from_iter(names).join("|")))
     }
 
     /// Verifies the run, and writes its result if nothing failed.
@@ -75,10 +69,7 @@ impl Check {
             "scenarios": scenarios,
         });
         write(RESULT, &format!("{result:#}\n"))?;
-        println!(
-            "required scenarios: all {} passed; wrote {RESULT}",
-            scenarios.len()
-        );
+        println!("required scenarios: all {} passed; wrote {RESULT}", scenarios.len());
         Ok(())
     }
 }
@@ -111,20 +102,10 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
     let commit = clean_commit(checkout)?;
     let stamp = || {
         let result: Value = serde_json::from_slice(&std::fs::read(file)?)?;
-        let tested = result["commit"]
-            .as_str()
-            .context("the run had uncommitted changes")?;
+        let tested = result["commit"].as_str().context("the run had uncommitted changes")?;
         ensure!(tested == commit, "the run tested commit {tested}");
-        let field = |name| {
-            result[name]
-                .as_str()
-                .with_context(|| format!("`{name}` is missing"))
-        };
-        Ok(format!(
-            "{commit},{},{}",
-            field("sources")?,
-            field("evidenceFingerprint")?
-        ))
+        let field = |name| result[name].as_str().with_context(|| format!("`{name}` is missing"));
+        Ok(format!("{commit},{},{}", field("sources")?, field("evidenceFingerprint")?))
     };
     stamp().with_context(|| {
         format!(
@@ -139,20 +120,14 @@ pub(crate) fn stamp(checkout: &Path, file: &Path) -> Result<String> {
 pub(crate) fn check_scenarios_exist(cards: &Value, tests: &[String]) -> Result<()> {
     let mut missing = scenarios(cards)?;
     missing.retain(|scenario| times(scenario, tests) == 0);
-    ensure!(
-        missing.is_empty(),
-        "these scenarios match no test: {missing:#?}"
-    );
+    ensure!(missing.is_empty(), "these scenarios match no test: {missing:#?}");
     Ok(())
 }
 
 /// Returns the required scenarios, if the build has evidence.
 fn scenarios(cards: &Value) -> Result<Vec<&str>> {
     let status = &cards["evidenceStatus"];
-    ensure!(
-        status == "PASS",
-        "{status}; run `cargo xtask evidence --no-run`"
-    );
+    ensure!(status == "PASS", "{status}; run `cargo xtask evidence --no-run`");
     let scenarios = cards["scenarios"].as_array().into_iter().flatten();
     let scenarios: Vec<_> = scenarios.filter_map(Value::as_str).collect();
     ensure!(!scenarios.is_empty(), "the cards list no scenarios");
@@ -164,11 +139,8 @@ fn verify<'c>(cards: &'c Value, count: &Count) -> Result<Vec<&'c str>> {
     let scenarios = scenarios(cards)?;
     let problem = |scenario: &&str| {
         let among = |tests: &[String]| times(scenario, tests) > 0;
-        let outcome = match (
-            among(&count.failures),
-            among(&count.skipped),
-            among(&count.successes),
-        ) {
+        let outcome = match (among(&count.failures), among(&count.skipped), among(&count.successes))
+        {
             (true, _, _) => "failed",
             (_, true, _) => "was skipped",
             (_, _, false) => "did not run",
@@ -205,10 +177,7 @@ fn clean_commit(checkout: &Path) -> Result<String> {
 }
 
 fn output(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(folder)
-        .output();
+    let output = Command::new(program).args(arguments).current_dir(folder).output();
     let output = output.with_context(|| format!("start {program}"))?;
     ensure!(
         output.status.success(),
@@ -242,13 +211,7 @@ mod tests {
     #[test]
     fn names_scenarios_that_failed_were_skipped_or_did_not_run() {
         let mut count = Count::default();
-        for result in [
-            "a ... ok",
-            "b ... ok",
-            "b ... FAILED",
-            "c ... ok",
-            "c ... ignored, slow",
-        ] {
+        for result in ["a ... ok", "b ... ok", "b ... FAILED", "c ... ok", "c ... ignored, slow"] {
             count.read(&format!("test m::{result}"));
         }
         let check = |status: &str, scenarios: &[&str]| {
@@ -259,9 +222,7 @@ mod tests {
         assert!(check("EVIDENCE_MISSING", &["m.rs::a"]).is_err());
         assert!(check("PASS", &[]).is_err());
         assert_eq!(
-            check("PASS", &["m.rs::a", "m.rs::b", "m.rs::c", "m.rs::d"])
-                .unwrap_err()
-                .to_string(),
+            check("PASS", &["m.rs::a", "m.rs::b", "m.rs::c", "m.rs::d"]).unwrap_err().to_string(),
             "not all passed:\n    m.rs::b failed\n    m.rs::c was skipped\n    m.rs::d did not run"
         );
     }

@@ -15,12 +15,7 @@ mod matrix;
 mod nextest;
 // Included by path, because depending on testkit would make this program compile the product first.
 #[path = "../testkit/src/ports.rs"]
-#[expect(
-    unreachable_pub,
-    dead_code,
-    clippy::unwrap_used,
-    reason = "testkit's module"
-)]
+#[expect(unreachable_pub, dead_code, clippy::unwrap_used, reason = "testkit's module")]
 mod ports;
 mod run;
 mod server;
@@ -179,25 +174,14 @@ fn perform(task: Task) -> Result<bool> {
             Action::Hold => services::hold(),
         },
         Task::Check => run::check(),
-        Task::Demo {
-            component,
-            no_build,
-        } => {
+        Task::Demo { component, no_build } => {
             if !no_build {
                 component.prepare()?;
             }
             component.run()
         }
         Task::Ci => Ok(run::suites(&Tier::Ci.suites(), &Selection::of(Tier::Ci))?.finish()),
-        Task::Test {
-            all,
-            release_tier,
-            extended,
-            package,
-            binary,
-            suite,
-            filter,
-        } => {
+        Task::Test { all, release_tier, extended, package, binary, suite, filter } => {
             let tier = if extended {
                 Tier::Extended
             } else if release_tier {
@@ -207,12 +191,7 @@ fn perform(task: Task) -> Result<bool> {
             } else {
                 Tier::Default
             };
-            let selection = Selection {
-                tier,
-                package,
-                binary,
-                filter,
-            };
+            let selection = Selection { tier, package, binary, filter };
             let suites = match suite.is_empty() {
                 true if selection.is_whole_tier() => tier.suites(),
                 true if selection.package == ["xtask"] => vec![Suite::Xtask],
@@ -233,23 +212,11 @@ fn perform(task: Task) -> Result<bool> {
             println!("{}", evidence::stamp(root(), &result)?);
             Ok(true)
         }
-        Task::Bench {
-            name,
-            peers,
-            arguments,
-        } => bench(&name, peers, &arguments),
-        Task::Faults {
-            minutes,
-            seed,
-            admin,
-            options,
-        } => {
+        Task::Bench { name, peers, arguments } => bench(&name, peers, &arguments),
+        Task::Faults { minutes, seed, admin, options } => {
             setup::install([])?;
             match admin {
-                true => Ok(run::independent_steps(
-                    options.steps(seed)?,
-                    &Services::find()?,
-                )),
+                true => Ok(run::independent_steps(options.steps(seed)?, &Services::find()?)),
                 false => run::steps(suite::faults(minutes, seed)?, &Services::find()?),
             }
         }
@@ -285,8 +252,5 @@ fn bench(name: &str, peers: bool, arguments: &[String]) -> Result<bool> {
         command.args(["--connect", connect.url()]);
         command.args(["--connect-pid", &connect.pid().to_string()]);
     }
-    run::steps(
-        vec![Step::new(name, command).within(3 * LONG_LIMIT)],
-        &services,
-    )
+    run::steps(vec![Step::new(name, command).within(3 * LONG_LIMIT)], &services)
 }

@@ -50,29 +50,17 @@ impl Matrix {
                 format!("PostgreSQL {version}"),
                 version.as_str(),
                 KAFKA[0],
-                if version == "citus" {
-                    tiers::CITUS
-                } else {
-                    STORE_TESTS
-                },
+                if version == "citus" { tiers::CITUS } else { STORE_TESTS },
             )
         });
         let brokers = self.kafka.iter().map(|version| {
-            (
-                format!("Kafka {version}"),
-                POSTGRES[0],
-                version.as_str(),
-                BROKER_TESTS,
-            )
+            (format!("Kafka {version}"), POSTGRES[0], version.as_str(), BROKER_TESTS)
         });
         for (leg, postgres, kafka, tests) in stores.chain(brokers) {
             let mut command = nextest::run_only(tests)?;
             command.args(&self.filter);
             let services = Services::with_versions(postgres, kafka)?;
-            report.run(
-                vec![Step::new(leg, command).within(LONG_LIMIT)],
-                services.variables(),
-            );
+            report.run(vec![Step::new(leg, command).within(LONG_LIMIT)], services.variables());
         }
         Ok(report.finish())
     }

@@ -45,10 +45,7 @@ pub(crate) struct Selection {
 
 impl Selection {
     pub(crate) fn of(tier: Tier) -> Self {
-        Self {
-            tier,
-            ..Self::default()
-        }
+        Self { tier, ..Self::default() }
     }
 
     pub(crate) fn is_whole_tier(&self) -> bool {
@@ -75,12 +72,8 @@ impl Selection {
     /// Whether a selected test runs the deployable binary.
     pub(crate) fn needs_deployable(&self) -> Result<bool> {
         let binaries = list(&self.arguments())?;
-        let production = binaries
-            .iter()
-            .filter(|binary| binary["binary-name"] == "production");
-        let mut tests = production
-            .filter_map(|binary| binary["testcases"].as_object())
-            .flatten();
+        let production = binaries.iter().filter(|binary| binary["binary-name"] == "production");
+        let mut tests = production.filter_map(|binary| binary["testcases"].as_object()).flatten();
         Ok(tests.any(|(_, case)| case["filter-match"]["status"] == "matches"))
     }
 
@@ -91,26 +84,18 @@ impl Selection {
     fn arguments(&self) -> Vec<String> {
         let mut filterset = self.tier.filterset();
         if !self.package.is_empty() {
-            let packages: Vec<_> = self
-                .package
-                .iter()
-                .map(|name| format!("package(={name})"))
-                .collect();
+            let packages: Vec<_> =
+                self.package.iter().map(|name| format!("package(={name})")).collect();
             filterset = format!("({filterset}) and ({})", packages.join(" or "));
         }
-        self.targets()
-            .chain(["-E".to_owned(), filterset])
-            .chain(self.filter.clone())
-            .collect()
+        self.targets().chain(["-E".to_owned(), filterset]).chain(self.filter.clone()).collect()
     }
 }
 
 /// Runs the default tier's unit tests, and its integration tests that need no server.
 pub(crate) fn run_serverless() -> Result<Command> {
-    let selection = Selection {
-        binary: SERVERLESS.map(str::to_owned).into(),
-        ..Selection::default()
-    };
+    let selection =
+        Selection { binary: SERVERLESS.map(str::to_owned).into(), ..Selection::default() };
     let mut command = selection.command()?;
     command.args(["--lib", "--fail-fast"]);
     Ok(command)
@@ -158,9 +143,7 @@ pub(crate) fn check_tiers() -> Result<Vec<String>> {
     let binaries = list(&[])?;
     let problems = tiers::problems(&binaries);
     ensure!(problems.is_empty(), "{}", problems.join("\n    "));
-    let tests = binaries
-        .iter()
-        .filter_map(|binary| binary["testcases"].as_object());
+    let tests = binaries.iter().filter_map(|binary| binary["testcases"].as_object());
     Ok(tests.flat_map(|cases| cases.keys().cloned()).collect())
 }
 
@@ -174,8 +157,6 @@ fn list(arguments: &[String]) -> Result<Vec<Value>> {
             .output()
             .context("start cargo nextest")?;
     let list: Value = serde_json::from_slice(&output.stdout).context("read the list of tests")?;
-    let binaries = list["rust-suites"]
-        .as_object()
-        .context("nextest listed no binaries")?;
+    let binaries = list["rust-suites"].as_object().context("nextest listed no binaries")?;
     Ok(binaries.values().cloned().collect())
 }

@@ -127,11 +127,7 @@ pub(crate) struct Report {
 
 impl Default for Report {
     fn default() -> Self {
-        Self {
-            table: String::new(),
-            total: Count::default(),
-            started: Instant::now(),
-        }
+        Self { table: String::new(), total: Count::default(), started: Instant::now() }
     }
 }
 

@@ -48,12 +48,7 @@ impl Server {
             .stderr(log)
             .spawn()
             .with_context(|| format!("start {name}"))?;
-        Ok(Self {
-            name,
-            child,
-            folder,
-            url: String::new(),
-        })
+        Ok(Self { name, child, folder, url: String::new() })
     }
 
     /// Waits until it answers. The first start downloads it.
@@ -99,10 +94,7 @@ impl Drop for Server {
 }
 
 /// The pause between two polls.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the one place that waits for processes"
-)]
+#[expect(clippy::disallowed_methods, reason = "the one place that waits for processes")]
 pub(crate) fn pause() {
     std::thread::sleep(Duration::from_millis(100));
 }
@@ -112,9 +104,8 @@ fn remove_stale_folders() {
     for entry in std::fs::read_dir(DATA_ROOT).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let owner = name
-            .strip_prefix(PREFIX)
-            .and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
+        let owner =
+            name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
         if owner.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists()) {
             let _ = std::fs::remove_dir_all(entry.path());
         }

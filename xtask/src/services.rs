@@ -75,11 +75,7 @@ impl Services {
 
     /// Downloads the servers that tests start, so that no test waits for a download.
     pub(crate) fn download() -> Result<()> {
-        fetch(
-            "kafka_home; fetch debezium; fetch registry; postgres_home",
-            &[],
-        )
-        .map(drop)
+        fetch("kafka_home; fetch debezium; fetch registry; postgres_home", &[]).map(drop)
     }
 
     fn start() -> Result<Self> {
@@ -134,11 +130,7 @@ impl Services {
     }
 
     fn at(variables: Vec<(String, String)>, servers: Vec<Server>) -> Self {
-        Self {
-            variables,
-            servers,
-            _containers: None,
-        }
+        Self { variables, servers, _containers: None }
     }
 
     /// The environment variables that give tests the servers' addresses.
@@ -160,10 +152,7 @@ impl Services {
             let version = name.strip_prefix("kafka-clients-")?.strip_suffix(".jar")?;
             Some(version.to_owned())
         };
-        names
-            .filter_map(version)
-            .next()
-            .context("Kafka's tools have no version")
+        names.filter_map(version).next().context("Kafka's tools have no version")
     }
 
     /// `host:port` of the broker.
@@ -173,17 +162,13 @@ impl Services {
 
     fn variable(&self, name: &str) -> Result<&str> {
         let found = self.variables.iter().find(|(other, _)| other == name);
-        found
-            .map(|(_, value)| value.as_str())
-            .context("no services")
+        found.map(|(_, value)| value.as_str()).context("no services")
     }
 }
 
 /// Running services and containers may have another version than the requested one, so they are not used then.
 fn version_is_requested() -> bool {
-    [POSTGRES_VERSION, KAFKA_VERSION]
-        .iter()
-        .any(|name| std::env::var_os(name).is_some())
+    [POSTGRES_VERSION, KAFKA_VERSION].iter().any(|name| std::env::var_os(name).is_some())
 }
 
 fn variables(
@@ -193,15 +178,10 @@ fn variables(
 ) -> Result<Vec<(String, String)>> {
     let jars = fetch("kafka_home", versions)?;
     let classpath = format!("{}/*", jars.trim());
-    let endpoints = [
-        (POSTGRES_URL, postgres),
-        (KAFKA_BOOTSTRAP, kafka),
-        (KAFKA_CLASSPATH, &classpath),
-    ];
+    let endpoints =
+        [(POSTGRES_URL, postgres), (KAFKA_BOOTSTRAP, kafka), (KAFKA_CLASSPATH, &classpath)];
     let all = endpoints.iter().chain(versions);
-    Ok(all
-        .map(|&(name, value)| (name.to_owned(), value.to_owned()))
-        .collect())
+    Ok(all.map(|&(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
 /// Runs functions of `xtask/services/fetch.sh` and returns their output.
@@ -283,9 +263,8 @@ pub(crate) fn hold() -> Result<bool> {
     );
     std::fs::write(state("endpoints.toml"), endpoints).context("write the endpoints")?;
     let exports = services.variables.iter();
-    let exports: String = exports
-        .map(|(name, value)| format!("export {name}='{value}'\n"))
-        .collect();
+    let exports: String =
+        exports.map(|(name, value)| format!("export {name}='{value}'\n")).collect();
     write_secret("env", &exports)?;
     while state("env").exists() && services.servers.iter_mut().all(Server::runs) {
         pause();

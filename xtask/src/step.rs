@@ -33,11 +33,7 @@ pub(crate) struct Step {
 impl Step {
     pub(crate) fn new(name: impl Into<String>, command: Command) -> Self {
         let name = name.into();
-        Self {
-            name,
-            command,
-            limit: DEFAULT_LIMIT,
-        }
+        Self { name, command, limit: DEFAULT_LIMIT }
     }
 
     /// Sets another deadline.
@@ -103,17 +99,11 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     let timed_out = lifeline.take().is_none();
     // A process that has left the group can keep the pipe open.
     let until = Instant::now() + Duration::from_secs(5);
-    let next = || {
-        output
-            .recv_timeout(until.saturating_duration_since(Instant::now()))
-            .ok()
-    };
+    let next = || output.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
     std::iter::from_fn(next).for_each(read);
     if timed_out {
         count.failed += 1;
-        count
-            .failures
-            .push(format!("timed out after {limit:?}: this step"));
+        count.failures.push(format!("timed out after {limit:?}: this step"));
         return Ok(count);
     }
     if !harnesses {
@@ -187,10 +177,7 @@ mod tests {
     fn background_processes_end_with_the_step() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().display();
-        assert_eq!(
-            outcome(&format!("exec 3> {path}; flock 3; sleep 3600 &")),
-            (1, 0)
-        );
+        assert_eq!(outcome(&format!("exec 3> {path}; flock 3; sleep 3600 &")), (1, 0));
         assert_eq!(outcome(&format!("flock --timeout 60 {path} true")), (1, 0));
     }
 

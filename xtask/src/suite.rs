@@ -77,13 +77,8 @@ impl Tier {
 
 impl Suite {
     /// The suites that need neither servers nor the test build. They run first, in this order.
-    pub(crate) const STATIC: [Self; 5] = [
-        Self::Format,
-        Self::Xtask,
-        Self::Lint,
-        Self::Deny,
-        Self::Clippy,
-    ];
+    pub(crate) const STATIC: [Self; 5] =
+        [Self::Format, Self::Xtask, Self::Lint, Self::Deny, Self::Clippy];
 
     fn tier(self) -> Tier {
         match self {
@@ -299,10 +294,7 @@ pub(crate) fn faults(minutes: u64, seed: u64) -> Result<Vec<Step>> {
         .env("COUNTERSIGN_FAULT_SEED", seed.to_string());
     let mut nats = nextest::run_only("binary(bundle) and test(/^faults::/)")?;
     nats.args(["--test-threads", "2"]);
-    nats.envs([
-        ("COUNTERSIGN_NATS_CLUSTER", "1"),
-        nextest::ALL_NATS_VERSIONS,
-    ]);
+    nats.envs([("COUNTERSIGN_NATS_CLUSTER", "1"), nextest::ALL_NATS_VERSIONS]);
     Ok(vec![
         Step::new("faults", faults).within(LONG_LIMIT + 3 * limit),
         Step::new("NATS faults on clusters", nats),
@@ -354,11 +346,7 @@ fn golden() -> Result<Vec<Step>> {
     let programs = tracked("*/golden/*.py")?;
     let steps = programs.iter().map(|program| {
         let name = Path::new(program).file_stem().unwrap_or_default().display();
-        step(
-            &format!("golden {name}"),
-            Command::new("python3"),
-            &format!("{program} --check"),
-        )
+        step(&format!("golden {name}"), Command::new("python3"), &format!("{program} --check"))
     });
     Ok(steps.collect())
 }
@@ -390,11 +378,7 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
             Some(extension) if extension == "md" => std::fs::read_to_string(&page)?,
             _ => continue,
         };
-        let marker = if tier == Tier::Extended {
-            EXTENDED_BLOCK
-        } else {
-            "<!-- run -->"
-        };
+        let marker = if tier == Tier::Extended { EXTENDED_BLOCK } else { "<!-- run -->" };
         if text.lines().any(|line| line == marker) {
             let name = page.file_name().unwrap_or_default().display().to_string();
             let folder = root().join("target/pages").join(&name);
@@ -437,9 +421,7 @@ fn entries(folder: &str) -> Result<Vec<PathBuf>> {
     }
     let listed =
         std::fs::read_dir(&folder).with_context(|| format!("list {}", folder.display()))?;
-    let mut paths = listed
-        .map(|entry| Ok(entry?.path()))
-        .collect::<Result<Vec<_>>>()?;
+    let mut paths = listed.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
 }

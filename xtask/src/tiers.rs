@@ -31,10 +31,7 @@ impl Tier {
     /// Whether a run of this tier also covers `other`.
     pub(crate) fn includes(self, other: Self) -> bool {
         self == other
-            || matches!(
-                (self, other),
-                (Self::Ci, Self::Default) | (Self::Release, Self::Extended)
-            )
+            || matches!((self, other), (Self::Ci, Self::Default) | (Self::Release, Self::Extended))
     }
 
     /// The nextest filterset of its Rust tests.
@@ -42,10 +39,7 @@ impl Tier {
         let extended = listed("extended");
         let release = format!("{RELEASE_MODULES} or {} or {extended}", listed("release"));
         match self {
-            Self::Default => format!(
-                "not ({release} or {CITUS} or {CI_ONLY} or {})",
-                listed("ci")
-            ),
+            Self::Default => format!("not ({release} or {CITUS} or {CI_ONLY} or {})", listed("ci")),
             Self::Ci => format!("not ({release} or {CITUS})"),
             Self::Extended => extended,
             Self::Release => release,
@@ -70,9 +64,7 @@ fn listed(tier: &str) -> String {
 }
 
 fn entries(list: &str) -> impl Iterator<Item = Vec<&str>> {
-    let lines = list
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = list.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(|line| line.split_whitespace().collect())
 }
 
@@ -85,11 +77,7 @@ fn problems_with(slow_tests: &str, binaries: &[Value]) -> Vec<String> {
     let mut problems = Vec::new();
     for binary in binaries {
         let name = &binary["binary-name"];
-        let tests: Vec<_> = binary["testcases"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .collect();
+        let tests: Vec<_> = binary["testcases"].as_object().into_iter().flatten().collect();
         if tests.is_empty() {
             problems.push(format!("{name} has no tests; set `test = false` on it"));
         }
@@ -99,10 +87,7 @@ fn problems_with(slow_tests: &str, binaries: &[Value]) -> Vec<String> {
     for entry in entries(slow_tests) {
         let has_it = |binary: &Value| matches!(entry[..], ["ci" | "extended" | "release", name, test] if binary["binary-name"] == name && binary["testcases"][test].is_object());
         if !binaries.iter().any(has_it) {
-            problems.push(format!(
-                "slow-tests.txt: `{}` matches no test",
-                entry.join(" ")
-            ));
+            problems.push(format!("slow-tests.txt: `{}` matches no test", entry.join(" ")));
         }
     }
     problems
@@ -120,10 +105,7 @@ mod tests {
             json!({"binary-name": "lib", "testcases": {}}),
         ];
         assert_eq!(
-            problems_with(
-                "# A comment\nci it a\nrelease it c\nnever it a\n",
-                &binaries
-            ),
+            problems_with("# A comment\nci it a\nrelease it c\nnever it a\n", &binaries),
             [
                 r#""it" b is ignored"#,
                 r#""lib" has no tests; set `test = false` on it"#,

@@ -63,9 +63,7 @@ struct Dependency {
 impl Crate {
     fn folder(&self) -> &str {
         let inner = self.manifest_path.strip_prefix(root()).ok();
-        inner
-            .and_then(|path| path.parent()?.to_str())
-            .expect("a folder of the workspace")
+        inner.and_then(|path| path.parent()?.to_str()).expect("a folder of the workspace")
     }
 
     fn rank(&self) -> u8 {
@@ -85,9 +83,7 @@ impl Crate {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
 }
 
 fn read(path: &str) -> String {
@@ -106,10 +102,7 @@ fn workspace() -> BTreeMap<String, Crate> {
         .output()
         .expect("cargo");
     let metadata: Metadata = serde_json::from_slice(&output.stdout).expect("cargo's metadata");
-    let named = metadata
-        .packages
-        .into_iter()
-        .map(|found| (found.name.clone(), found));
+    let named = metadata.packages.into_iter().map(|found| (found.name.clone(), found));
     named.collect()
 }
 
@@ -122,17 +115,11 @@ fn modules_json_lists_exactly_the_edges_that_are_there() {
         let own = found
             .production_dependencies()
             .filter(|dependency| workspace.contains_key(&dependency.name));
-        (
-            name.clone(),
-            own.map(|dependency| dependency.name.clone()).collect(),
-        )
+        (name.clone(), own.map(|dependency| dependency.name.clone()).collect())
     });
     // In the file's syntax, so that it can be pasted there.
     let line = |(name, edges): (String, Names)| {
-        let edges: Vec<String> = edges
-            .iter()
-            .map(|dependency| format!("{dependency:?}"))
-            .collect();
+        let edges: Vec<String> = edges.iter().map(|dependency| format!("{dependency:?}")).collect();
         format!("  {name:?}: [{}],\n", edges.join(", "))
     };
     let real: Names = real.map(line).collect();
@@ -188,29 +175,18 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
     assert!(!bans.is_empty());
     let workspace = workspace();
     let mut wrong = Vec::new();
-    for Ban {
-        driver,
-        mut wrappers,
-    } in bans
-    {
+    for Ban { driver, mut wrappers } in bans {
         // Crates from elsewhere may wrap a driver too.
         wrappers.retain(|name| workspace.contains_key(name));
-        let using = workspace.values().filter(|found| {
-            found
-                .dependencies
-                .iter()
-                .any(|dependency| dependency.name == driver)
-        });
+        let using = workspace
+            .values()
+            .filter(|found| found.dependencies.iter().any(|dependency| dependency.name == driver));
         let users: Names = using.map(|found| found.name.clone()).collect();
         if users != wrappers {
-            wrong.push(format!(
-                "{driver}: deny.toml lets {wrappers:?}, used by {users:?}"
-            ));
+            wrong.push(format!("{driver}: deny.toml lets {wrappers:?}, used by {users:?}"));
         }
         for found in workspace.values().filter(|found| {
-            found
-                .production_dependencies()
-                .any(|dependency| dependency.name == driver)
+            found.production_dependencies().any(|dependency| dependency.name == driver)
         }) {
             if found.rank() <= CORE || found.folder() == "app-bootstrap" {
                 wrong.push(format!("{} uses {driver} outside its tests", found.name));
@@ -223,12 +199,9 @@ fn drivers_are_used_by_their_wrappers_and_by_core_and_bootstrap_in_tests_only() 
 #[test]
 fn every_crate_takes_the_lints_of_the_workspace() {
     for (name, found) in workspace() {
-        let manifest: toml::Table = read(&format!("{}/Cargo.toml", found.folder()))
-            .parse()
-            .unwrap();
-        let lints = manifest
-            .get("lints")
-            .and_then(|lints| lints.get("workspace"));
+        let manifest: toml::Table =
+            read(&format!("{}/Cargo.toml", found.folder())).parse().unwrap();
+        let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         assert_eq!(lints, Some(&toml::Value::Boolean(true)), "{name}");
     }
 }
@@ -241,10 +214,6 @@ fn the_orders_example_and_its_tests_use_only_public_crates() {
         .iter()
         .filter_map(|dependency| workspace.get(&dependency.name));
     for used in own {
-        assert!(
-            used.folder().starts_with("shared-contract/clients/"),
-            "{}",
-            used.name
-        );
+        assert!(used.folder().starts_with("shared-contract/clients/"), "{}", used.name);
     }
 }

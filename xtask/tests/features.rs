@@ -21,9 +21,7 @@ fn packages(selection: &str) -> BTreeSet<String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
     let tree = String::from_utf8(output.stdout).unwrap();
-    tree.lines()
-        .map(|line| line.trim_end_matches(" (*)").to_owned())
-        .collect()
+    tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 fn root() -> &'static Path {
@@ -60,20 +58,14 @@ fn the_demo_has_no_qualification_feature() {
 #[test]
 fn the_release_stamp_covers_every_linked_crate() {
     let script = include_str!("../../app-bootstrap/build.rs");
-    let (start, skipped) = (
-        format!("({}/", root().display()),
-        ["clients", "conformance", "examples", "xtask"],
-    );
+    let (start, skipped) =
+        (format!("({}/", root().display()), ["clients", "conformance", "examples", "xtask"]);
     for package in packages(&format!("{DEMO} --no-default-features")) {
-        if let Some((path, _)) = package
-            .split_once(&start)
-            .and_then(|(_, rest)| rest.split_once(')'))
+        if let Some((path, _)) =
+            package.split_once(&start).and_then(|(_, rest)| rest.split_once(')'))
             && path.split('/').any(|folder| skipped.contains(&folder))
         {
-            assert!(
-                script.contains(&format!("{path:?}")),
-                "add {path} to CRATES"
-            );
+            assert!(script.contains(&format!("{path:?}")), "add {path} to CRATES");
         }
     }
 }

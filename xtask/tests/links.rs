@@ -153,9 +153,7 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
 /// `runbooks/{code}.md`, the placeholder `runbooks/CODE.md` and paths inside URLs are ignored.
 fn mentioned_pages(text: &str) -> Vec<(usize, &str)> {
     let in_path = |c: char| c.is_ascii_alphanumeric() || "-_./#".contains(c);
-    let starts = text
-        .match_indices("docs/")
-        .chain(text.match_indices("runbooks/"));
+    let starts = text.match_indices("docs/").chain(text.match_indices("runbooks/"));
     let pages = starts.filter_map(|(offset, _)| {
         let (before, rest) = text.split_at(offset);
         let prefix = before.rsplit(|c| !in_path(c)).next()?;

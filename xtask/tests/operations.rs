@@ -32,9 +32,7 @@ const CODE_SOURCES: &[&str] = &[
 ];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .expect("the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace")
 }
 
 /// The text of a file, or of every file in a folder but those of tests.
@@ -50,15 +48,12 @@ fn read(path: &str) -> String {
 }
 
 fn words(text: &str, belongs: impl Fn(char) -> bool) -> impl Iterator<Item = &str> {
-    text.split(move |character| !belongs(character))
-        .filter(|word| !word.is_empty())
+    text.split(move |character| !belongs(character)).filter(|word| !word.is_empty())
 }
 
 fn is_code(word: &str) -> bool {
     word.len() > 3
-        && word
-            .chars()
-            .all(|character| character.is_ascii_uppercase() || character == '_')
+        && word.chars().all(|character| character.is_ascii_uppercase() || character == '_')
 }
 
 /// Every code that a process reports, and those that only alerts use.
@@ -81,28 +76,17 @@ fn codes() -> Words {
 
 fn pages() -> Words {
     let files = std::fs::read_dir(root().join("runbooks")).expect("runbooks");
-    let names = files.map(|file| {
-        file.expect("a file")
-            .file_name()
-            .into_string()
-            .expect("text")
-    });
+    let names = files.map(|file| file.expect("a file").file_name().into_string().expect("text"));
     let names = names.filter(|name| name != "README.md");
-    names
-        .map(|name| name.trim_end_matches(".md").to_owned())
-        .collect()
+    names.map(|name| name.trim_end_matches(".md").to_owned()).collect()
 }
 
 /// The metric names in an expression, without histogram suffixes.
 fn metrics(text: &str) -> Words {
-    let names = words(text, |character| {
-        character.is_ascii_alphanumeric() || character == '_'
-    });
+    let names = words(text, |character| character.is_ascii_alphanumeric() || character == '_');
     let names = names
         .filter(|name| name.starts_with("countersign_") || name.starts_with("messaging_client_"));
-    names
-        .map(|name| name.trim_end_matches("_bucket").to_owned())
-        .collect()
+    names.map(|name| name.trim_end_matches("_bucket").to_owned()).collect()
 }
 
 #[test]
@@ -111,10 +95,7 @@ fn every_code_has_one_section_and_a_file_that_links_to_it() {
     let mut covered = Words::new();
     for page in pages().into_iter().filter(|page| !is_code(page)) {
         let text = read(&format!("runbooks/{page}.md"));
-        assert!(
-            index.contains(&format!("]({page}.md)")),
-            "README.md lacks {page}"
-        );
+        assert!(index.contains(&format!("]({page}.md)")), "README.md lacks {page}");
         let title = text.lines().next().unwrap().trim_start_matches("# ");
         let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
         for code in headings.filter(|heading| is_code(heading)) {
@@ -153,10 +134,8 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
     let mut has_rule = BTreeSet::new();
     for rule in written {
         let (rule, _) = rule.split_once("annotations:").unwrap();
-        for code in words(rule, |character| {
-            character.is_ascii_alphabetic() || character == '_'
-        })
-        .filter(|word| is_code(word))
+        for code in words(rule, |character| character.is_ascii_alphabetic() || character == '_')
+            .filter(|word| is_code(word))
         {
             let label = format!("severity: {}", Severity::of(code));
             assert!(
@@ -183,10 +162,7 @@ fn every_code_has_one_severity_and_the_alerts_follow_it() {
         std::fs::write(&draft, &expected).unwrap();
         std::fs::rename(draft, root().join(FILE)).unwrap();
     }
-    assert!(
-        read(FILE) == expected,
-        "set COUNTERSIGN_UPDATE=1 to update {FILE}"
-    );
+    assert!(read(FILE) == expected, "set COUNTERSIGN_UPDATE=1 to update {FILE}");
 }
 
 /// Source code without its log statements.
@@ -213,14 +189,10 @@ fn every_ticket_and_page_can_fire_a_rule() {
     let raised = without_logging(&[before, list.split_once("];").unwrap().1].concat());
     let alerts = read("config/deploy/prometheus/alerts.yml");
     let mut silent = Vec::new();
-    for &(code, severity) in SEVERITIES
-        .iter()
-        .filter(|(_, severity)| *severity != Severity::Notice)
+    for &(code, severity) in SEVERITIES.iter().filter(|(_, severity)| *severity != Severity::Notice)
     {
-        let fired = FIRES_AS
-            .iter()
-            .find(|(logged, _)| *logged == code)
-            .map_or(code, |(_, fired)| fired);
+        let fired =
+            FIRES_AS.iter().find(|(logged, _)| *logged == code).map_or(code, |(_, fired)| fired);
         assert_eq!(Severity::of(fired), severity, "{code}");
         let is_finding = FailureClass::from_name(fired).is_some()
             || raised.contains(&format!("\"{fired}\""))
@@ -229,10 +201,7 @@ fn every_ticket_and_page_can_fire_a_rule() {
             silent.push(code);
         }
     }
-    assert!(
-        silent.is_empty(),
-        "only logged, so no alert fires: {silent:?}"
-    );
+    assert!(silent.is_empty(), "only logged, so no alert fires: {silent:?}");
 }
 
 #[test]
@@ -250,10 +219,7 @@ fn every_runbook_ends_by_checking_for_missing_events() {
 #[test]
 fn alerts_and_dashboard_use_metrics_that_exist_and_leave_none_out() {
     let registry = read("docs/reference/metrics.md");
-    let rows: String = registry
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .collect();
+    let rows: String = registry.lines().filter(|line| line.starts_with("| `")).collect();
     let alerts = metrics(&read("config/deploy/prometheus/alerts.yml"));
     let dashboard = metrics(&read("config/deploy/grafana/countersign.json"));
     let used: Words = alerts.union(&dashboard).cloned().collect();

@@ -65,10 +65,7 @@ fn every_test_that_a_registry_names_exists() {
 #[test]
 fn has_test_rejects_functions_that_are_not_tests() {
     let this = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/registries.rs");
-    assert!(has_test(
-        &this,
-        "has_test_rejects_functions_that_are_not_tests"
-    ));
+    assert!(has_test(&this, "has_test_rejects_functions_that_are_not_tests"));
     assert!(!has_test(&this, "has_test"));
     assert!(!has_test(&this, "every_test"));
 }
@@ -121,11 +118,7 @@ fn cards_claim_only_tested_versions() {
         match (value(card, "providerId:"), value(card, "providerVersion:")) {
             (None, None) => {}
             (Some(provider), Some(versions)) => {
-                claims.extend(
-                    versions
-                        .split(", ")
-                        .map(|version| (id, card, provider, version)),
-                );
+                claims.extend(versions.split(", ").map(|version| (id, card, provider, version)));
             }
             _ => panic!("{id}: set both providerId and providerVersion"),
         }
@@ -146,9 +139,7 @@ fn every_scenario_of_a_card_or_tuple_is_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     for name in ["readiness-cards.yaml", "profile-compatibility.yaml"] {
         let text = read(&format!("config/messaging/{name}"));
-        let scenarios: Vec<_> = quoted(&text)
-            .filter_map(|text| text.split_once("::"))
-            .collect();
+        let scenarios: Vec<_> = quoted(&text).filter_map(|text| text.split_once("::")).collect();
         assert!(!scenarios.is_empty(), "{name} names no scenarios");
         for (file, test) in scenarios {
             assert!(has_test(&root.join(file), test), "{name}: {file}::{test}");

@@ -11,10 +11,7 @@ fn root() -> &'static Path {
 }
 
 fn lines(program: &str, arguments: &[&str]) -> Vec<String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .current_dir(root())
-        .output();
+    let output = Command::new(program).args(arguments).current_dir(root()).output();
     let text = String::from_utf8(output.unwrap().stdout).unwrap();
     text.lines().map(str::to_owned).collect()
 }
@@ -24,9 +21,7 @@ fn targets_that_are_not_tested_have_no_tests() {
     let metadata = lines("cargo", &["metadata", "--format-version=1", "--no-deps"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata[0]).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
-    let targets = packages
-        .iter()
-        .flat_map(|package| package["targets"].as_array().unwrap());
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().unwrap());
     let untested: Vec<_> = targets.filter(|target| target["test"] == false).collect();
     assert!(!untested.is_empty());
     for target in untested {

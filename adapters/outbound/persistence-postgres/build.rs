@@ -39,9 +39,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     let output = env::var("OUT_DIR")?;
     let write = |file, code| fs::write(Path::new(&output).join(file), code);
     write("versioned.rs", format!("&[{}]", versioned.join(",\n")))?;
-    write(
-        "repeatable.rs",
-        format!("concat!({})", repeatable.join(",\n")),
-    )?;
+    write("repeatable.rs", format!("concat!({})", repeatable.join(",\n")))?;
     Ok(())
 }

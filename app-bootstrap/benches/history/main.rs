@@ -1,9 +1,6 @@
 //! Event search on a large outbox, and the cost of its index to writers. `--events N` sets the size.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot continue ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use app::{TestApp, environment, eventually, within};
 use report::Report;
@@ -46,18 +43,10 @@ async fn main() {
     build(&mut database, events, &mut report).await;
     let line = eventually("the operator token is printed", async || {
         let log = relay.log();
-        let line = log
-            .lines()
-            .find(|one| one.starts_with("COUNTERSIGN_SERVER="));
+        let line = log.lines().find(|one| one.starts_with("COUNTERSIGN_SERVER="));
         line.map(str::to_owned)
     });
-    search(
-        &line.await,
-        events,
-        if quick { 3 } else { 200 },
-        &mut report,
-    )
-    .await;
+    search(&line.await, events, if quick { 3 } else { 200 }, &mut report).await;
     relay.stop().await;
     let (turns, appends) = if quick { (1, 1_000) } else { (20, 4_800) };
     append(&app, turns, appends, &mut report).await;
@@ -135,10 +124,7 @@ async fn search(credentials: &str, events: i64, requests: i64, report: &mut Repo
 async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
     let mut database = app.connect().await;
     // Waiting for the disk would hide the index's share.
-    database
-        .execute("SET synchronous_commit = off")
-        .await
-        .unwrap();
+    database.execute("SET synchronous_commit = off").await.unwrap();
     let wal = "SELECT (pg_current_wal_insert_lsn() - '0/0')::float8";
     let (mut time, mut bytes) = ([Duration::ZERO; 2], [0.0; 2]);
     for _ in 0..turns {
@@ -166,10 +152,7 @@ async fn append(app: &TestApp, turns: u32, appends: u32, report: &mut Report) {
     report.ratio("append_time_with_indexing", 1.0 + share);
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "stays below the API's rate limit"
-)]
+#[expect(clippy::disallowed_methods, reason = "stays below the API's rate limit")]
 async fn pace() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }

@@ -1,10 +1,7 @@
 //! The import of legacy rows: a polled table through `adopt apply`, and layout 1 through `migrate`. Each runs at two
 //! sizes, to show that memory does not grow with the table. `--rows N` sets the larger size.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot continue ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot continue ends here")]
 
 use app::{PARTITIONS, TestApp, environment, within};
 use report::Report;
@@ -51,25 +48,14 @@ async fn main() {
                 value("backend_private_memory", cost.backend_memory, "MiB");
             }
             if !cost.slowest_insert.is_zero() {
-                value(
-                    "slowest_insert",
-                    cost.slowest_insert.as_secs_f64() * 1e3,
-                    "ms",
-                );
+                value("slowest_insert", cost.slowest_insert.as_secs_f64() * 1e3, "ms");
             }
             memory.push(cost.command_memory);
             let server = environment("COUNTERSIGN_TEST_POSTGRES_URL");
             let mut server = PgConnection::connect(&server).await.unwrap();
-            execute(
-                &mut server,
-                &format!("DROP DATABASE {} WITH (FORCE)", app.topic),
-            )
-            .await;
+            execute(&mut server, &format!("DROP DATABASE {} WITH (FORCE)", app.topic)).await;
         }
-        report.ratio(
-            &format!("{source}_peak_rss_at_ten_times_the_rows"),
-            memory[1] / memory[0],
-        );
+        report.ratio(&format!("{source}_peak_rss_at_ten_times_the_rows"), memory[1] / memory[0]);
     }
     report.write("import");
 }
@@ -84,9 +70,7 @@ async fn polled(app: &TestApp, rows: u32) -> Cost {
          CASE WHEN n <= {rows} * 0.9 THEN 'SENT' ELSE 'NEW' END FROM generate_series(1, {rows}) n; ANALYZE"
     );
     execute(&mut database, &fill).await;
-    app.run(&words(
-        "adopt plan outbox --view outbox_records --quiet-seconds 0",
-    ));
+    app.run(&words("adopt plan outbox --view outbox_records --quiet-seconds 0"));
     app.run(&["contracts", "publish"]);
     let relay = app.serve();
     let apply = "adopt apply outbox --reference BENCH --reason benchmark --approval BENCH";
@@ -119,11 +103,7 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
         let backends = "SELECT pid FROM pg_stat_activity \
                          WHERE datname = current_database() \
                          AND backend_type = 'client backend' AND pid <> pg_backend_pid()";
-        for pid in sqlx::query_scalar(backends)
-            .fetch_all(&mut database)
-            .await
-            .unwrap()
-        {
+        for pid in sqlx::query_scalar(backends).fetch_all(&mut database).await.unwrap() {
             cost.backend_memory = cost.backend_memory.max(memory(pid, "postgres", "RssAnon:"));
         }
         if let Some(insert) = insert {
@@ -145,16 +125,9 @@ async fn measure(app: &TestApp, arguments: &str, insert: Option<&str>, rows: u32
 /// A figure of a local process in MiB, or zero if no such program has this id.
 fn memory(pid: i32, program: &str, field: &str) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let value = |name| {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix(name))
-            .map(str::trim)
-    };
+    let value = |name| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
     let kib = value(field).filter(|_| value("Name:") == Some(program));
-    kib.map_or(0.0, |kib| {
-        kib.trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0
-    })
+    kib.map_or(0.0, |kib| kib.trim_end_matches(" kB").parse::<f64>().unwrap() / 1024.0)
 }
 
 async fn execute(connection: &mut PgConnection, sql: &str) {

@@ -46,10 +46,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
     }
     let mut done = [0_u64; 3];
     for _ in 0..TURNS {
-        for (index, event) in [Event::None, Event::Plain, Event::Ours]
-            .into_iter()
-            .enumerate()
-        {
+        for (index, event) in [Event::None, Event::Plain, Event::Ours].into_iter().enumerate() {
             let until = Instant::now() + turn;
             let writers: Vec<_> = connections
                 .drain(..)
@@ -64,12 +61,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, writers: usize, turn: Duration)
     }
     let seconds = turn.as_secs_f64() * f64::from(TURNS);
     let [none, plain, ours] = done.map(|transactions| transactions as f64 / seconds);
-    Appended {
-        none,
-        plain,
-        ours,
-        multixacts: multixacts(bench).await - before,
-    }
+    Appended { none, plain, ours, multixacts: multixacts(bench).await - before }
 }
 
 /// The multixacts created so far. The control file has the count only as of the last checkpoint.

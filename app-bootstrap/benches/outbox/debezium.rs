@@ -40,33 +40,20 @@ impl<'w> Pipeline<'w> {
         let database = BenchDatabase::create().await;
         let topic = Topic::with_partitions(topology.partitions).await;
         let name = database.name.clone();
-        database
-            .run(format!(
-                "{ROUTER_TABLE}; CREATE PUBLICATION {name} FOR TABLE outbox"
-            ))
-            .await;
+        database.run(format!("{ROUTER_TABLE}; CREATE PUBLICATION {name} FOR TABLE outbox")).await;
         // A slot is made in a transaction of its own.
         let slot = format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')");
         database.run(slot).await;
         let connector =
             json!({ "name": name, "config": settings(&database, &topic.name, topology) });
-        worker
-            .request("POST", "/connectors", &connector.to_string())
-            .await;
+        worker.request("POST", "/connectors", &connector.to_string()).await;
         let path = format!("/connectors/{name}");
-        Self {
-            worker,
-            database,
-            topic,
-            path,
-        }
+        Self { worker, database, topic, path }
     }
 
     /// Does nothing if the connector is running.
     pub(crate) async fn resume(&self) {
-        self.worker
-            .request("PUT", &format!("{}/resume", self.path), "")
-            .await;
+        self.worker.request("PUT", &format!("{}/resume", self.path), "").await;
     }
 
     pub(crate) async fn stop(&self) {
@@ -84,15 +71,10 @@ impl<'w> Pipeline<'w> {
             let free = sqlx::query_scalar(
                 "SELECT NOT active FROM pg_replication_slots WHERE slot_name = $1",
             );
-            free.bind(name)
-                .fetch_one(&mut connection)
-                .await
-                .expect("a response")
+            free.bind(name).fetch_one(&mut connection).await.expect("a response")
         })
         .await;
-        self.database
-            .run(format!("SELECT pg_drop_replication_slot('{name}')"))
-            .await;
+        self.database.run(format!("SELECT pg_drop_replication_slot('{name}')")).await;
         drop(connection);
         self.topic.remove().await;
         self.database.remove().await;
@@ -101,12 +83,7 @@ impl<'w> Pipeline<'w> {
 
 pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     let pipeline = Pipeline::start(worker, Topology::LOCAL).await;
-    let Pipeline {
-        database,
-        topic,
-        path,
-        ..
-    } = &pipeline;
+    let Pipeline { database, topic, path, .. } = &pipeline;
     let first = WARM_UP.min(load.events);
     insert(database, first, load.scopes).await;
     worker.until_records(path, topic, first.into()).await;
@@ -115,10 +92,7 @@ pub(crate) async fn measure(worker: &Worker, load: Load) -> Peer {
     settle();
     let before = topic.records();
     pipeline.resume().await;
-    until("a first record", Duration::from_millis(1), async || {
-        topic.records() > before
-    })
-    .await;
+    until("a first record", Duration::from_millis(1), async || topic.records() > before).await;
     let (began, early) = (Instant::now(), topic.records());
     let end = before + u64::from(load.events);
     worker.until_records(path, topic, end).await;
@@ -180,10 +154,7 @@ impl Worker {
         read.expect("a response");
         let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
         let status = head.split(' ').nth(1).unwrap_or_default();
-        assert!(
-            status.starts_with('2') || status == "404",
-            "{method} {path}: {status}: {body}"
-        );
+        assert!(status.starts_with('2') || status == "404", "{method} {path}: {status}: {body}");
         body.to_owned()
     }
 }

@@ -15,38 +15,24 @@ pub(crate) async fn measure(bench: &BenchOutbox, load: Load) -> Drained {
     let mut connection = bench.database.connect().await;
     settle();
     let mut relay = bench.command(&["serve"]).spawn().expect("started");
-    until("a first record", Duration::from_millis(1), async || {
-        bench.topic.records() > 0
-    })
-    .await;
+    until("a first record", Duration::from_millis(1), async || bench.topic.records() > 0).await;
     let (began, early) = (Instant::now(), bench.topic.records());
     // Polls the broker first, because polling for pending rows would load the database. Each poll costs the broker a
     // request per partition, so both the relay and Debezium are polled infrequently.
     let all = u64::from(load.events);
-    until("every record", LOOK_EVERY, async || {
-        bench.topic.records() >= all
+    until("every record", LOOK_EVERY, async || bench.topic.records() >= all).await;
+    until("every event recorded", Duration::from_millis(5), async || {
+        !bench.waiting(&mut connection).await
     })
-    .await;
-    until(
-        "every event recorded",
-        Duration::from_millis(5),
-        async || !bench.waiting(&mut connection).await,
-    )
     .await;
     let took = began.elapsed();
     let resident_mib = resident_mib(relay.id());
     let pid = Pid::from_child(&relay);
     kill_process(pid, Signal::TERM).expect("a running process");
-    assert!(
-        relay.wait().expect("waited").success(),
-        "the relay exits cleanly"
-    );
+    assert!(relay.wait().expect("waited").success(), "the relay exits cleanly");
     let records = bench.topic.records();
     assert!(records >= u64::from(load.events), "{records} records");
-    Drained {
-        rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(),
-        resident_mib,
-    }
+    Drained { rate: (f64::from(load.events) - early as f64) / took.as_secs_f64(), resident_mib }
 }
 
 /// Compares a build with its baseline in five alternating turns.
@@ -56,10 +42,7 @@ pub(crate) async fn compare(
     events: u32,
     report: &mut Report,
 ) {
-    let load = Load {
-        events,
-        scopes: 4_000,
-    };
+    let load = Load { events, scopes: 4_000 };
     let mut rates = [Vec::new(), Vec::new()];
     for turn in 0..5 {
         for index in [turn % 2, 1 - turn % 2] {

@@ -10,27 +10,14 @@ const TURNS: usize = 3;
 
 pub(crate) async fn measure(events: u32, report: &mut Report) {
     let mut registry = Server::start("registry", &[]);
-    let (url, load) = (
-        registry.url().await,
-        Load {
-            events,
-            scopes: 4_000,
-        },
-    );
+    let (url, load) = (registry.url().await, Load { events, scopes: 4_000 });
     let mut turns = [("payload", Vec::new()), ("avro", Vec::new())];
     for _ in 0..TURNS {
         for (format, results) in &mut turns {
             let bench = BenchOutbox::unpublished(BINARY, Topology::LOCAL).await;
             bench.configure(&format!("format = '{format}'\n[registry]\nurl = '{url}'\n"));
             let added = bench
-                .command(&[
-                    "contracts",
-                    "add",
-                    "--name",
-                    "bench.order.placed",
-                    "--avro",
-                    SCHEMA,
-                ])
+                .command(&["contracts", "add", "--name", "bench.order.placed", "--avro", SCHEMA])
                 .output();
             assert!(added.expect("started").status.success());
             bench.run("contracts publish --register");
@@ -41,11 +28,7 @@ pub(crate) async fn measure(events: u32, report: &mut Report) {
     }
     let mut compare = |name: &str, unit, figure: fn(&Drained) -> f64| {
         let [payload, avro] = turns.each_ref().map(|(format, results)| {
-            report.median(
-                &format!("{format}_{name}"),
-                results.iter().map(figure).collect(),
-                unit,
-            )
+            report.median(&format!("{format}_{name}"), results.iter().map(figure).collect(), unit)
         });
         report.ratio(&format!("avro_{name}_vs_payload"), avro / payload);
     };

@@ -37,8 +37,7 @@ pub(crate) async fn measure(bench: &BenchOutbox, events: u32) -> [f64; 2] {
     }
     let mut done = Some(seen);
     until("every record seen", Duration::from_millis(20), async || {
-        done.as_ref()
-            .is_some_and(std::thread::JoinHandle::is_finished)
+        done.as_ref().is_some_and(std::thread::JoinHandle::is_finished)
     })
     .await;
     let seen = done.take().expect("finished").join().expect("watched");

@@ -91,9 +91,7 @@ impl Sizes {
                         Some(path.expect("--baseline needs the absolute path of a binary"));
                 }
                 "--live" => sizes.live = true,
-                "--case" => sizes
-                    .cases
-                    .push(arguments.next().expect("--case needs a name")),
+                "--case" => sizes.cases.push(arguments.next().expect("--case needs a name")),
                 "--rate" => sizes.rate = Some(number()),
                 "--partitions" => sizes.topology.partitions = number().cast_signed(),
                 "--round-trip" => {
@@ -129,9 +127,7 @@ impl Sizes {
                 other => panic!("{other} is not known"),
             }
         }
-        sizes.worker = address
-            .zip(pid)
-            .map(|(address, pid)| Worker { address, pid });
+        sizes.worker = address.zip(pid).map(|(address, pid)| Worker { address, pid });
         sizes
     }
 }
@@ -160,13 +156,7 @@ async fn main() {
         return live::measure_rate(rate, topology, relays, stored, &mut report).await;
     }
     if sizes.live || sizes.length == Length::Quick {
-        live::measure(
-            sizes.length,
-            &sizes.cases,
-            sizes.worker.as_ref(),
-            &mut report,
-        )
-        .await;
+        live::measure(sizes.length, &sizes.cases, sizes.worker.as_ref(), &mut report).await;
     }
     if sizes.live {
         return report.write("live");
@@ -207,16 +197,11 @@ async fn appends(sizes: &Sizes, writers: usize, report: &mut Report) {
 /// Drains the same events with the relay, the bare producer and Debezium. Returns the relay's memory relative to
 /// Debezium's.
 async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> {
-    let load = Load {
-        events: sizes.events,
-        scopes,
-    };
+    let load = Load { events: sizes.events, scopes };
     let bench = BenchOutbox::create().await;
     bench.fill(load).await;
     // The first one warms the broker up.
-    let bare = producer::rate(&bench)
-        .await
-        .max(producer::rate(&bench).await);
+    let bare = producer::rate(&bench).await.max(producer::rate(&bench).await);
     let copy = producer::copy_rate(&bench).await;
     let drained = drain::measure(&bench, load).await;
     bench.remove().await;
@@ -224,10 +209,7 @@ async fn drains(sizes: &Sizes, scopes: u32, report: &mut Report) -> Option<f64> 
     report.value(&name, drained.rate, "events/s");
     report.value(&format!("{name}_memory"), drained.resident_mib, "MiB");
     report.value(&format!("bare_producer_{scopes}"), bare, "records/s");
-    report.ratio(
-        &format!("drain_vs_bare_producer_{scopes}"),
-        drained.rate / bare,
-    );
+    report.ratio(&format!("drain_vs_bare_producer_{scopes}"), drained.rate / bare);
     report.value(&format!("bare_copy_{scopes}"), copy, "records/s");
     report.ratio(&format!("drain_vs_bare_copy_{scopes}"), drained.rate / copy);
     let peer = debezium::measure(sizes.worker.as_ref()?, load).await;
@@ -245,10 +227,7 @@ async fn adverse_conditions(sizes: &Sizes, report: &mut Report) {
     const SNAPSHOT: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class";
     const WRITER: &str =
         "BEGIN; SELECT countersign.append('bench.order.placed', 'another', '{}', 1)";
-    let load = Load {
-        events: sizes.events,
-        scopes: 4_000,
-    };
+    let load = Load { events: sizes.events, scopes: 4_000 };
     let mut plain = None;
     for (beside, recorded, before_backlog, after_backlog) in [
         ("", 0, "", ""),

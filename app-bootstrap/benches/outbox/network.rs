@@ -20,10 +20,7 @@ pub(crate) fn delayed(server: String, round_trip: Duration) -> SocketAddr {
     address
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "tokio's timers round up to whole milliseconds"
-)]
+#[expect(clippy::disallowed_methods, reason = "tokio's timers round up to whole milliseconds")]
 fn forward(from: &TcpStream, to: &TcpStream, delay: Duration) {
     let [mut from, mut to] = [from, to].map(|stream| stream.try_clone().expect("a socket"));
     to.set_nodelay(true).expect("a socket option");
@@ -31,10 +28,7 @@ fn forward(from: &TcpStream, to: &TcpStream, delay: Duration) {
     thread::spawn(move || {
         let mut buffer = vec![0; 1 << 16];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
-            if sender
-                .send((Instant::now(), buffer[..length].to_vec()))
-                .is_err()
-            {
+            if sender.send((Instant::now(), buffer[..length].to_vec())).is_err() {
                 break;
             }
         }

@@ -80,11 +80,8 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
             began = Instant::now();
         }
         total += 1;
-        let headers = [
-            ("id", id.as_str()),
-            ("contract-id", "bench.order.placed"),
-            ("payload-version", "1"),
-        ];
+        let headers =
+            [("id", id.as_str()), ("contract-id", "bench.order.placed"), ("payload-version", "1")];
         let headers = headers.into_iter().fold(
             OwnedHeaders::new_with_capacity(headers.len()),
             |headers, (key, value)| {
@@ -92,11 +89,8 @@ fn send(topic: &str, records: impl Iterator<Item = Record>) -> (u64, Duration) {
                 headers.insert(Header { key, value })
             },
         );
-        let mut next = BaseRecord::to(topic)
-            .partition(partition)
-            .key(&key)
-            .payload(&value)
-            .headers(headers);
+        let mut next =
+            BaseRecord::to(topic).partition(partition).key(&key).payload(&value).headers(headers);
         while let Err((error, refused)) = producer.send(next) {
             let full = KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull);
             assert_eq!(error, full);

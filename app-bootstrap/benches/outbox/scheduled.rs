@@ -28,18 +28,14 @@ pub(crate) async fn measure(report: &mut Report) {
         });
         let mut writer = bench.database.connect().await;
         pause(Duration::from_millis(
-            first
-                .checked_sub(now_ms())
-                .expect("scheduling ends before the due time"),
+            first.checked_sub(now_ms()).expect("scheduling ends before the due time"),
         ))
         .await;
         for number in 0..ORDINARY {
             let append = sqlx::query(
                 "SELECT countersign.append('bench.order.placed', $1, $2, event_id => $1)",
             );
-            let append = append
-                .bind(format!("ordinary-{}-{number}", now_ms()))
-                .bind(PAYLOAD);
+            let append = append.bind(format!("ordinary-{}-{number}", now_ms())).bind(PAYLOAD);
             append.execute(&mut writer).await.expect("appended");
             pause(Duration::from_millis(29)).await;
         }

@@ -69,10 +69,7 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    pub(crate) const LOCAL: Self = Self {
-        partitions: PARTITIONS,
-        round_trip: Duration::ZERO,
-    };
+    pub(crate) const LOCAL: Self = Self { partitions: PARTITIONS, round_trip: Duration::ZERO };
 }
 
 /// A number of events, spread over a number of aggregates.
@@ -100,22 +97,14 @@ fn unique() -> String {
 /// Reports the test environment, and rejects a server whose commits are not synced.
 pub(crate) async fn describe(report: &mut Report) {
     let mut server = server().await;
-    for name in [
-        "server_version",
-        "fsync",
-        "synchronous_commit",
-        "shared_buffers",
-    ] {
+    for name in ["server_version", "fsync", "synchronous_commit", "shared_buffers"] {
         let value: String = sqlx::query_scalar("SELECT current_setting($1)")
             .bind(name)
             .fetch_one(&mut server)
             .await
             .expect("a setting");
         println!("PostgreSQL {name} = {value}");
-        assert!(
-            value != "off",
-            "{name} is off: the figures would be meaningless"
-        );
+        assert!(value != "off", "{name} is off: the figures would be meaningless");
     }
     let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
     report.value("cores", cores as f64, "");
@@ -148,11 +137,7 @@ impl BenchDatabase {
         let options: PgConnectOptions = url.parse().expect("a URL");
         let server = format!("{}:{}", options.get_host(), options.get_port());
         let (login, _) = url.rsplit_once('@').expect("a URL with a user");
-        format!(
-            "{login}@{}/{}",
-            crate::network::delayed(server, topology.round_trip),
-            self.name
-        )
+        format!("{login}@{}/{}", crate::network::delayed(server, topology.round_trip), self.name)
     }
 
     pub(crate) async fn connect(&self) -> PgConnection {
@@ -203,34 +188,23 @@ impl Topic {
         let mut settings = ClientConfig::new();
         settings.set("bootstrap.servers", bootstrap());
         let watch = settings.create().expect("a client");
-        let topic = Self {
-            name,
-            partitions,
-            watch,
-        };
+        let topic = Self { name, partitions, watch };
         // The broker creates many partitions in the background.
-        until("every partition has a leader", LOOK_EVERY, async || {
-            topic.is_ready()
-        })
-        .await;
+        until("every partition has a leader", LOOK_EVERY, async || topic.is_ready()).await;
         topic
     }
 
     fn is_ready(&self) -> bool {
         let limit = Duration::from_secs(10);
-        (0..self.partitions).all(|partition| {
-            self.watch
-                .fetch_watermarks(&self.name, partition, limit)
-                .is_ok()
-        })
+        (0..self.partitions)
+            .all(|partition| self.watch.fetch_watermarks(&self.name, partition, limit).is_ok())
     }
 
     /// The next offset of each partition.
     pub(crate) fn ends(&self) -> Vec<i64> {
         let end = |partition| {
             let offsets =
-                self.watch
-                    .fetch_watermarks(&self.name, partition, Duration::from_secs(10));
+                self.watch.fetch_watermarks(&self.name, partition, Duration::from_secs(10));
             offsets.expect("end offsets").1
         };
         (0..self.partitions).map(end).collect()
@@ -308,10 +282,7 @@ impl BenchOutbox {
         let folder = tempfile::tempdir().expect("a folder");
         let contracts = folder.path().join("contracts");
         std::fs::create_dir(&contracts).expect("a folder");
-        let (profile, url) = (
-            folder.path().join("countersign.toml"),
-            folder.path().join("url"),
-        );
+        let (profile, url) = (folder.path().join("countersign.toml"), folder.path().join("url"));
         let text = format!(
             "environment = \"development\"\ndatabase = \"secret://file{}\"\ncontracts = \"contracts\"\n\
              [kafka]\nbrokers = [\"{}\"]\n[destinations.bench-events]\ntopic = \"{}\"\n",
@@ -322,23 +293,12 @@ impl BenchOutbox {
         for (path, text) in [
             (profile, text),
             (url, database.publisher_url(topology)),
-            (
-                contracts.join("bench.order.placed.v1.toml"),
-                CONTRACT.to_owned(),
-            ),
-            (
-                contracts.join("bench.order.placed.v1.schema.json"),
-                SCHEMA.to_owned(),
-            ),
+            (contracts.join("bench.order.placed.v1.toml"), CONTRACT.to_owned()),
+            (contracts.join("bench.order.placed.v1.schema.json"), SCHEMA.to_owned()),
         ] {
             std::fs::write(path, text).expect("written");
         }
-        let bench = Self {
-            database,
-            topic,
-            folder,
-            binary: binary.to_owned(),
-        };
+        let bench = Self { database, topic, folder, binary: binary.to_owned() };
         bench.run("migrate");
         bench
     }
@@ -389,11 +349,7 @@ impl BenchOutbox {
         if events == 0 {
             return;
         }
-        self.fill(Load {
-            events: 1,
-            scopes: 1,
-        })
-        .await;
+        self.fill(Load { events: 1, scopes: 1 }).await;
         let mut connection = self.database.connect().await;
         let columns: String = sqlx::query_scalar(
             "SELECT string_agg(CASE attname \
@@ -427,11 +383,7 @@ impl BenchOutbox {
     pub(crate) async fn finish_background_work(&self) {
         let mut connection = self.database.connect().await;
         let step = || sqlx::query_scalar::<_, bool>("SELECT countersign.index_history(100)");
-        while step()
-            .fetch_one(&mut connection)
-            .await
-            .expect("an indexing step")
-        {}
+        while step().fetch_one(&mut connection).await.expect("an indexing step") {}
         self.database.run("CHECKPOINT".to_owned()).await;
     }
 

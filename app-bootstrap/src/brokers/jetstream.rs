@@ -41,10 +41,7 @@ impl ManagedBroker for JetStreamBroker {
     }
 
     fn topic_watch(&self, _: &LiveProfile, stores: &Stores) -> Option<TopicWatch> {
-        Some(TopicWatch {
-            store: stores.relay.clone(),
-            inspector: self.0.clone(),
-        })
+        Some(TopicWatch { store: stores.relay.clone(), inspector: self.0.clone() })
     }
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {
@@ -74,10 +71,7 @@ pub(crate) async fn connect(profile: &Profile) -> anyhow::Result<Connection> {
 /// Checks the profile's streams once. Unlike a background connection, this one reports why a TLS handshake fails.
 pub(crate) async fn probe(profile: &Profile) -> anyhow::Result<(Probe, Connection)> {
     let connection = Connection::open(&profile.nats_connection()?).await?;
-    Ok((
-        Probe::run(&connection, &profile.stream_bindings()).await,
-        connection,
-    ))
+    Ok((Probe::run(&connection, &profile.stream_bindings()).await, connection))
 }
 
 /// One partition for each destination, after checking the streams unless `offline` is set.

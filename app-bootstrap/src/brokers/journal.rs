@@ -45,10 +45,11 @@ pub(crate) struct EnvelopeReader {
 /// so the original is kept.
 pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
     let torn = match JournalBroker::open(path) {
-        Err(OpenError::History {
-            source: ReadError::Rejected(torn),
-            ..
-        }) if torn.is_truncated_tail() => torn,
+        Err(OpenError::History { source: ReadError::Rejected(torn), .. })
+            if torn.is_truncated_tail() =>
+        {
+            torn
+        }
         opened => return Ok(opened?),
     };
     let draft = tempfile::tempdir_in(path.parent().context("the journal has no directory")?)?;
@@ -67,9 +68,7 @@ pub(crate) fn open(path: &Path) -> anyhow::Result<JournalBroker> {
 /// Copies the journal to `PATH.torn-N`, with the first unused number.
 fn keep_original(path: &Path) -> anyhow::Result<PathBuf> {
     let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("torn-{number}")));
-    let copy = names
-        .find(|name| !name.exists())
-        .context("no unused name")?;
+    let copy = names.find(|name| !name.exists()).context("no unused name")?;
     std::fs::copy(path, &copy)?;
     std::fs::File::open(&copy)?.sync_all()?;
     Ok(copy)
@@ -83,12 +82,7 @@ impl DevJournal {
         offset_base: i64,
         listener: impl Fn(&[u8]) + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            broker,
-            store,
-            offset_base,
-            listener: Arc::new(listener),
-        }
+        Self { broker, store, offset_base, listener: Arc::new(listener) }
     }
 
     pub(crate) fn reader(&self) -> anyhow::Result<EnvelopeReader> {
@@ -106,25 +100,18 @@ impl Broker for DevJournal {
         let events = Arc::clone(&batch.events);
         let (mut fragments, mut last_fragments) = (Vec::new(), Vec::new());
         for event in events.iter() {
-            fragments.extend(
-                split(&event.envelope)
-                    .into_iter()
-                    .map(|envelope| OutboxEvent {
-                        position: event.position,
-                        event_id: event.event_id.clone(),
-                        key: event.key.clone(),
-                        envelope,
-                        envelope_sha256: event.envelope_sha256,
-                        traceparent: event.traceparent.clone(),
-                        tracestate: None,
-                    }),
-            );
+            fragments.extend(split(&event.envelope).into_iter().map(|envelope| OutboxEvent {
+                position: event.position,
+                event_id: event.event_id.clone(),
+                key: event.key.clone(),
+                envelope,
+                envelope_sha256: event.envelope_sha256,
+                traceparent: event.traceparent.clone(),
+                tracestate: None,
+            }));
             last_fragments.push(fragments.len() - 1);
         }
-        let written = self.broker.publish(Batch {
-            events: Arc::new(fragments),
-            ..batch
-        });
+        let written = self.broker.publish(Batch { events: Arc::new(fragments), ..batch });
         let (offset_base, listener) = (self.offset_base, Arc::clone(&self.listener));
         let store = Arc::clone(&self.store);
         Box::pin(async move {

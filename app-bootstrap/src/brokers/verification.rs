@@ -22,10 +22,7 @@ pub(crate) fn open(profile: &Profile, store: Arc<PostgresStore>) -> anyhow::Resu
         let connection = login::connection(profile, &profile.relay_login())?;
         Arc::new(KafkaTopicReader::new(connection).with_options(profile.kafka_options()))
     };
-    Ok(Verifier {
-        queue: store,
-        topics,
-    })
+    Ok(Verifier { queue: store, topics })
 }
 
 /// Runs requested verifications as a background job. A reload interrupts one, which restarts when its lease expires.

@@ -71,11 +71,7 @@ pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::R
     let profile = config::load(profile)?;
     profile.require_kafka("adoption")?;
     let store = cutover::store(&profile, &Database { database })?;
-    let adoption = Adoption {
-        profile,
-        store,
-        json,
-    };
+    let adoption = Adoption { profile, store, json };
     let store = adoption.store.as_ref();
     let session = || cutover::session(adoption.store.clone(), json);
     let action = match action {
@@ -83,9 +79,7 @@ pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::R
         Action::Repair(repair) => {
             let (table, why) = repair.target();
             let table = adoption.adopted(table).await?.table;
-            return repair
-                .run(store, &table, &session()?.action(why)?, json)
-                .await;
+            return repair.run(store, &table, &session()?.action(why)?, json).await;
         }
     };
     match action {
@@ -100,10 +94,9 @@ pub(super) async fn run(command: Adopt, profile: &Path, json: bool) -> anyhow::R
             inbound_cli::discard_quarantined(store, &table, &ids, session()?.action(&why)?, json)
                 .await
         }
-        AdoptAction::Revert {
-            handover,
-            without_connector,
-        } => adoption.revert(handover, without_connector).await,
+        AdoptAction::Revert { handover, without_connector } => {
+            adoption.revert(handover, without_connector).await
+        }
         AdoptAction::Plan(_) => unreachable!("`plan` has returned"),
     }
 }
@@ -126,10 +119,7 @@ fn build(
         capture: store.clone(),
         slots: store.clone(),
         queue: store.clone(),
-        connect: handover
-            .connector()
-            .map(|connector| connect(&connector.url))
-            .transpose()?,
+        connect: handover.connector().map(|connector| connect(&connector.url)).transpose()?,
     };
     Ok(match kind {
         Revert::KIND => Box::new(Revert { ports, handover }),
@@ -152,9 +142,7 @@ fn files(profile: &Profile) -> AdoptFiles {
     AdoptFiles {
         profile: profile.file.clone(),
         contracts: profile.contracts.clone(),
-        destinations: destinations
-            .map(|one| (one.id.to_string(), one.topic.clone()))
-            .collect(),
+        destinations: destinations.map(|one| (one.id.to_string(), one.topic.clone())).collect(),
     }
 }
 
@@ -172,28 +160,20 @@ async fn plan(
     let (store, files) = if profile.exists() {
         let profile = config::load(profile)?;
         profile.require_kafka("adoption")?;
-        (
-            operator::store(&profile, &Database { database })?,
-            files(&profile),
-        )
+        (operator::store(&profile, &Database { database })?, files(&profile))
     } else {
         let url = database.unwrap_or_else(|| Secret::Variable(DEFAULT_VARIABLE.to_owned()));
         let url = url
             .read()
             .context("there is no profile yet, so pass --database or set DATABASE_URL")?;
-        (
-            PostgresStore::at(url.expose_secret(), false, 1)?,
-            AdoptFiles::without_profile(profile),
-        )
+        (PostgresStore::at(url.expose_secret(), false, 1)?, AdoptFiles::without_profile(profile))
     };
     let store = store.with_privilege_advice(
         "GRANT SELECT on the table or view, and USAGE on its schema, to the database user, \
          or select another user \
          with --database",
     );
-    let exit = arguments
-        .run(&store, connect, &ProcessTimer, &files, &reference, json)
-        .await?;
+    let exit = arguments.run(&store, connect, &ProcessTimer, &files, &reference, json).await?;
     if exit == Exit::Done {
         config::load(profile)?;
     }
@@ -227,9 +207,7 @@ impl Adoption {
         let latest = CutoverStore::find(self.store.as_ref(), None).await?;
         let latest = latest.filter(|cutover| cutover.kind == kind && !cutover.state.is_finished());
         let handover = latest.map(|cutover| serde_json::from_value::<Handover>(cutover.parameters));
-        Ok(handover
-            .transpose()?
-            .filter(|handover| handover.plan.table == table))
+        Ok(handover.transpose()?.filter(|handover| handover.plan.table == table))
     }
 
     async fn hand_over(
@@ -239,14 +217,7 @@ impl Adoption {
         arguments: &AdoptHandover,
     ) -> anyhow::Result<Exit> {
         let deadline = arguments.deadline;
-        let procedure = build(
-            kind,
-            Handover {
-                deadline,
-                ..handover
-            },
-            &self.store,
-        )?;
+        let procedure = build(kind, Handover { deadline, ..handover }, &self.store)?;
         let session = cutover::session(self.store.clone(), self.json)?;
         session.apply(procedure.as_ref(), &arguments.why).await
     }
@@ -269,10 +240,8 @@ impl Adoption {
             self.publish().await?;
             let lists = files(&self.profile).read_lists(&table)?;
             self.store.remember_source(&plan, lists.as_ref()).await?;
-            if let Some(status) = self
-                .status(&table)
-                .await?
-                .filter(|status| status.state == State::Active)
+            if let Some(status) =
+                self.status(&table).await?.filter(|status| status.state == State::Active)
             {
                 let action =
                     cutover::session(self.store.clone(), self.json)?.action(&arguments.why)?;
@@ -286,16 +255,7 @@ impl Adoption {
             }
         }
         let deadline = arguments.deadline;
-        self.hand_over(
-            kind,
-            Handover {
-                plan,
-                offset,
-                deadline,
-            },
-            &arguments,
-        )
-        .await
+        self.hand_over(kind, Handover { plan, offset, deadline }, &arguments).await
     }
 
     /// Publishes the contracts that `adopt plan` wrote, and no others.
@@ -303,14 +263,9 @@ impl Adoption {
         let contracts = contracts::load(&self.profile.contracts);
         let mut contracts = contracts.map_err(|findings| anyhow::anyhow!(findings.0.join("\n")))?;
         contracts.retain(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX));
-        publish::publish(
-            &self.profile,
-            &self.store,
-            &contracts,
-            publish::PublishMode::Online,
-        )
-        .await
-        .map(drop)
+        publish::publish(&self.profile, &self.store, &contracts, publish::PublishMode::Online)
+            .await
+            .map(drop)
     }
 
     async fn update(
@@ -328,12 +283,8 @@ impl Adoption {
         if let Some(view) = &plan.mapping.view
             && let Some(found) = self.store.describe(table).await?
         {
-            let has = |view: &View| {
-                found
-                    .columns
-                    .iter()
-                    .any(|column| column.name == view.table_column)
-            };
+            let has =
+                |view: &View| found.columns.iter().any(|column| column.name == view.table_column);
             let mut old = status.mapping.view.iter();
             ensure!(
                 has(view) && old.all(|old| old.table_column == view.table_column || !has(old)),
@@ -352,26 +303,23 @@ impl Adoption {
         }
         let missed = match status.trigger_enabled {
             true => None,
-            false => Some(
-                self.store
-                    .count_uncaptured_rows(table, reused_ids)
-                    .await
-                    .with_context(|| {
-                        format!(
-                            "restored the trigger of {table}, \
+            false => Some(self.store.count_uncaptured_rows(table, reused_ids).await.with_context(
+                || {
+                    format!(
+                        "restored the trigger of {table}, \
                          but cannot count the rows that it missed; \
                          see the runbook ADOPTION_TRIGGER"
-                        )
-                    })?,
-            ),
+                    )
+                },
+            )?),
         };
         match (self.json, missed) {
             (true, _) => print_line(
                 json!({ "updated": table, "triggerRestored": missed.is_some(), "uncapturedRows": missed }),
             )?,
-            (false, None) => print_line(format_args!(
-                "updated {table} and queued its quarantined rows again"
-            ))?,
+            (false, None) => {
+                print_line(format_args!("updated {table} and queued its quarantined rows again"))?
+            }
             (false, Some(rows)) => print_line(format_args!(
                 "updated {table} and restored its trigger; rows that were inserted without it are not published.\n\
                  Up to {rows} rows in the table were missed. List them with `SELECT countersign.uncaptured_rows('{}', {reused_ids})`, \
@@ -392,20 +340,10 @@ impl Adoption {
         let handover = match self.unfinished(Revert::KIND, &table).await? {
             Some(handover) => handover,
             None => {
-                let Status {
-                    source, mapping, ..
-                } = self.adopted(&table).await?;
+                let Status { source, mapping, .. } = self.adopted(&table).await?;
                 let source = source.filter(|_| !without_connector);
-                let plan = Plan {
-                    table,
-                    source,
-                    mapping,
-                };
-                Handover {
-                    plan,
-                    offset: None,
-                    deadline: arguments.deadline,
-                }
+                let plan = Plan { table, source, mapping };
+                Handover { plan, offset: None, deadline: arguments.deadline }
             }
         };
         self.hand_over(Revert::KIND, handover, &arguments).await

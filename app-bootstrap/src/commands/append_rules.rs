@@ -14,14 +14,9 @@ pub(super) fn configured(profile: &Profile, contracts: &[Contract]) -> anyhow::R
     let destinations = profile.destinations.iter().map(|one| one.id.as_str());
     let rules = AppendRules {
         requires_sequence: contracts::required_sequences(&profile.contracts, contracts)?,
-        requires_validation: destinations
-            .map(|id| (id.to_owned(), refuses(id)))
-            .collect(),
+        requires_validation: destinations.map(|id| (id.to_owned(), refuses(id))).collect(),
     };
-    for one in contracts
-        .iter()
-        .filter(|one| one.id.as_str().starts_with(CONTRACT_PREFIX))
-    {
+    for one in contracts.iter().filter(|one| one.id.as_str().starts_with(CONTRACT_PREFIX)) {
         let (key, destination) = ((one.id.to_string(), one.version.value()), &one.destination);
         anyhow::ensure!(
             rules.requires_sequence.get(&key) != Some(&true) && !refuses(destination.as_str()),
@@ -43,11 +38,8 @@ pub(super) async fn unpublished(
     let (configured, published) = (configured(profile, contracts)?, store.append_rules().await?);
     let sequences = changed(&configured.requires_sequence, &published.requires_sequence)
         .map(|(id, version)| format!("`sequence` of {id}.v{version}"));
-    let validations = changed(
-        &configured.requires_validation,
-        &published.requires_validation,
-    )
-    .map(|id| format!("destinations.{id}.unvalidated-payloads"));
+    let validations = changed(&configured.requires_validation, &published.requires_validation)
+        .map(|id| format!("destinations.{id}.unvalidated-payloads"));
     Ok(sequences.chain(validations).collect())
 }
 
@@ -56,10 +48,7 @@ fn changed<'a, K: Ord>(
     configured: &'a BTreeMap<K, bool>,
     published: &'a BTreeMap<K, bool>,
 ) -> impl Iterator<Item = &'a K> {
-    let differs = move |key: &&K| {
-        published
-            .get(*key)
-            .is_some_and(|value| *value != configured[*key])
-    };
+    let differs =
+        move |key: &&K| published.get(*key).is_some_and(|value| *value != configured[*key]);
     configured.keys().filter(differs)
 }

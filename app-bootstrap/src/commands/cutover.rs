@@ -146,9 +146,7 @@ fn crash_for_test(event: Event<'_>) {
     };
     if std::env::var("COUNTERSIGN_TEST_KILL_AFTER") == Ok(point) {
         let kill = format!("kill -KILL {}", std::process::id());
-        let _ = std::process::Command::new("sh")
-            .args(["-c", &kill])
-            .status();
+        let _ = std::process::Command::new("sh").args(["-c", &kill]).status();
         std::process::abort();
     }
 }

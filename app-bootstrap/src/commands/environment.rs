@@ -15,9 +15,7 @@ pub(super) fn check_files() -> anyhow::Result<()> {
         (("the PostgreSQL password file", default), CREDENTIALS),
     ] {
         if let Some(file) = file {
-            limit
-                .check(&file)
-                .with_context(|| format!("{name}: {}", file.display()))?;
+            limit.check(&file).with_context(|| format!("{name}: {}", file.display()))?;
         }
     }
     Ok(())

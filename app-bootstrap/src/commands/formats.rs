@@ -69,11 +69,7 @@ async fn provision(resources: ResourceArgs, server: ProvisionArgs) -> io::Result
         config: resource.config,
     });
     let outcome = server.run_on_version(&version, wanted, print_line).await?;
-    let mut exit = if outcome.differs {
-        Exit::Failed
-    } else {
-        Exit::Done
-    };
+    let mut exit = if outcome.differs { Exit::Failed } else { Exit::Done };
     for error in outcome.errors {
         exit = match error {
             NatsError::Credentials(_) => fail(error, Exit::Usage),
@@ -92,11 +88,7 @@ fn warn(warnings: &[outbound_contract_asyncapi::Finding]) {
 fn print(report: &Report) -> io::Result<Exit> {
     warn(&report.warnings);
     report.lines.iter().try_for_each(print_line)?;
-    Ok(if report.passed {
-        Exit::Done
-    } else {
-        Exit::Failed
-    })
+    Ok(if report.passed { Exit::Done } else { Exit::Failed })
 }
 
 fn fail(error: impl Into<anyhow::Error>, exit: Exit) -> Exit {

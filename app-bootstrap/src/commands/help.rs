@@ -9,31 +9,16 @@ const WIDTH: usize = 100;
 const EXAMPLES: [(&str, &str); 12] = [
     ("init", "countersign init\ncountersign init services/orders"),
     ("dev", "countersign dev\ncountersign dev --port 8080"),
-    (
-        "serve",
-        "countersign serve --profile /etc/countersign/countersign.toml --json",
-    ),
-    (
-        "status",
-        "countersign status\ncountersign status --server https://countersign.internal",
-    ),
-    (
-        "migrate",
-        "countersign migrate --database secret://env/OWNER_URL",
-    ),
+    ("serve", "countersign serve --profile /etc/countersign/countersign.toml --json"),
+    ("status", "countersign status\ncountersign status --server https://countersign.internal"),
+    ("migrate", "countersign migrate --database secret://env/OWNER_URL"),
     (
         "contracts add",
         r"countersign contracts add --name shop.order.paid --to shop-events \
   --aggregate order --sample paid.json",
     ),
-    (
-        "contracts publish",
-        "countersign contracts publish\ncountersign contracts publish --offline",
-    ),
-    (
-        "events list",
-        "countersign events list --state HOLD --destination shop-events",
-    ),
+    ("contracts publish", "countersign contracts publish\ncountersign contracts publish --offline"),
+    ("events list", "countersign events list --state HOLD --destination shop-events"),
     ("events show", "countersign events show EVENT_ID"),
     (
         "events requeue",
@@ -67,17 +52,9 @@ const HEADINGS: [(&str, &str, &str); 11] = [
     ("replay count", "Pacing", "rate"),
     ("contracts add", "Schema", "sample schema no-schema open"),
     ("contracts add", "Contract", "name version to aggregate"),
-    (
-        "adopt plan",
-        "Connector",
-        "connector set ignore rename-column",
-    ),
+    ("adopt plan", "Connector", "connector set ignore rename-column"),
     ("adopt plan", "Polled table", "view id-column quiet-seconds"),
-    (
-        "adopt plan",
-        "Kafka",
-        "brokers topic without-topic partitioner",
-    ),
+    ("adopt plan", "Kafka", "brokers topic without-topic partitioner"),
     ("audit list", "Filters", "subject operator action reference"),
     ("", "Audit", "reference reason reason-code approval key"),
     ("", "Bulk action", "all canary rate no-input"),
@@ -92,18 +69,9 @@ const HEADINGS: [(&str, &str, &str); 11] = [
 /// A command that is missing here is listed under the last heading.
 const GROUPS: [(&str, &str); 7] = [
     ("Start here", "init dev serve status"),
-    (
-        "Set up and deploy",
-        "migrate contracts config preflight prepare describe demo",
-    ),
-    (
-        "Find and resolve problems",
-        "events scheduled aggregates outbox subscriptions inbox bulk",
-    ),
-    (
-        "Recover and account for events",
-        "reconciliation replay erasures audit",
-    ),
+    ("Set up and deploy", "migrate contracts config preflight prepare describe demo"),
+    ("Find and resolve problems", "events scheduled aggregates outbox subscriptions inbox bulk"),
+    ("Recover and account for events", "reconciliation replay erasures audit"),
     ("Work with Debezium", "adopt cdc cutover"),
     ("NATS operations", "bundle operation"),
     ("Other", "journal cards completions manual"),
@@ -158,10 +126,7 @@ pub(super) fn grouped(root: Command) -> Command {
     commands.retain(|command| !command.is_hide_set());
     commands.sort_by_key(|command| place(command));
     // clap aligns and wraps the whole list, and the headings are inserted afterwards.
-    let ordered = commands
-        .iter()
-        .enumerate()
-        .map(|(order, &one)| one.clone().display_order(order));
+    let ordered = commands.iter().enumerate().map(|(order, &one)| one.clone().display_order(order));
     let mut list = Command::new("")
         .subcommands(ordered)
         .disable_help_subcommand(true)

@@ -37,9 +37,7 @@ pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Re
         }
         false => "This user may not create roles, so the service must connect as this user.",
     };
-    Ok(print_line(format_args!(
-        "Schema `countersign` is ready to store receipts. {access}"
-    ))?)
+    Ok(print_line(format_args!("Schema `countersign` is ready to store receipts. {access}"))?)
 }
 
 /// Connects with `--database`, or else as the profile's user.

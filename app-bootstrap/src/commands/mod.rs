@@ -163,8 +163,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         RootCommand::Outbox(Command::Contracts(ContractsCommand::Check)) => {
             let profile = config::load(profile)?;
             contracts(ContractsCommand::Check, &profile, Online).await?;
-            cli.compatibility
-                .enforce_with(&profile.contracts, Some(incompatibilities))?;
+            cli.compatibility.enforce_with(&profile.contracts, Some(incompatibilities))?;
             Ok(ExitCode::SUCCESS)
         }
         RootCommand::Outbox(Command::Contracts(command)) if cli.compatibility.registers() => {
@@ -176,9 +175,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             if status.uses_profile()
                 && let Some(nats) = config::Nats::load_alone(profile)?
             {
-                return Ok(nats_profile::status(&nats, || status.interval(), json)
-                    .await?
-                    .into());
+                return Ok(nats_profile::status(&nats, || status.interval(), json).await?.into());
             }
             Ok(status.run(connect).await?.into())
         }
@@ -201,9 +198,7 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         RootCommand::Bundle(command) => Ok(formats::bundle(command, json).await?.into()),
         RootCommand::Operation(command) => {
-            Ok(crate::runtime::nats::command(command, profile, json)
-                .await?
-                .into())
+            Ok(crate::runtime::nats::command(command, profile, json).await?.into())
         }
         RootCommand::Journal(command) => Ok(formats::journal(&command).into()),
         #[cfg(feature = "demo")]
@@ -266,19 +261,12 @@ async fn contracts(
             registry::registrations(profile, &contracts::load(&profile.contracts)?)?;
             Ok(Tuple::of(profile).admit(profile.environment)?)
         }),
-        ContractsCommand::Publish {
-            user,
-            offline,
-            no_lock,
-        } => {
+        ContractsCommand::Publish { user, offline, no_lock } => {
             let store = async |contracts: &[contracts::Contract]| {
                 let store = operator::store(profile, &user)?;
                 let existing = store.contract_retirements().await?;
                 let mode = if offline { Offline } else { mode };
-                Ok((
-                    publish::publish(profile, &store, contracts, mode).await?,
-                    existing,
-                ))
+                Ok((publish::publish(profile, &store, contracts, mode).await?, existing))
             };
             project.publish_changes(!no_lock, store).await
         }

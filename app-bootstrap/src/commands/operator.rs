@@ -36,10 +36,7 @@ pub(super) fn connect(
     }
     let profile = config::load_for_database(profile, url)?;
     let store = Arc::new(store(&profile, &endpoint.user)?);
-    let operators = Operators {
-        store: store.clone(),
-        view: store.clone(),
-    };
+    let operators = Operators { store: store.clone(), view: store.clone() };
     // A user with the database's credentials could make any change in SQL, so nothing is denied.
     let router = local(operators, Principal::owner(local_user()?));
     // The profile's name for the deployment may not be that of another database.
@@ -53,10 +50,7 @@ pub(super) fn connect(
         let relay = database::open(&profile, database::DATABASE, &profile.database)?;
         crate::brokers::verification::open(&profile, Arc::new(relay))
     };
-    Ok(Session {
-        verifier: Some(Box::new(verifier)),
-        ..session(Caller::Here(router), Some(store))
-    })
+    Ok(Session { verifier: Some(Box::new(verifier)), ..session(Caller::Here(router), Some(store)) })
 }
 
 /// The store for commands that need the role `countersign_operator`.

@@ -18,26 +18,14 @@ pub(super) async fn run(
     json: bool,
 ) -> anyhow::Result<ExitCode> {
     let owner = migrate::open_as_owner(profile, &user)?;
-    divert_prose(
-        json,
-        contracts(ContractsCommand::Check, profile, super::Online),
-    )
-    .await?;
+    divert_prose(json, contracts(ContractsCommand::Check, profile, super::Online)).await?;
     if !preflight::passes(profile, Stage::BeforeMigration, json).await? {
         print_stderr("nothing was changed");
         return Ok(Exit::NotReady.into());
     }
-    let owner_key = if user.database.is_some() {
-        "--database"
-    } else {
-        database::DATABASE
-    };
+    let owner_key = if user.database.is_some() { "--database" } else { database::DATABASE };
     for ((key, url), _) in preflight::database_users(profile) {
-        if key != owner_key
-            && !owner
-                .is_same_database(&database::open(profile, key, url)?)
-                .await?
-        {
+        if key != owner_key && !owner.is_same_database(&database::open(profile, key, url)?).await? {
             print_stderr(format!(
                 "nothing was changed, because `{owner_key}` and the profile's `{key}` connect to different databases; \
                  check the host and the database name in both URLs"
@@ -45,24 +33,15 @@ pub(super) async fn run(
             return Ok(Exit::NotReady.into());
         }
     }
-    divert_prose(
-        json,
-        migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr),
-    )
-    .await?;
+    divert_prose(json, migrate::apply(&profile.file, &owner, &Layout1::Detect, print_stderr))
+        .await?;
     grant_roles(profile, &owner).await.map_err(advise_rerun)?;
     if !preflight::passes(profile, Stage::BeforePublication, json).await? {
         print_stderr("the schema is up to date, but nothing was published");
         return Ok(Exit::NotReady.into());
     }
-    let publish = ContractsCommand::Publish {
-        user,
-        offline: false,
-        no_lock: false,
-    };
-    divert_prose(json, contracts(publish, profile, super::Online))
-        .await
-        .map_err(advise_rerun)?;
+    let publish = ContractsCommand::Publish { user, offline: false, no_lock: false };
+    divert_prose(json, contracts(publish, profile, super::Online)).await.map_err(advise_rerun)?;
     preflight::finish(profile, Stage::Prepared, json).await
 }
 
@@ -72,21 +51,14 @@ fn advise_rerun(error: anyhow::Error) -> anyhow::Error {
         .chain()
         .any(|cause| matches!(cause.downcast_ref(), Some(StoreError::OutcomeUnknown(_))));
 
-    if is_unknown {
-        error.context("the outcome is unknown; run the command again")
-    } else {
-        error
-    }
+    if is_unknown { error.context("the outcome is unknown; run the command again") } else { error }
 }
 
 async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result<()> {
     for ((key, url), roles) in preflight::database_users(profile) {
         let grantee = database::open(profile, key, url)?;
         let granted = grantee.fitness().await?.roles;
-        for role in roles
-            .into_iter()
-            .filter(|role| !granted.iter().any(|one| one == role))
-        {
+        for role in roles.into_iter().filter(|role| !granted.iter().any(|one| one == role)) {
             let user = owner.grant_role(role, &grantee).await.with_context(|| {
                 format!(
                     "nothing was published, \

@@ -44,9 +44,7 @@ pub(crate) async fn publish(
     let rules = super::append_rules::configured(profile, contracts)?;
     let options = super::registry::options(profile, store, contracts, mode).await?;
     let before = store.destinations().await?;
-    store
-        .publish_catalog(&publication, &formats, &options)
-        .await?;
+    store.publish_catalog(&publication, &formats, &options).await?;
     if !profile.uses_jetstream() {
         report_added_partitions(&before, &publication.destinations);
     }
@@ -109,10 +107,7 @@ async fn note_unused(store: &PostgresStore, contracts: &[Contract]) -> Result<()
             .filter(|(stem, retired)| *retired == is_retired && local.contains(stem) == is_retired);
         let stems: Vec<_> = differing.map(|(stem, _)| stem.as_str()).collect();
         if !stems.is_empty() {
-            print_stderr(format_args!(
-                "note: these versions are {advice}: {}",
-                stems.join(", ")
-            ));
+            print_stderr(format_args!("note: these versions are {advice}: {}", stems.join(", ")));
         }
     }
     Ok(())
@@ -154,11 +149,8 @@ pub(crate) async fn prepare(
             tenants: profile.tenants,
         })
     };
-    let destinations = profile
-        .destinations
-        .iter()
-        .map(destination)
-        .collect::<Result<Vec<_>, _>>()?;
+    let destinations =
+        profile.destinations.iter().map(destination).collect::<Result<Vec<_>, _>>()?;
     let publication = Publication {
         destinations,
         contracts: contracts.iter().map(Into::into).collect(),
@@ -176,10 +168,7 @@ async fn offline_partitions(
     let bound = store.destinations().await?;
     let count = |one: &config::Destination| {
         let same = |bound: &&Destination| bound.name == one.id.as_str() && bound.topic == one.topic;
-        (
-            one.id.clone(),
-            bound.iter().find(same).map_or(1, |bound| bound.partitions),
-        )
+        (one.id.clone(), bound.iter().find(same).map_or(1, |bound| bound.partitions))
     };
     Ok(profile.destinations.iter().map(count).collect())
 }
@@ -194,10 +183,8 @@ fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats>
         contracts: contracts::formats(&profile.contracts, contracts)?,
     };
     for one in contracts {
-        let (format, destination) = (
-            &formats.contracts[&(one.id.to_string(), one.version.value())],
-            &one.destination,
-        );
+        let (format, destination) =
+            (&formats.contracts[&(one.id.to_string(), one.version.value())], &one.destination);
         anyhow::ensure!(
             !format.tombstone || profile.allows_compaction(destination.as_str()),
             "{} is a tombstone contract, whose null values can delete data downstream; set \
@@ -215,10 +202,8 @@ pub(crate) async fn unpublished_formats(
 ) -> Result<Vec<String>, StoreError> {
     let published = store.destination_formats().await?;
     let differences = profile.destinations.iter().filter_map(|one| {
-        let (wanted, published) = (
-            profile.destination_format(one.id.as_str()),
-            published.get(one.id.as_str())?,
-        );
+        let (wanted, published) =
+            (profile.destination_format(one.id.as_str()), published.get(one.id.as_str())?);
         (wanted != *published).then(|| {
             format!(
                 "{} has format {} and key {} in the profile, \
@@ -239,10 +224,7 @@ pub(crate) async fn unpublished_formats(
         for (key, differs) in [
             ("partitioner", wanted.partitioner != published.partitioner),
             ("headers", wanted.headers != published.headers),
-            (
-                "request-ids",
-                wanted.normalizes_request_ids != published.normalizes_request_ids,
-            ),
+            ("request-ids", wanted.normalizes_request_ids != published.normalizes_request_ids),
         ] {
             differences.extend(differs.then(|| format!("{name} is published with another value of `{key}`; run `countersign contracts publish`")));
         }

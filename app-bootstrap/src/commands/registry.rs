@@ -115,9 +115,7 @@ fn is_self_contained(schema: &Value) -> bool {
         .into_iter()
         .flat_map(|members| members.values())
         .chain(schema.as_array().into_iter().flatten());
-    schema["$ref"]
-        .as_str()
-        .is_none_or(|target| target.starts_with('#'))
+    schema["$ref"].as_str().is_none_or(|target| target.starts_with('#'))
         && inner.all(is_self_contained)
 }
 
@@ -168,10 +166,7 @@ pub(super) async fn options(
         }
         if registers {
             let (stem, id) = (one.contract.stem(), pin.map_or(id, |pin| pin.id));
-            print_line(format_args!(
-                "{stem} has schema id {id} under subject {}",
-                one.subject
-            ))?;
+            print_line(format_args!("{stem} has schema id {id} under subject {}", one.subject))?;
         }
         if pin.is_none() {
             one.schema.subject = Some(one.subject);
@@ -191,9 +186,7 @@ pub(super) async fn pinned_rules(
 ) -> Result<Option<RuleSet>, RegistryError> {
     let check = async {
         let subject = pin.schema.subject.as_deref();
-        let (found, rules) = registry
-            .by_id_with_rules(SchemaId::Number(pin.id), subject)
-            .await?;
+        let (found, rules) = registry.by_id_with_rules(SchemaId::Number(pin.id), subject).await?;
         let is_same = match subject {
             _ if is_same_text(&found, &pin.schema) => true,
             Some(subject) => registry.id_of(subject, &pin.schema, false).await? == pin.id,
@@ -269,11 +262,7 @@ pub(super) fn registrations<'c>(
                     "the record types {first} and {name} would share subject {subject}; set destinations.{id}.subjects to \"record\" or \"topic-record\""
                 );
             }
-            all.push(Registration {
-                contract,
-                subject,
-                schema,
-            });
+            all.push(Registration { contract, subject, schema });
         }
     }
     Ok(all)

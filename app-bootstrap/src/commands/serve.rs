@@ -67,9 +67,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     }
     let mut runtime = Runtime::new(worker_name(), host);
     if profile.uses_jetstream() {
-        runtime
-            .health
-            .set_broker_kind(application_core::BrokerKind::JetStream);
+        runtime.health.set_broker_kind(application_core::BrokerKind::JetStream);
     }
     // Production accepts only a combination of database, broker and login that this build was tested with.
     let capabilities = Tuple::of(profile);
@@ -85,9 +83,7 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
 
     // Connect. This waits for an unavailable database, so it has to be interruptible.
     let reloader = Reloader::new(profile);
-    let traces = Traces::from_environment()
-        .map_err(anyhow::Error::from_boxed)
-        .context("traces")?;
+    let traces = Traces::from_environment().map_err(anyhow::Error::from_boxed).context("traces")?;
     let (stores, broker) = tokio::select! {
         connected = connect(profile, &runtime.health) => connected?,
         () = signals.stop() => return Ok(()),
@@ -113,38 +109,25 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     // The health probe triggers a reload when it finds a destination that was added to the profile after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
-    let topics = profile
-        .destinations
-        .iter()
-        .map(|one| (one.id.clone(), one.topic.clone()));
+    let topics = profile.destinations.iter().map(|one| (one.id.clone(), one.topic.clone()));
     let producer = traces.sending(broker.clone().producer(), topics.collect());
     let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
-    tracing::info!(
-        worker = runtime.worker,
-        tuple = capabilities.tuple_id,
-        "relay started"
-    );
+    tracing::info!(worker = runtime.worker, tuple = capabilities.tuple_id, "relay started");
     runtime.spawn_relay(stores.relay.clone(), producer, contracts, relay);
     runtime.spawn_jobs(profile, &stores, broker.topic_watch(live, &stores));
     let unused = unused_partitions::report(stores.relay.clone(), broker.clone());
-    runtime
-        .supervisor
-        .spawn_background("unused partitions", unused);
+    runtime.supervisor.spawn_background("unused partitions", unused);
     let refresh = descriptor.clone().refresh(
         stores.relay.clone(),
         runtime.health.clone(),
         runtime.metrics.clone(),
     );
-    runtime
-        .supervisor
-        .spawn_background("catalog refresh", refresh);
+    runtime.supervisor.spawn_background("catalog refresh", refresh);
     // SIGHUP forces a reload of the secrets, addresses and destinations.
     let reload = reloader.triggers();
     reloader.spawn(&mut runtime, stores, broker, descriptor);
 
-    let result = runtime
-        .run(signals, SHUTDOWN_TIMEOUT, || reload.force.notify_one())
-        .await;
+    let result = runtime.run(signals, SHUTDOWN_TIMEOUT, || reload.force.notify_one()).await;
     // Flushing the last spans blocks, and their exporter needs the async runtime meanwhile.
     let _ = tokio::task::spawn_blocking(move || traces.end()).await;
     result

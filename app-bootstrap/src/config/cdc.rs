@@ -10,10 +10,7 @@ use secrecy::ExposeSecret as _;
 impl Profile {
     /// The URL and credentials of Kafka Connect, if the profile has a `[cdc]` table.
     pub(crate) fn connect_endpoint(&self) -> Option<(&str, Option<Secret>)> {
-        Some((
-            self.find(keys::CDC_CONNECT_URL)?,
-            self.find(keys::CDC_CONNECT_AUTH).cloned(),
-        ))
+        Some((self.find(keys::CDC_CONNECT_URL)?, self.find(keys::CDC_CONNECT_AUTH).cloned()))
     }
 
     /// The CDC settings, with `cdc.properties` as it is now.
@@ -75,10 +72,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         validation.reject(keys::CDC_CONNECT_URL, error);
     }
     let slot_character = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
-    if values
-        .find(keys::CDC_NAME)
-        .is_some_and(|name| !name.bytes().all(slot_character))
-    {
+    if values.find(keys::CDC_NAME).is_some_and(|name| !name.bytes().all(slot_character)) {
         validation.reject(
             keys::CDC_NAME,
             "may contain only a-z, 0-9 and _, because it starts the names of replication slots",
@@ -88,11 +82,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 
 /// Parses one `key=value` per line. Errors name the line only, because any part of it may be a secret.
 fn properties(text: &str) -> Result<ConnectorConfig, String> {
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .zip(1..);
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
     let property = |(line, number): (&str, u32)| match line.split_once('=') {
         Some((key, value)) if is_extra_property(key.trim()) => {
             Ok((key.trim().to_owned(), value.trim().to_owned()))
@@ -102,10 +92,7 @@ fn properties(text: &str) -> Result<ConnectorConfig, String> {
             EXTRA_PROPERTIES.join(", ")
         )),
     };
-    lines
-        .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
-        .map(property)
-        .collect()
+    lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(property).collect()
 }
 
 #[cfg(test)]
@@ -120,16 +107,9 @@ mod tests {
             [config.get("database.user"), config.get("database.password")],
             [Some("cdc"), Some("a=b")]
         );
-        for line in [
-            "errors.tolerance=all",
-            "producer.override.acks=0",
-            "hunter2",
-        ] {
+        for line in ["errors.tolerance=all", "producer.override.acks=0", "hunter2"] {
             let error = properties(&format!("database.port=1\n{line}")).unwrap_err();
-            assert!(
-                error.starts_with("line 2 ") && !error.contains(line),
-                "{error}"
-            );
+            assert!(error.starts_with("line 2 ") && !error.contains(line), "{error}");
         }
     }
 }

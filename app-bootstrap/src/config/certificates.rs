@@ -13,9 +13,7 @@ impl Profile {
                     secret.read().ok().map(|pem| pem.expose_secret().to_owned())
                 }
                 Value::Path(path) if setting.name == keys::NATS_CERTIFICATE_FILE.name => {
-                    library_input::CERTIFICATES
-                        .read_to_string(beside(&self.file, path))
-                        .ok()
+                    library_input::CERTIFICATES.read_to_string(beside(&self.file, path)).ok()
                 }
                 _ => return None,
             };

@@ -9,16 +9,10 @@ use std::collections::BTreeMap;
 impl Profile {
     /// The format and key that `contracts publish` sets for a destination.
     pub fn destination_format(&self, destination: &str) -> DestinationFormat {
-        let format = self
-            .find(keys::DESTINATION_FORMAT.of(destination))
-            .and_then(Format::from_name);
-        let key = self
-            .find(keys::DESTINATION_KEY.of(destination))
-            .and_then(KeySource::from_name);
-        DestinationFormat {
-            format: format.unwrap_or_default(),
-            key: key.unwrap_or_default(),
-        }
+        let format =
+            self.find(keys::DESTINATION_FORMAT.of(destination)).and_then(Format::from_name);
+        let key = self.find(keys::DESTINATION_KEY.of(destination)).and_then(KeySource::from_name);
+        DestinationFormat { format: format.unwrap_or_default(), key: key.unwrap_or_default() }
     }
 
     /// The other settings that `contracts publish` stores, by destination.
@@ -26,17 +20,12 @@ impl Profile {
         let entry = |name: &str| {
             let mut options = DestinationOptions::default();
             options.partitioner = self.partitioner(name);
-            options.headers = declarations(
-                self.find(keys::DESTINATION_HEADERS.of(name))
-                    .unwrap_or_default(),
-            );
+            options.headers =
+                declarations(self.find(keys::DESTINATION_HEADERS.of(name)).unwrap_or_default());
             options.normalizes_request_ids = self.find(keys::REQUEST_IDS) == Some("normalize");
             (name.to_owned(), options)
         };
-        self.destinations
-            .iter()
-            .map(|one| entry(one.id.as_str()))
-            .collect()
+        self.destinations.iter().map(|one| entry(one.id.as_str())).collect()
     }
 
     pub(crate) fn partitioner(&self, destination: &str) -> Partitioner {
@@ -53,9 +42,7 @@ impl Profile {
 /// The value of a `headers` key, by header name.
 pub(super) fn declarations(entries: &[String]) -> BTreeMap<String, String> {
     let pairs = entries.iter().filter_map(|entry| entry.split_once(':'));
-    pairs
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect()
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// Rejects settings of a destination that contradict each other.

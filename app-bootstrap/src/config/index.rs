@@ -20,8 +20,7 @@ pub(super) trait Settings {
     /// The settings whose names start with `prefix`, in the order of the manual.
     fn starting_with(&self, prefix: &str) -> Vec<&Setting> {
         let all = self.all().iter();
-        all.filter(|setting| setting.name.starts_with(prefix))
-            .collect()
+        all.filter(|setting| setting.name.starts_with(prefix)).collect()
     }
 }
 
@@ -40,10 +39,7 @@ pub(super) struct Index<'s> {
 impl<'s> Index<'s> {
     pub(super) fn new(settings: &'s [Setting]) -> Self {
         let names = settings.iter().map(|setting| setting.name.as_str());
-        Self {
-            settings,
-            positions: names.zip(0..).collect(),
-        }
+        Self { settings, positions: names.zip(0..).collect() }
     }
 }
 

@@ -94,17 +94,10 @@ impl Profile {
         let files = files.into_iter().filter_map(|key| self.find(key));
         let read = |path| library_input::CREDENTIALS.read(connection::beside(&self.file, path));
         let settings = connection::settings(&self.file, Values(&self.settings));
-        let tls = settings
-            .ok()
-            .and_then(|settings| settings.preloaded_tls_files());
+        let tls = settings.ok().and_then(|settings| settings.preloaded_tls_files());
         files
             .flat_map(|path| read(path).unwrap_or_default())
-            .chain(
-                tls.into_iter()
-                    .flatten()
-                    .flatten()
-                    .flat_map(String::into_bytes),
-            )
+            .chain(tls.into_iter().flatten().flatten().flat_map(String::into_bytes))
             .collect()
     }
 }
@@ -183,10 +176,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     for (name, _) in values.each(keys::SUBSCRIPTION_TOPIC) {
         validation.reject(keys::SUBSCRIPTION_TOPIC.of(name), format!("needs Kafka, but destination {first} is a JetStream stream; move the subscription to a second profile"));
     }
-    for (table, reason) in [
-        ("cdc", "CDC needs Kafka topics"),
-        ("kafka", "[kafka] is unused"),
-    ] {
+    for (table, reason) in [("cdc", "CDC needs Kafka topics"), ("kafka", "[kafka] is unused")] {
         if let Some((_, setting)) = values.written_in(table).next() {
             validation.reject(
                 &setting.name,
@@ -201,19 +191,14 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 
 fn check_destination(validation: &mut Validation<'_>, name: &str) {
     let values = validation.values;
-    let (stream, subject) = (
-        keys::DESTINATION_STREAM.of(name),
-        keys::DESTINATION_SUBJECT.of(name),
-    );
+    let (stream, subject) = (keys::DESTINATION_STREAM.of(name), keys::DESTINATION_SUBJECT.of(name));
     validation.require_together(
         [&stream.to_string(), &subject.to_string()],
         [values.is_written(stream), values.is_written(subject)],
     );
     if values.find(stream).is_some_and(|stream| !is_token(stream)) {
-        validation.reject(
-            stream,
-            "may contain only ASCII letters, digits, underscores and hyphens",
-        );
+        validation
+            .reject(stream, "may contain only ASCII letters, digits, underscores and hyphens");
     }
     let is_literal =
         |text: &str| text.split('.').all(is_token) && text.split('.').count() <= MOST_TOKENS;
@@ -228,10 +213,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
         );
     }
     let format = keys::DESTINATION_FORMAT.of(name);
-    if values
-        .find(format)
-        .is_some_and(|format| format != "envelope")
-    {
+    if values.find(format).is_some_and(|format| format != "envelope") {
         validation.reject(
             format,
             "must be \"envelope\" for a JetStream stream; the other formats need a Kafka topic",
@@ -294,52 +276,25 @@ mod tests {
                 with("[cdc]\nconnect-url = 'https://connect.invalid'"),
                 "cdc.connect-url: CDC needs Kafka",
             ),
-            (
-                with("[kafka]\nbrokers = ['kafka.invalid:9092']"),
-                "kafka.brokers: [kafka] is unused",
-            ),
+            (with("[kafka]\nbrokers = ['kafka.invalid:9092']"), "kafka.brokers: [kafka] is unused"),
             (
                 with("[destinations.mail]\ntopic = 'mail'"),
                 "destinations.mail.topic: a relay connects to one broker",
             ),
-            (
-                with("topic = 'shop'"),
-                "destinations.shop.topic: applies only to Kafka",
-            ),
-            (
-                with("key = 'aggregate-id'"),
-                "destinations.shop.key: applies only to Kafka",
-            ),
-            (
-                with("format = 'payload'"),
-                "destinations.shop.format: must be \"envelope\"",
-            ),
+            (with("topic = 'shop'"), "destinations.shop.topic: applies only to Kafka"),
+            (with("key = 'aggregate-id'"), "destinations.shop.key: applies only to Kafka"),
+            (with("format = 'payload'"), "destinations.shop.format: must be \"envelope\""),
             (
                 with(&STREAM.replace(".shop]", ".twin]")),
                 "destinations.twin.subject: another destination",
             ),
-            (
-                STREAM.replace("shop.events", "shop.*"),
-                "destinations.shop.subject: must be 1 to 16",
-            ),
-            (
-                STREAM.replace("SHOP", "A.B"),
-                "destinations.shop.stream: may contain only",
-            ),
-            (
-                STREAM.replace("stream = 'SHOP'", ""),
-                "destinations.shop.stream: missing",
-            ),
-            (
-                format!("nats.peer = 'ada'\n{STREAM}"),
-                "nats.bundle: missing",
-            ),
+            (STREAM.replace("shop.events", "shop.*"), "destinations.shop.subject: must be 1 to 16"),
+            (STREAM.replace("SHOP", "A.B"), "destinations.shop.stream: may contain only"),
+            (STREAM.replace("stream = 'SHOP'", ""), "destinations.shop.stream: missing"),
+            (format!("nats.peer = 'ada'\n{STREAM}"), "nats.bundle: missing"),
         ] {
             let message = parse("production", &tables).unwrap_err();
-            assert!(
-                message.starts_with(expected) && !message.contains('\n'),
-                "{message}"
-            );
+            assert!(message.starts_with(expected) && !message.contains('\n'), "{message}");
         }
     }
 }

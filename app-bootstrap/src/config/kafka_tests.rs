@@ -11,10 +11,7 @@ fn profile(kafka: &str, subscription: &str) -> Result<Profile, Vec<Problem>> {
         "{HEAD}destinations.shop.topic='shop';[kafka];brokers=['k:1'];{kafka};[subscriptions.billing];\
          destination='shop';contracts=['shop.order.placed'];url='https://billing/';secret=$;{subscription}"
     );
-    parse(
-        &text.replace(';', "\n").replace('$', "'secret://env/S'"),
-        Path::new("countersign.toml"),
-    )
+    parse(&text.replace(';', "\n").replace('$', "'secret://env/S'"), Path::new("countersign.toml"))
 }
 
 #[test]
@@ -38,38 +35,18 @@ fn rejects_incomplete_and_unused_login_keys() {
         ("mechanism='PLAIN';username=$", "", "kafka.password"),
         ("certificate=$", "", "kafka.key"),
         ("mechanism='AWS_MSK_IAM'", "", "kafka.aws.region"),
-        (
-            "mechanism='AWS_MSK_IAM';aws.region='a/b'",
-            "",
-            "kafka.aws.region",
-        ),
+        ("mechanism='AWS_MSK_IAM';aws.region='a/b'", "", "kafka.aws.region"),
         (&format!("{user};key=$"), "", "kafka.certificate"),
-        (
-            &format!("{user};oauth.scopes=['a']"),
-            "",
-            "kafka.oauth.scopes",
-        ),
+        (&format!("{user};oauth.scopes=['a']"), "", "kafka.oauth.scopes"),
         (oauth, "", "kafka.oauth.token-url"),
-        (
-            &format!("{oauth};oauth.token-url='HTTP://idp/'"),
-            "",
-            "kafka.oauth.token-url",
-        ),
+        (&format!("{oauth};oauth.token-url='HTTP://idp/'"), "", "kafka.oauth.token-url"),
         (
             &format!("{oauth};oauth.token-url='https://idp/';oauth.extensions=['a']"),
             "",
             "kafka.oauth.extensions",
         ),
-        (
-            user,
-            "kafka.username=$",
-            "subscriptions.billing.kafka.password",
-        ),
-        (
-            user,
-            "kafka.username=$;kafka.password='literal'",
-            "subscriptions.billing.kafka.password",
-        ),
+        (user, "kafka.username=$", "subscriptions.billing.kafka.password"),
+        (user, "kafka.username=$;kafka.password='literal'", "subscriptions.billing.kafka.password"),
         (
             user,
             "dead-letter-kafka={username=$,password=$}",
@@ -84,11 +61,7 @@ fn rejects_incomplete_and_unused_login_keys() {
 
 #[test]
 fn dead_letters_fall_back_to_the_subscriptions_credentials() {
-    let profile = profile(
-        "username=$;password=$;ca=$",
-        "kafka={username=$,password=$}",
-    )
-    .unwrap();
+    let profile = profile("username=$;password=$;ca=$", "kafka={username=$,password=$}").unwrap();
     let login = profile.dead_letter_login(&profile.subscriptions[0]);
     let keys: Vec<_> = login.secrets().map(|(_, key, _)| key).collect();
     assert_eq!(
@@ -115,22 +88,14 @@ fn declared_settings_take_kafkas_names_quoted_or_not() {
 #[test]
 fn documented_kafka_profiles_are_valid_in_production() {
     for (page, at_least) in [("reference/platforms.md", 7), ("guides/kafka.md", 3)] {
-        let file = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../docs")
-            .join(page);
+        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(page);
         let text = std::fs::read_to_string(&file).unwrap();
-        let blocks = text
-            .split("```")
-            .filter_map(|block| block.strip_prefix("toml\n"));
-        let blocks: Vec<_> = blocks
-            .filter(|block| block.starts_with("[kafka]"))
-            .collect();
+        let blocks = text.split("```").filter_map(|block| block.strip_prefix("toml\n"));
+        let blocks: Vec<_> = blocks.filter(|block| block.starts_with("[kafka]")).collect();
         assert!(blocks.len() >= at_least, "{page}");
         for block in blocks {
-            let parsed = parse(
-                &format!("{HEAD}{block}[destinations.other]\ntopic = \"other\""),
-                &file,
-            );
+            let parsed =
+                parse(&format!("{HEAD}{block}[destinations.other]\ntopic = \"other\""), &file);
             assert_eq!(parsed.err(), None, "{block}");
         }
     }

@@ -26,19 +26,10 @@ const RENAMED: [(&str, &str); 13] = [
     ("kafka.security.ca", "kafka.ca"),
     ("kafka.provisioning.trusted-keys", "kafka.evidence-keys"),
     ("outbox.window.records", "relay.batch-size"),
-    (
-        "outbox.capacity.maximum-unresolved",
-        "backlog.maximum-events",
-    ),
+    ("outbox.capacity.maximum-unresolved", "backlog.maximum-events"),
     ("outbox.capacity.maximum-oldest-age", "backlog.maximum-age"),
-    (
-        "outbox.capacity.maximum-growth-per-second",
-        "backlog.maximum-growth",
-    ),
-    (
-        "outbox.capacity.maximum-store-bytes",
-        "backlog.maximum-bytes",
-    ),
+    ("outbox.capacity.maximum-growth-per-second", "backlog.maximum-growth"),
+    ("outbox.capacity.maximum-store-bytes", "backlog.maximum-bytes"),
 ];
 /// The same within a destination.
 const RENAMED_IN_DESTINATION: [(&str, &str); 3] = [
@@ -89,11 +80,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
     let table = text.parse().map_err(|error: toml::de::Error| {
         let before = error.span().and_then(|span| text.get(..span.start));
         let line = before.unwrap_or_default().matches('\n').count() + 1;
-        anyhow!(
-            "{}: line {line}: invalid TOML: {}",
-            file.display(),
-            error.message()
-        )
+        anyhow!("{}: line {line}: invalid TOML: {}", file.display(), error.message())
     })?;
     let mut old = old_keys(table).with_context(|| {
         let file = file.display();
@@ -108,9 +95,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
     };
     let mut converted = ConvertedProfile::default();
     for manifest in &manifests {
-        let manifest = manifest
-            .as_str()
-            .context("contracts.manifests: must be a list of paths")?;
+        let manifest = manifest.as_str().context("contracts.manifests: must be a list of paths")?;
         let manifest = folder.join(manifest);
         let files = contract(&manifest)
             .with_context(|| format!("cannot convert {}", manifest.display()))?;
@@ -154,10 +139,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
             && destination.starts_with("destinations.")
             && let Some((_, to)) = RENAMED_IN_DESTINATION.iter().find(|one| one.0 == name)
         {
-            new.extend(
-                old.remove(&key)
-                    .map(|value| (format!("{destination}.{to}"), value)),
-            );
+            new.extend(old.remove(&key).map(|value| (format!("{destination}.{to}"), value)));
         }
     }
     if let Some(Value::String(path)) = old.remove("kafka.provisioning.evidence") {
@@ -166,18 +148,15 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     }
     if let Some(Value::String(path)) = old.remove("endpoints-file") {
         let mut endpoints = Keys::new();
-        if let Some(table) = read(&folder.join(&path), CONTRACT)
-            .ok()
-            .and_then(|text| text.parse().ok())
+        if let Some(table) =
+            read(&folder.join(&path), CONTRACT).ok().and_then(|text| text.parse().ok())
         {
             flatten("", table, &mut endpoints);
         }
-        let brokers = endpoints
-            .remove("kafka.bootstrap-servers")
-            .unwrap_or_else(|| {
-                notes.push(format!("{path} could not be read: set kafka.brokers."));
-                vec!["localhost:9092"].into()
-            });
+        let brokers = endpoints.remove("kafka.bootstrap-servers").unwrap_or_else(|| {
+            notes.push(format!("{path} could not be read: set kafka.brokers."));
+            vec!["localhost:9092"].into()
+        });
         new.insert("kafka.brokers".into(), brokers);
         new.insert("database".into(), "secret://env/DATABASE_URL".into());
         notes.push(format!("Set DATABASE_URL to the database.url of {path}."));
@@ -222,10 +201,7 @@ fn contract(file: &Path) -> anyhow::Result<[(String, String); 2]> {
         "{} does not match payload-schema.sha256; restore the schema that the manifest was written for",
         schema_file.display()
     );
-    Ok([
-        (format!("{stem}.toml"), terms),
-        (format!("{stem}.schema.json"), contract.schema),
-    ])
+    Ok([(format!("{stem}.toml"), terms), (format!("{stem}.schema.json"), contract.schema)])
 }
 
 /// TOML with a heading for each table.
@@ -244,11 +220,7 @@ fn render(keys: &Keys) -> anyhow::Result<String> {
 
 fn old_keys(table: Table) -> Option<Keys> {
     let mut keys = Keys::new();
-    flatten(
-        "",
-        table.get("app")?.get("messaging")?.as_table()?.clone(),
-        &mut keys,
-    );
+    flatten("", table.get("app")?.get("messaging")?.as_table()?.clone(), &mut keys);
     Some(keys)
 }
 

@@ -30,11 +30,7 @@ fn reports_every_unknown_key_with_its_line() {
     let problems = profile(30, "formt = \"record\"").unwrap_err();
     let lines: Vec<_> = problems.iter().filter_map(|problem| problem.line).collect();
     assert_eq!(lines, Vec::from_iter((0..30).map(|n| 6 + 3 * n)));
-    assert!(
-        problems[0]
-            .what
-            .contains("did you mean destinations.d0.format?")
-    );
+    assert!(problems[0].what.contains("did you mean destinations.d0.format?"));
 }
 
 #[test]
@@ -53,10 +49,7 @@ fn the_index_finds_what_a_scan_finds() {
     let index = Index::new(&settings);
     let names = |found: Vec<&Setting>| Vec::from_iter(found.iter().map(|one| one.name.clone()));
     for prefix in ["", "destinations.d1", "destinations.d1.", "kafka.", "zz"] {
-        assert_eq!(
-            names(index.starting_with(prefix)),
-            names(settings.starting_with(prefix))
-        );
+        assert_eq!(names(index.starting_with(prefix)), names(settings.starting_with(prefix)));
         assert!(index.named(prefix).is_none());
     }
     for setting in &settings {

@@ -97,12 +97,7 @@ fn decode(bytes: Vec<u8>, file: &Path, needs: Needs<'_>) -> Result<Profile, Prof
         }]
     });
     text.and_then(|text| parse_for(&text, file, needs))
-        .map_err(|problems| {
-            ProfileError::Refused(Problems {
-                file: file.to_owned(),
-                problems,
-            })
-        })
+        .map_err(|problems| ProfileError::Refused(Problems { file: file.to_owned(), problems }))
 }
 
 /// The bytes of a profile, within its size limit.
@@ -112,11 +107,7 @@ pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, ProfileError> {
         if !library_input::is_refusal(&source) {
             return ProfileError::Unreadable { file, source };
         }
-        let problems = vec![Problem {
-            line: None,
-            key: String::new(),
-            what: source.to_string(),
-        }];
+        let problems = vec![Problem { line: None, key: String::new(), what: source.to_string() }];
         ProfileError::Refused(Problems { file, problems })
     })
 }
@@ -135,10 +126,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
     jetstream::replace_kafka_defaults(&mut settings, &mut problems);
     problems.extend(validate::profile(Values(&Index::new(&settings))));
     if let Needs::Database(url) = needs {
-        for setting in settings
-            .iter_mut()
-            .filter(|one| keys::DATABASE.matches(&one.name))
-        {
+        for setting in settings.iter_mut().filter(|one| keys::DATABASE.matches(&one.name)) {
             setting.value = setting.value.take().or(url.cloned().map(Value::Secret));
         }
         // A problem without a line is a missing key.
@@ -190,9 +178,7 @@ fn build(file: &Path, mut settings: Vec<Setting>) -> Profile {
         backlog: BacklogQuota {
             unresolved: values.get(keys::BACKLOG_MAXIMUM_EVENTS),
             oldest_age: values.get(keys::BACKLOG_MAXIMUM_AGE),
-            growth_per_second: values
-                .find(keys::BACKLOG_MAXIMUM_GROWTH)
-                .unwrap_or(u64::MAX),
+            growth_per_second: values.find(keys::BACKLOG_MAXIMUM_GROWTH).unwrap_or(u64::MAX),
             store_bytes: values.find(keys::BACKLOG_MAXIMUM_BYTES).unwrap_or(u64::MAX),
         },
         operators_database: values.find(keys::OPERATORS_DATABASE).cloned(),
@@ -208,11 +194,7 @@ fn kafka(values: Values<'_>, directory: &Path) -> Kafka {
         [Some(username), Some(password), Some(ca)]
             if LoginKind::of(values) == Some(LoginKind::ScramSha512) =>
         {
-            Some(Protection {
-                username,
-                password,
-                ca,
-            })
+            Some(Protection { username, password, ca })
         }
         _ => None,
     };

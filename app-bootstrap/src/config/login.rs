@@ -21,11 +21,8 @@ const CLIENT_ID: &str = login_key(keys::KAFKA_OAUTH_CLIENT_ID);
 const CLIENT_SECRET: &str = login_key(keys::KAFKA_OAUTH_CLIENT_SECRET);
 const EXTENSIONS: &str = login_key(keys::KAFKA_OAUTH_EXTENSIONS);
 const REGION: &str = login_key(keys::KAFKA_AWS_REGION);
-const PAIRS: [[&str; 2]; 3] = [
-    [USERNAME, PASSWORD],
-    [CERTIFICATE, KEY],
-    [CLIENT_ID, CLIENT_SECRET],
-];
+const PAIRS: [[&str; 2]; 3] =
+    [[USERNAME, PASSWORD], [CERTIFICATE, KEY], [CLIENT_ID, CLIENT_SECRET]];
 
 /// The name of a `[kafka]` key within its table. A subscription's login tables use the same names.
 pub(crate) const fn login_key<T: ValueType>(key: OptionalKey<T>) -> &'static str {
@@ -90,11 +87,7 @@ impl LoginKind {
 
     /// The configured mechanism, or else the one that the credentials imply. `None` if `kafka.mechanism` is invalid.
     pub(super) fn of(values: Values<'_>) -> Option<Self> {
-        let has = |wanted: &[&str]| {
-            values
-                .written_in(ROOT)
-                .any(|(key, _)| wanted.contains(&key))
-        };
+        let has = |wanted: &[&str]| values.written_in(ROOT).any(|(key, _)| wanted.contains(&key));
         if has(&[MECHANISM]) {
             let name = values.find(keys::KAFKA_MECHANISM)?;
             Self::ALL.iter().copied().find(|kind| kind.as_str() == name)
@@ -151,12 +144,10 @@ impl Login {
 
     /// Each secret with its key within the table and its full key.
     pub(crate) fn secrets(&self) -> impl Iterator<Item = (&str, &str, &Secret)> {
-        self.settings
-            .iter()
-            .filter_map(|(key, setting)| match &setting.value {
-                Some(Value::Secret(secret)) => Some((key.as_str(), setting.name.as_str(), secret)),
-                _ => None,
-            })
+        self.settings.iter().filter_map(|(key, setting)| match &setting.value {
+            Some(Value::Secret(secret)) => Some((key.as_str(), setting.name.as_str(), secret)),
+            _ => None,
+        })
     }
 
     /// The effective value of a `[kafka]` key.
@@ -222,14 +213,9 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             ),
         );
     }
-    let scheme = values
-        .find(keys::KAFKA_OAUTH_TOKEN_URL)
-        .and_then(|url| url.get(..5));
+    let scheme = values.find(keys::KAFKA_OAUTH_TOKEN_URL).and_then(|url| url.get(..5));
     if production && scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:")) {
-        validation.reject(
-            keys::KAFKA_OAUTH_TOKEN_URL,
-            "must be an https URL in production",
-        );
+        validation.reject(keys::KAFKA_OAUTH_TOKEN_URL, "must be an https URL in production");
     }
     check_table(validation, ROOT, kind, kind.required_keys());
     for name in values.subscriptions() {
@@ -243,10 +229,8 @@ fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, re
     let keys: BTreeMap<_, _> = validation.values.written_in(table).collect();
     let login = kind.as_str();
     for key in required.iter().filter(|key| !keys.contains_key(*key)) {
-        validation.reject(
-            format!("{table}.{key}"),
-            format!("missing; the {login} login requires it"),
-        );
+        validation
+            .reject(format!("{table}.{key}"), format!("missing; the {login} login requires it"));
     }
     for (key, setting) in &keys {
         if kind.ignores(key) {
@@ -259,10 +243,7 @@ fn check_table(validation: &mut Validation<'_>, table: &str, kind: LoginKind, re
             );
             continue;
         }
-        if let Err(error) = texts(setting)
-            .iter()
-            .try_for_each(|text| check_value(key, text))
-        {
+        if let Err(error) = texts(setting).iter().try_for_each(|text| check_value(key, text)) {
             validation.reject(&setting.name, error);
         }
         for partner in PAIRS.iter().filter(|pair| pair.contains(key)).flatten() {

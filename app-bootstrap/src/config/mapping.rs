@@ -63,10 +63,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         };
         check(types.to_string(), event_types(values, name));
         let forwarded = keys::SUBSCRIPTION_FORWARD_HEADERS.of(name);
-        check(
-            forwarded.to_string(),
-            forward(Mapping::default(), values.list(forwarded)),
-        );
+        check(forwarded.to_string(), forward(Mapping::default(), values.list(forwarded)));
         let type_header = keys::SUBSCRIPTION_TYPE_HEADER.of(name);
         if let Some(header) = values.find(type_header)
             && reads_schema_type(values, name)
@@ -84,25 +81,17 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
         let default = keys::SUBSCRIPTION_DEFAULT_CONTRACT.of(name);
         if let Some(contract) = values.find(default) {
-            check(
-                default.to_string(),
-                Mapping::default().default_contract(contract),
-            );
+            check(default.to_string(), Mapping::default().default_contract(contract));
         }
         let tombstone = keys::SUBSCRIPTION_TOMBSTONE_CONTRACT.of(name);
         if let Some(contract) = values.find(tombstone) {
-            check(
-                tombstone.to_string(),
-                Mapping::default().tombstones(contract),
-            );
+            check(tombstone.to_string(), Mapping::default().tombstones(contract));
         }
     }
 }
 
 fn forward(mapping: Mapping, headers: &[String]) -> Mapping {
-    headers
-        .iter()
-        .fold(mapping, |mapping, name| mapping.forward_header(name))
+    headers.iter().fold(mapping, |mapping, name| mapping.forward_header(name))
 }
 
 fn reads_schema_type(values: Values<'_>, subscription: &str) -> bool {
@@ -114,12 +103,8 @@ fn ignores_id_header(values: Values<'_>, subscription: &str) -> bool {
 }
 
 fn event_types(values: Values<'_>, subscription: &str) -> Mapping {
-    let entries = values
-        .list(keys::SUBSCRIPTION_TYPES.of(subscription))
-        .iter();
+    let entries = values.list(keys::SUBSCRIPTION_TYPES.of(subscription)).iter();
     entries
         .filter_map(|entry| entry.rsplit_once('='))
-        .fold(Mapping::default(), |mapping, (kind, contract)| {
-            mapping.event_type(kind, contract)
-        })
+        .fold(Mapping::default(), |mapping, (kind, contract)| mapping.event_type(kind, contract))
 }

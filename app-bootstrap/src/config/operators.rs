@@ -25,9 +25,7 @@ pub struct Operators {
 /// `None` if the API is disabled.
 pub(super) fn of(values: Values<'_>, directory: &Path) -> Option<Operators> {
     let listen = values.find(keys::OPERATORS_LISTEN)?;
-    let issuer = values
-        .find(keys::OPERATORS_ISSUER)
-        .zip(values.find(keys::OPERATORS_KEYS));
+    let issuer = values.find(keys::OPERATORS_ISSUER).zip(values.find(keys::OPERATORS_KEYS));
     let issuer = issuer.map(|(name, key_set)| Issuer {
         name: name.to_owned(),
         audience: values.get(keys::OPERATORS_AUDIENCE).to_owned(),
@@ -73,25 +71,16 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     check_sign_in(validation);
     check_sso(validation);
     for (role, permissions) in values.each(keys::ROLE_PERMISSIONS) {
-        if permissions
-            .iter()
-            .any(|one| Permission::from_name(one).is_none())
-        {
+        if permissions.iter().any(|one| Permission::from_name(one).is_none()) {
             let all: Vec<_> = Permission::ALL.iter().map(|one| one.as_str()).collect();
             validation.reject(
                 keys::ROLE_PERMISSIONS.of(role),
-                format!(
-                    "unknown permission; each entry must be one of \"{}\"",
-                    all.join("\", \"")
-                ),
+                format!("unknown permission; each entry must be one of \"{}\"", all.join("\", \"")),
             );
         }
     }
     for (role, destinations) in values.each(keys::ROLE_DESTINATIONS) {
-        if destinations
-            .iter()
-            .any(|one| super::jetstream::topic(values, one).is_none())
-        {
+        if destinations.iter().any(|one| super::jetstream::topic(values, one).is_none()) {
             validation.reject(
                 keys::ROLE_DESTINATIONS.of(role),
                 "unknown destination; each entry must be one of the profile's destinations",
@@ -99,10 +88,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
     }
     for (role, tenants) in values.each(keys::ROLE_TENANTS) {
-        if let Some(error) = tenants
-            .iter()
-            .find_map(|one| TenantId::parse(one.as_str()).err())
-        {
+        if let Some(error) = tenants.iter().find_map(|one| TenantId::parse(one.as_str()).err()) {
             validation.reject(keys::ROLE_TENANTS.of(role), error);
         }
     }
@@ -123,14 +109,9 @@ fn check_sign_in(validation: &mut Validation<'_>) {
             );
         }
     }
-    let is_header = |name: &str| {
-        name.bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    if values
-        .find(keys::OPERATORS_TOKEN_HEADER)
-        .is_some_and(|name| !is_header(name))
-    {
+    let is_header =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    if values.find(keys::OPERATORS_TOKEN_HEADER).is_some_and(|name| !is_header(name)) {
         validation.reject(
             keys::OPERATORS_TOKEN_HEADER,
             "must be a header name, such as \"Authorization\" or \"X-Forwarded-Access-Token\"",
@@ -143,10 +124,7 @@ fn check_sso(validation: &mut Validation<'_>) {
     if values.written_in("operators.sso").next().is_none() {
         return;
     }
-    for key in [
-        keys::OPERATORS_SSO_CLIENT_ID,
-        keys::OPERATORS_SSO_REDIRECT_URL,
-    ] {
+    for key in [keys::OPERATORS_SSO_CLIENT_ID, keys::OPERATORS_SSO_REDIRECT_URL] {
         if !values.is_written(key) {
             validation.reject(key, "missing; single sign-on requires it");
         }
@@ -159,10 +137,7 @@ fn check_sso(validation: &mut Validation<'_>) {
             url.scheme() == "https" || (url.scheme() == "http" && plain_http && is_local);
         (is_private && url.query().is_none() && url.fragment().is_none()).then_some(url)
     };
-    if values
-        .find(keys::OPERATORS_ISSUER)
-        .is_some_and(|issuer| parse(issuer).is_none())
-    {
+    if values.find(keys::OPERATORS_ISSUER).is_some_and(|issuer| parse(issuer).is_none()) {
         validation.reject(
             keys::OPERATORS_ISSUER,
             "must be an https URL for single sign-on (in development, also http on localhost)",
@@ -188,10 +163,7 @@ impl Profile {
                 Box::new(move || secret.read().map_err(|error| error.to_string())) as _
             }),
             redirect_url: Url::parse(self.find(keys::OPERATORS_SSO_REDIRECT_URL)?).ok()?,
-            scopes: self
-                .find(keys::OPERATORS_SSO_SCOPES)
-                .unwrap_or_default()
-                .to_vec(),
+            scopes: self.find(keys::OPERATORS_SSO_SCOPES).unwrap_or_default().to_vec(),
         })
     }
 
@@ -210,11 +182,7 @@ impl Profile {
     pub(crate) fn installation(&self) -> Installation {
         let default = (self.environment == Environment::Development).then_some("development");
         let name = self.find(keys::OPERATORS_ENVIRONMENT_NAME).or(default);
-        let broker = if self.uses_jetstream() {
-            "JetStream"
-        } else {
-            "Kafka"
-        };
+        let broker = if self.uses_jetstream() { "JetStream" } else { "Kafka" };
         Installation::new(name, broker)
     }
 
@@ -234,24 +202,14 @@ impl Profile {
 fn role(values: Values<'_>, name: &str) -> Role {
     let permissions = values.get(keys::ROLE_PERMISSIONS.of(name)).iter();
     Role {
-        permissions: permissions
-            .filter_map(|one| Permission::from_name(one))
-            .collect(),
-        destinations: values
-            .find(keys::ROLE_DESTINATIONS.of(name))
-            .map_or(Reach::All, |names| {
-                let ids = names
-                    .iter()
-                    .filter_map(|one| LogicalDestinationId::parse(one.as_str()).ok());
-                Reach::Only(ids.collect())
-            }),
-        tenants: values
-            .find(keys::ROLE_TENANTS.of(name))
-            .map_or(Reach::All, |names| {
-                let ids = names
-                    .iter()
-                    .filter_map(|one| TenantId::parse(one.as_str()).ok());
-                Reach::Only(ids.map(|one| TenantScope::of(&one)).collect())
-            }),
+        permissions: permissions.filter_map(|one| Permission::from_name(one)).collect(),
+        destinations: values.find(keys::ROLE_DESTINATIONS.of(name)).map_or(Reach::All, |names| {
+            let ids = names.iter().filter_map(|one| LogicalDestinationId::parse(one.as_str()).ok());
+            Reach::Only(ids.collect())
+        }),
+        tenants: values.find(keys::ROLE_TENANTS.of(name)).map_or(Reach::All, |names| {
+            let ids = names.iter().filter_map(|one| TenantId::parse(one.as_str()).ok());
+            Reach::Only(ids.map(|one| TenantScope::of(&one)).collect())
+        }),
     }
 }

@@ -86,12 +86,8 @@ fn login_owner(key: &str) -> Option<&str> {
 impl Profile {
     /// Its parts in the order of reloading: new destinations and brokers are checked against the database.
     pub(crate) fn parts(&self) -> Vec<Part> {
-        let mut parts = vec![
-            Part::Database,
-            Part::OperatorDatabase,
-            Part::Destinations,
-            self.broker_part(),
-        ];
+        let mut parts =
+            vec![Part::Database, Part::OperatorDatabase, Part::Destinations, self.broker_part()];
         parts.extend(self.connect_endpoint().map(|_| Part::Connect));
         let subscriptions = self.subscriptions.iter();
         parts.extend(subscriptions.map(|one| Part::Webhook(one.consumer.to_string())));
@@ -146,11 +142,8 @@ impl Profile {
                 }
             }
         }
-        let is_in_both = |name: &str| {
-            self.subscription(name)
-                .and(newer.subscription(name))
-                .is_some()
-        };
+        let is_in_both =
+            |name: &str| self.subscription(name).and(newer.subscription(name)).is_some();
         let is_taken = |setting: &Setting| {
             available.iter().any(|part| part.has(&setting.name))
                 && login_owner(&setting.name).is_none_or(is_in_both)
@@ -173,9 +166,8 @@ impl Profile {
             for Setting { name, value, .. } in &this.settings {
                 if value.is_some() && values.get(name) != Some(&value) {
                     let table = tables.iter().find(|table| name.starts_with(*table));
-                    let name = table.map_or(keys::current_name(name), |table| {
-                        table.trim_end_matches('.')
-                    });
+                    let name =
+                        table.map_or(keys::current_name(name), |table| table.trim_end_matches('.'));
                     names.insert(name.to_owned());
                 }
             }
@@ -212,11 +204,7 @@ mod tests {
 
     #[test]
     fn takes_only_the_requested_parts_that_both_profiles_have() {
-        let old = profile(
-            "old",
-            &["kept", "removed"],
-            "cdc.connect-url = 'http://old.invalid'",
-        );
+        let old = profile("old", &["kept", "removed"], "cdc.connect-url = 'http://old.invalid'");
         let new = profile("new", &["kept", "added"], "kafka.compression = 'gzip'");
         let merged = old.with_parts(&new, &old.parts());
         assert_eq!(merged.parts(), old.parts());

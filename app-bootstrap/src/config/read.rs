@@ -100,9 +100,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
     let names_in = |table: &str| -> BTreeSet<&str> {
         let table: Vec<_> = table.split('.').collect();
         let named = leaves.iter().filter(|leaf| leaf.path.starts_with(&table));
-        named
-            .filter_map(|leaf| leaf.path.get(table.len()).copied())
-            .collect()
+        named.filter_map(|leaf| leaf.path.get(table.len()).copied()).collect()
     };
     let mut settings = Vec::new();
     for key in KEYS {
@@ -119,22 +117,12 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         }
         for name in names {
             let place = key.name.split('.');
-            let place: Vec<_> = place
-                .map(|part| if part == "*" { name } else { part })
-                .collect();
-            settings.push(setting(
-                key,
-                &place,
-                &by_name,
-                production,
-                line,
-                &mut problems,
-            ));
+            let place: Vec<_> = place.map(|part| if part == "*" { name } else { part }).collect();
+            settings.push(setting(key, &place, &by_name, production, line, &mut problems));
         }
     }
-    let reads_a_topic = leaves
-        .iter()
-        .any(|leaf| matches!(leaf.path[..], ["subscriptions", _, "topic"]));
+    let reads_a_topic =
+        leaves.iter().any(|leaf| matches!(leaf.path[..], ["subscriptions", _, "topic"]));
     if names_in("destinations").is_empty() && !reads_a_topic {
         problems.push(Problem {
             line: None,
@@ -151,11 +139,7 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         let name = leaf.path.join(".");
         if !known.contains(name.as_str()) {
             unknown_keys += 1;
-            let candidates: &[Setting] = if unknown_keys <= SUGGESTIONS {
-                &settings
-            } else {
-                &[]
-            };
+            let candidates: &[Setting] = if unknown_keys <= SUGGESTIONS { &settings } else { &[] };
             problems.push(Problem {
                 line: Some(line(leaf.span.clone())),
                 what: suggest::unknown_key(&name, candidates),
@@ -234,12 +218,8 @@ fn setting(
     let at = written.map(|leaf| line(leaf.span.clone()));
     let default = match key.default {
         Default::Is(text) => Some(text),
-        Default::By {
-            production: text, ..
-        } if production => Some(text),
-        Default::By {
-            development: text, ..
-        } => Some(text),
+        Default::By { production: text, .. } if production => Some(text),
+        Default::By { development: text, .. } => Some(text),
         Default::Nothing | Default::Required => None,
     };
     let value = match (written.map(|leaf| &leaf.value), default) {
@@ -262,16 +242,8 @@ fn setting(
         if current != name && renamed.is_none() {
             what = format!("{what} (set here under its former name {name})");
         }
-        problems.push(Problem {
-            line: at,
-            key: current.to_owned(),
-            what,
-        });
+        problems.push(Problem { line: at, key: current.to_owned(), what });
         None
     });
-    Setting {
-        name,
-        value,
-        line: at,
-    }
+    Setting { name, value, line: at }
 }

@@ -18,10 +18,9 @@ impl Profile {
             .map(|ca| ca.read().context(keys::REGISTRY_CA.name))
             .transpose()?;
         let mut registry = Registry::new(url, ca.as_ref().map(|ca| ca.expose_secret()))?;
-        if let (Some(chain), Some(key)) = (
-            self.find(keys::REGISTRY_CERTIFICATE).cloned(),
-            self.find(keys::REGISTRY_KEY).cloned(),
-        ) {
+        if let (Some(chain), Some(key)) =
+            (self.find(keys::REGISTRY_CERTIFICATE).cloned(), self.find(keys::REGISTRY_KEY).cloned())
+        {
             registry = registry.with_client_certificate(move || {
                 let chain = chain.read().context(keys::REGISTRY_CERTIFICATE.name)?;
                 let key = key.read().context(keys::REGISTRY_KEY.name)?;
@@ -35,10 +34,7 @@ impl Profile {
         for (key, login) in logins {
             if let Some(secret) = self.find(key).cloned() {
                 registry = registry.with_login(move || {
-                    secret
-                        .read()
-                        .map(login)
-                        .map_err(|error| format!("{key}: {error}"))
+                    secret.read().map(login).map_err(|error| format!("{key}: {error}"))
                 });
             }
         }
@@ -56,10 +52,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             if url.contains(['@', '?', '#'])
                 || !url.starts_with("https://") && !url.starts_with("http://") =>
         {
-            validation.reject(
-                key,
-                "must be an http or https URL without credentials or a query",
-            );
+            validation.reject(key, "must be an http or https URL without credentials or a query");
         }
         Some(url) if values.is_production() && !url.starts_with("https://") => {
             validation.reject(key, "must be an https URL in production")
@@ -69,10 +62,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     if values.is_written(keys::REGISTRY_BASIC_AUTH)
         && values.is_written(keys::REGISTRY_BEARER_TOKEN)
     {
-        validation.reject(
-            keys::REGISTRY_BEARER_TOKEN,
-            "not allowed with basic-auth; remove one of them",
-        );
+        validation
+            .reject(keys::REGISTRY_BEARER_TOKEN, "not allowed with basic-auth; remove one of them");
     }
     let (certificate, private_key) = (keys::REGISTRY_CERTIFICATE, keys::REGISTRY_KEY);
     for (given, other) in [(certificate, private_key), (private_key, certificate)] {
@@ -96,9 +87,7 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
     }
     for (name, _) in values.each(keys::DESTINATION_SUBJECTS) {
-        let format = values
-            .find(keys::DESTINATION_FORMAT.of(name))
-            .and_then(Format::from_name);
+        let format = values.find(keys::DESTINATION_FORMAT.of(name)).and_then(Format::from_name);
         if format.and_then(Format::schema_type).is_none() {
             validation.reject(
                 keys::DESTINATION_SUBJECTS.of(name),

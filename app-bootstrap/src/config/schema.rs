@@ -134,11 +134,7 @@ impl Default {
 
 impl<T, const ALWAYS_SET: bool, const WILDCARD: bool> TypedKey<'_, T, ALWAYS_SET, WILDCARD> {
     pub(super) const fn new(name: &'static str) -> Self {
-        Self {
-            name,
-            entry: "",
-            value: PhantomData,
-        }
+        Self { name, entry: "", value: PhantomData }
     }
 
     /// The part of a setting's full name that `*` stands for, if the setting has this key. Empty if there is no `*`.
@@ -153,11 +149,7 @@ impl<T, const ALWAYS_SET: bool, const WILDCARD: bool> TypedKey<'_, T, ALWAYS_SET
 impl<T, const ALWAYS_SET: bool> TypedKey<'_, T, ALWAYS_SET, true> {
     /// The key of one destination, subscription, role or group.
     pub(crate) fn of(self, entry: &str) -> TypedKey<'_, T, ALWAYS_SET> {
-        TypedKey {
-            name: self.name,
-            entry,
-            value: PhantomData,
-        }
+        TypedKey { name: self.name, entry, value: PhantomData }
     }
 }
 
@@ -187,9 +179,7 @@ impl Key {
 
     /// The bounds of a size in bytes.
     fn byte_bounds(&self) -> Option<(u64, u64)> {
-        let is_size = ["bytes", "-memory", "-wal"]
-            .iter()
-            .any(|end| self.name.ends_with(end));
+        let is_size = ["bytes", "-memory", "-wal"].iter().any(|end| self.name.ends_with(end));
         match self.kind {
             Kind::Count(least, most) if is_size => Some((least, most)),
             _ => None,
@@ -199,18 +189,11 @@ impl Key {
     pub(super) fn read(&self, value: &DeValue<'_>) -> Result<Value, String> {
         if self.is_headers() {
             let entries =
-                value
-                    .as_table()
-                    .ok_or_else(|| self.allowed())?
-                    .iter()
-                    .map(|(name, value)| {
-                        let (name, value) = (name.get_ref(), value.get_ref().as_str()?);
-                        (!name.contains(':')).then(|| format!("{name}:{value}"))
-                    });
-            return entries
-                .collect::<Option<_>>()
-                .map(Value::Texts)
-                .ok_or_else(|| self.allowed());
+                value.as_table().ok_or_else(|| self.allowed())?.iter().map(|(name, value)| {
+                    let (name, value) = (name.get_ref(), value.get_ref().as_str()?);
+                    (!name.contains(':')).then(|| format!("{name}:{value}"))
+                });
+            return entries.collect::<Option<_>>().map(Value::Texts).ok_or_else(|| self.allowed());
         }
         if self.name == "subscriptions.*.start" {
             let time = value.as_datetime().map(ToString::to_string);
@@ -220,11 +203,7 @@ impl Key {
             }
         }
         let value = self.kind.read(value).map_err(|error| {
-            if self.is_schedule() || self.byte_bounds().is_some() {
-                self.allowed()
-            } else {
-                error
-            }
+            if self.is_schedule() || self.byte_bounds().is_some() { self.allowed() } else { error }
         })?;
         match &value {
             Value::Texts(delays)

@@ -72,9 +72,7 @@ impl Secret {
         let Some(reference) = text.strip_prefix("secret://") else {
             let empty = text.trim().is_empty();
             let literal = || Self::Literal(SecretString::from(text));
-            return (!empty)
-                .then(literal)
-                .ok_or_else(|| Self::ALLOWED.to_owned());
+            return (!empty).then(literal).ok_or_else(|| Self::ALLOWED.to_owned());
         };
         match reference.split_once('/') {
             Some(("file", path)) if !path.is_empty() && !path.ends_with('/') => {
@@ -94,15 +92,10 @@ impl Secret {
     pub fn read(&self) -> Result<SecretString, SecretError> {
         let text = match self {
             Self::File(path) => {
-                SECRET
-                    .read_to_string(path)
-                    .map_err(|error| match error.kind() {
-                        ErrorKind::FileTooLarge => SecretError::NoText(self.to_string()),
-                        kind => SecretError::Unreadable {
-                            path: path.clone(),
-                            kind,
-                        },
-                    })?
+                SECRET.read_to_string(path).map_err(|error| match error.kind() {
+                    ErrorKind::FileTooLarge => SecretError::NoText(self.to_string()),
+                    kind => SecretError::Unreadable { path: path.clone(), kind },
+                })?
             }
             Self::Variable(name) => {
                 std::env::var(name).map_err(|_| SecretError::NotSet(name.clone()))?

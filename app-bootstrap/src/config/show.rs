@@ -31,10 +31,7 @@ pub(crate) fn settings_as_text(file: &Path, settings: &[Setting]) -> String {
                 format!("# {name} is not set: polling is adaptive")
             }
             Some(Value::Texts(headers)) if DESTINATION_HEADERS.entry_in(name).is_some() => {
-                format!(
-                    "{name} = {}",
-                    toml::Value::from(super::formats::declarations(headers))
-                )
+                format!("{name} = {}", toml::Value::from(super::formats::declarations(headers)))
             }
             Some(value) => format!("{name} = {value}"),
             None => format!("# {name} is not set"),
@@ -74,10 +71,7 @@ pub fn reference() -> String {
          | Former name | Value | Default | Current name |\n|---|---|---|---|\n",
     );
     for (former, current) in RENAMED {
-        let key = KEYS
-            .iter()
-            .find(|key| key.name == former)
-            .expect("a renamed key is in KEYS");
+        let key = KEYS.iter().find(|key| key.name == former).expect("a renamed key is in KEYS");
         let _ = writeln!(text, "{}", row(former, key, &format!("`{current}`")));
     }
     text
@@ -85,9 +79,8 @@ pub fn reference() -> String {
 
 /// A key whose default is applied by the code that reads it ends its description with "Defaults to VALUE."
 fn row(name: &str, key: &Key, description: &str) -> String {
-    let (description, fallback) = description
-        .split_once(" Defaults to ")
-        .unwrap_or((description, "none"));
+    let (description, fallback) =
+        description.split_once(" Defaults to ").unwrap_or((description, "none"));
     let default = match key.default {
         Default::Required => "required".to_owned(),
         Default::Nothing => fallback.trim_end_matches('.').to_owned(),
@@ -95,10 +88,9 @@ fn row(name: &str, key: &Key, description: &str) -> String {
             format!("adaptive; in a backlog `{value}`")
         }
         Default::Is(value) => format!("`{value}`"),
-        Default::By {
-            production,
-            development,
-        } => format!("`{production}`, in development `{development}`"),
+        Default::By { production, development } => {
+            format!("`{production}`, in development `{development}`")
+        }
     };
     let value = match key.kind {
         Kind::Secret => "a [secret](#secrets)".to_owned(),

@@ -10,8 +10,7 @@ const VALIDATED: &str = "the profile was validated";
 impl Profile {
     /// Whether a subscription has a `topic` instead of a `destination`.
     pub(crate) fn is_external(&self, subscription: &Subscription) -> bool {
-        self.find(keys::SUBSCRIPTION_TOPIC.of(subscription.consumer.as_str()))
-            .is_some()
+        self.find(keys::SUBSCRIPTION_TOPIC.of(subscription.consumer.as_str())).is_some()
     }
 
     pub(crate) fn group_prefix(&self, subscription: &Subscription) -> Option<&str> {
@@ -20,9 +19,7 @@ impl Profile {
 
     pub(crate) fn start(&self, subscription: &Subscription) -> Start {
         let start = self.find(keys::SUBSCRIPTION_START.of(subscription.consumer.as_str()));
-        start
-            .map(|start| start.parse().expect(VALIDATED))
-            .unwrap_or_default()
+        start.map(|start| start.parse().expect(VALIDATED)).unwrap_or_default()
     }
 }
 
@@ -44,10 +41,8 @@ pub(super) fn build(values: Values<'_>, name: &str) -> Subscription {
         destination: destination.unwrap_or("external").to_owned(),
         topic: topic.expect(VALIDATED).to_owned(),
         record_bytes: record_bytes.map_or(Configuration::RECORD_BYTES, narrow),
-        contracts: contracts.map_or_else(
-            || vec![contracts::Subscription::ANY.to_owned()],
-            <[_]>::to_vec,
-        ),
+        contracts: contracts
+            .map_or_else(|| vec![contracts::Subscription::ANY.to_owned()], <[_]>::to_vec),
         url: values.get(keys::SUBSCRIPTION_URL.of(name)).to_owned(),
         secret: values.get(keys::SUBSCRIPTION_SECRET.of(name)).clone(),
         dead_letter_topic: values
@@ -104,10 +99,8 @@ fn is_legal(byte: u8) -> bool {
 
 fn check_tls(validation: &mut Validation<'_>, name: &str, url: &str) {
     let values = validation.values;
-    let (certificate, key) = (
-        keys::SUBSCRIPTION_CERTIFICATE.of(name),
-        keys::SUBSCRIPTION_KEY.of(name),
-    );
+    let (certificate, key) =
+        (keys::SUBSCRIPTION_CERTIFICATE.of(name), keys::SUBSCRIPTION_KEY.of(name));
     validation.require_together(
         [&certificate.to_string(), &key.to_string()],
         [values.is_written(certificate), values.is_written(key)],
@@ -123,10 +116,7 @@ fn check_topic(validation: &mut Validation<'_>, name: &str) {
     let (values, key) = (validation.values, keys::SUBSCRIPTION_TOPIC.of(name));
     if values.is_written(keys::SUBSCRIPTION_DESTINATION.of(name)) {
         validation.reject(key, "not allowed with `destination`; remove one of them");
-    } else if values
-        .find(key)
-        .is_some_and(|topic| !topic.bytes().all(is_legal))
-    {
+    } else if values.find(key).is_some_and(|topic| !topic.bytes().all(is_legal)) {
         validation.reject(
             key,
             "must name one topic, in ASCII letters, digits, dots, underscores and hyphens",
@@ -147,20 +137,13 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
         );
     }
-    let (contracts, record_bytes) = (
-        keys::SUBSCRIPTION_CONTRACTS.of(name),
-        keys::SUBSCRIPTION_RECORD_BYTES.of(name),
-    );
+    let (contracts, record_bytes) =
+        (keys::SUBSCRIPTION_CONTRACTS.of(name), keys::SUBSCRIPTION_RECORD_BYTES.of(name));
     if !values.is_written(contracts) {
-        validation.reject(
-            contracts,
-            format!("missing; set it to {}", super::Kind::Contracts.allowed()),
-        );
+        validation
+            .reject(contracts, format!("missing; set it to {}", super::Kind::Contracts.allowed()));
     }
     if values.is_written(record_bytes) {
-        validation.reject(
-            record_bytes,
-            "applies only with `topic`; set it on the destination",
-        );
+        validation.reject(record_bytes, "applies only with `topic`; set it on the destination");
     }
 }

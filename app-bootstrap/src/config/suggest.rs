@@ -37,13 +37,8 @@ pub(super) fn unknown_key(name: &str, settings: &[Setting]) -> String {
         );
     }
     let dotted = name.to_lowercase().replace(['-', '_'], ".");
-    let property = CLIENT_PROPERTIES
-        .iter()
-        .find(|(property, _)| dotted.ends_with(property));
-    match property
-        .map(|(_, key)| *key)
-        .or_else(|| nearest(name, settings))
-    {
+    let property = CLIENT_PROPERTIES.iter().find(|(property, _)| dotted.ends_with(property));
+    match property.map(|(_, key)| *key).or_else(|| nearest(name, settings)) {
         Some(known) => format!("unknown key; did you mean {}?", current_name(known)),
         None => "unknown key; see docs/reference/configuration.md for the valid keys".to_owned(),
     }
@@ -51,11 +46,8 @@ pub(super) fn unknown_key(name: &str, settings: &[Setting]) -> String {
 
 /// A key with a similar name, or else with the same name at the top level or in one other table.
 fn nearest<'s>(name: &str, settings: &'s [Setting]) -> Option<&'s str> {
-    let known = || {
-        settings
-            .iter()
-            .flat_map(|setting| [setting.name.as_str(), current_name(&setting.name)])
-    };
+    let known =
+        || settings.iter().flat_map(|setting| [setting.name.as_str(), current_name(&setting.name)]);
     let similar = known()
         .map(|known| (resemblance(name, known), known))
         .filter(|(resemblance, _)| *resemblance >= RESEMBLANCE)

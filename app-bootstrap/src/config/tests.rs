@@ -24,9 +24,7 @@ fn read(text: &str) -> Result<Profile, Vec<Problem>> {
 
 fn rejections(text: &str) -> Vec<(Option<usize>, String, String)> {
     let problems = read(text).expect_err(text).into_iter();
-    problems
-        .map(|problem| (problem.line, problem.key, problem.what))
-        .collect()
+    problems.map(|problem| (problem.line, problem.key, problem.what)).collect()
 }
 
 #[test]
@@ -34,28 +32,20 @@ fn a_dozen_lines_are_a_profile() {
     let profile = read(PRODUCTION_PROFILE).unwrap();
     assert_eq!(profile.environment, Environment::Production);
     assert!(profile.active);
-    assert_eq!(
-        profile.contracts,
-        Path::new("/etc/orders/messaging/contracts")
-    );
+    assert_eq!(profile.contracts, Path::new("/etc/orders/messaging/contracts"));
     assert_eq!(profile.destinations[0].minimum_in_sync_replicas, 2);
     assert_eq!(profile.relay.lease, Duration::from_secs(5));
     assert_eq!(profile.backlog.store_bytes, u64::MAX);
     let development = PRODUCTION_PROFILE.replace("production", "development");
-    assert_eq!(
-        read(&development).unwrap().destinations[0].minimum_in_sync_replicas,
-        1
-    );
+    assert_eq!(read(&development).unwrap().destinations[0].minimum_in_sync_replicas, 1);
 }
 
 #[test]
 fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
     let profile = read(PRODUCTION_PROFILE).unwrap();
     let text = profile.as_text();
-    let lines: Vec<_> = text
-        .lines()
-        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
-        .collect();
+    let lines: Vec<_> =
+        text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     for line in [
         "environment = \"production\" # /etc/orders/countersign.toml:2",
         "database = \"secret://file/etc/orders/postgres.url\" # /etc/orders/countersign.toml:3",
@@ -66,11 +56,7 @@ fn every_value_is_shown_with_its_origin_and_secrets_by_their_place() {
     }
     // The printed profile parses to the same values.
     let values = |profile: &Profile| {
-        profile
-            .settings
-            .iter()
-            .map(|setting| setting.value.clone())
-            .collect::<Vec<_>>()
+        profile.settings.iter().map(|setting| setting.value.clone()).collect::<Vec<_>>()
     };
     assert_eq!(values(&read(&text).unwrap()), values(&profile));
     let literal = "environment = \"development\"\ndatabase = \"postgres://u:hunter2@db/x\"\nkafka.brokers = [\"a:1\"]\ndestinations.a.topic = \"a\"";
@@ -98,16 +84,8 @@ keep = 30
     let rejections = rejections(text);
     for (line, key, what) in [
         (Some(2), "database", "literal secrets are not allowed"),
-        (
-            Some(3),
-            "relay.lease",
-            "must be a duration from \"1s\" to \"10m\"",
-        ),
-        (
-            Some(4),
-            "relay.window-record",
-            "did you mean relay.batch-size?",
-        ),
+        (Some(3), "relay.lease", "must be a duration from \"1s\" to \"10m\""),
+        (Some(4), "relay.window-record", "did you mean relay.batch-size?"),
         (Some(6), "kafka.brokers", "\"host:port\""),
         (None, "kafka.password", "missing; the SCRAM-SHA-512 login"),
         (Some(8), "kafka.acks", "unknown key"),
@@ -129,10 +107,7 @@ fn every_default_is_a_valid_value_of_its_key() {
     for key in super::KEYS {
         let defaults = match key.default {
             super::Default::Is(text) => vec![text],
-            super::Default::By {
-                production,
-                development,
-            } => vec![production, development],
+            super::Default::By { production, development } => vec![production, development],
             super::Default::Required | super::Default::Nothing => Vec::new(),
         };
         for text in defaults {
@@ -143,10 +118,9 @@ fn every_default_is_a_valid_value_of_its_key() {
 
 #[test]
 fn renamed_keys_are_read_under_either_name() {
-    for [batch, poll, period] in [
-        ["batch-size", "poll-interval", "period"],
-        ["window-records", "look-every", "keep"],
-    ] {
+    for [batch, poll, period] in
+        [["batch-size", "poll-interval", "period"], ["window-records", "look-every", "keep"]]
+    {
         let keys =
             format!("[relay]\n{batch} = 7\n{poll} = \"9ms\"\n[retention]\n{period} = \"2h\"");
         let profile = read(&format!("{PRODUCTION_PROFILE}{keys}")).unwrap();
@@ -157,12 +131,7 @@ fn renamed_keys_are_read_under_either_name() {
         let shown = serde_json::json!(
             {"key": "relay.window-records", "name": "relay.batch-size", "value": "7", "line": 15}
         );
-        assert!(
-            profile.as_json()["settings"]
-                .as_array()
-                .unwrap()
-                .contains(&shown)
-        );
+        assert!(profile.as_json()["settings"].as_array().unwrap().contains(&shown));
     }
 }
 
@@ -188,9 +157,7 @@ fn errors_about_renamed_keys_name_both_spellings() {
 fn points_out_a_non_breaking_space() {
     let rejections = rejections(&PRODUCTION_PROFILE.replace("topic =", "topic\u{a0}="));
     assert!(
-        rejections
-            .iter()
-            .any(|(_, _, what)| what.contains("non-breaking space")),
+        rejections.iter().any(|(_, _, what)| what.contains("non-breaking space")),
         "{rejections:#?}"
     );
 }
@@ -206,45 +173,19 @@ fn reports_the_line_of_invalid_utf8() {
 #[test]
 fn accepts_a_byte_order_mark_and_crlf() {
     let windows = format!("\u{feff}{}", PRODUCTION_PROFILE.replace('\n', "\r\n"));
-    assert_eq!(
-        read(&windows).unwrap().as_text(),
-        read(PRODUCTION_PROFILE).unwrap().as_text()
-    );
+    assert_eq!(read(&windows).unwrap().as_text(), read(PRODUCTION_PROFILE).unwrap().as_text());
 }
 
 #[test]
 fn a_blank_file_a_broken_one_and_a_shared_topic_are_refused() {
-    let keys = |text: &str| {
-        rejections(text)
-            .into_iter()
-            .map(|(_, key, _)| key)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(
-        keys(""),
-        ["environment", "database", "kafka.brokers", "destinations"]
-    );
+    let keys = |text: &str| rejections(text).into_iter().map(|(_, key, _)| key).collect::<Vec<_>>();
+    assert_eq!(keys(""), ["environment", "database", "kafka.brokers", "destinations"]);
     let broken = rejections(
         "environment = production\nkafka = 3\n[destinations.a]\ntopic = \"a\"\ntopic = \"b\"",
     );
-    assert!(
-        broken
-            .iter()
-            .any(|(line, key, _)| *line == Some(1) && key.is_empty()),
-        "{broken:#?}"
-    );
-    assert!(
-        broken
-            .iter()
-            .any(|(line, key, _)| *line == Some(5) && key.is_empty()),
-        "{broken:#?}"
-    );
-    assert!(
-        broken
-            .iter()
-            .any(|(line, key, _)| *line == Some(2) && key == "kafka"),
-        "{broken:#?}"
-    );
+    assert!(broken.iter().any(|(line, key, _)| *line == Some(1) && key.is_empty()), "{broken:#?}");
+    assert!(broken.iter().any(|(line, key, _)| *line == Some(5) && key.is_empty()), "{broken:#?}");
+    assert!(broken.iter().any(|(line, key, _)| *line == Some(2) && key == "kafka"), "{broken:#?}");
     let shared = format!("{PRODUCTION_PROFILE}[destinations.other]\ntopic = \"shop.events\"");
     assert_eq!(keys(&shared), ["destinations.shop-events.topic"]);
 }
@@ -279,17 +220,12 @@ permissions = ["outbox:audit"]
         ("operators.listen", "loopback"),
         ("operators.issuer", "requires a token issuer"),
         ("operators.roles.a.permissions", "\"outbox:read\""),
-        (
-            "operators.roles.a.destinations",
-            "the profile's destinations",
-        ),
+        ("operators.roles.a.destinations", "the profile's destinations"),
         ("operators.roles.a.tenants", "reserved"),
         ("operators.roles.b.permissions", "missing"),
         ("operators.roles.b.tenants", "list of names"),
     ] {
-        let found = rejections
-            .iter()
-            .any(|found| found.1 == key && found.2.contains(what));
+        let found = rejections.iter().any(|found| found.1 == key && found.2.contains(what));
         assert!(found, "{key} {what}\n{rejections:#?}");
     }
     assert_eq!(rejections.len(), 7, "{rejections:#?}");
@@ -306,17 +242,9 @@ fn single_sign_on_needs_an_issuer_a_client_and_an_https_callback() {
         ("https://id.test", "id.test", "issuer"),
         ("https://ops.test", "http://localhost", "sso.redirect-url"),
         ("/console/callback", "/console", "sso.redirect-url"),
-        (
-            "/console/callback",
-            "/console/callback?a",
-            "sso.redirect-url",
-        ),
+        ("/console/callback", "/console/callback?a", "sso.redirect-url"),
         ("sso.client-id = 'console'", "", "sso.client-id"),
-        (
-            "token-header = 'X-Token'",
-            "sso.client-secret = 'literal'",
-            "sso.client-secret",
-        ),
+        ("token-header = 'X-Token'", "sso.client-secret = 'literal'", "sso.client-secret"),
         ("X-Token", "X-Token:", "token-header"),
     ] {
         let found = rejections(&profile.replace(from, to));
@@ -362,10 +290,7 @@ secret = "secret://env/BILLING"
 "#;
     let profile = read(&format!("{PRODUCTION_PROFILE}{subscription}")).unwrap();
     let billing = &profile.subscriptions[0];
-    assert_eq!(
-        (billing.consumer.as_str(), billing.topic.as_str()),
-        ("billing", "shop.events")
-    );
+    assert_eq!((billing.consumer.as_str(), billing.topic.as_str()), ("billing", "shop.events"));
     assert_eq!(billing.contracts, ["shop.order.placed"]);
     let bad = subscription
         .replace("shop-events", "stock-events")
@@ -389,19 +314,13 @@ fn plain_http_in_production_is_allowed_for_one_url_only() {
              url = 'http://127.0.0.1:8080'\nsecret = 'secret://env/BILLING'\n{more}\n"
         )
     };
-    let meshed = format!(
-        "{PRODUCTION_PROFILE}{}",
-        subscription("billing", "allow-http = true")
-    );
+    let meshed = format!("{PRODUCTION_PROFILE}{}", subscription("billing", "allow-http = true"));
     read(&meshed).unwrap();
     for (more, key) in [
         (&*subscription("other", ""), "subscriptions.other.url"),
         ("[registry]\nurl = 'http://127.0.0.1:8081'", "registry.url"),
         ("ca = 'secret://env/CA'", "subscriptions.billing.ca"),
-        (
-            "group-prefix = 'team/a'",
-            "subscriptions.billing.group-prefix",
-        ),
+        ("group-prefix = 'team/a'", "subscriptions.billing.group-prefix"),
     ] {
         let problems = rejections(&format!("{meshed}{more}"));
         assert_eq!(Vec::from_iter(problems.iter().map(|one| &one.1)), [key]);

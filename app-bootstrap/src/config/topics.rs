@@ -35,10 +35,7 @@ impl Profile {
                     Some(other) => other.to_string(),
                     None => continue,
                 };
-                declared
-                    .entry(topic.clone())
-                    .or_default()
-                    .insert(name.to_owned(), value);
+                declared.entry(topic.clone()).or_default().insert(name.to_owned(), value);
             }
         }
         declared
@@ -66,10 +63,8 @@ impl Profile {
         options.session_timeout = Some(self.get(keys::KAFKA_SESSION_TIMEOUT));
         options.consumer_memory = usize::try_from(self.consumer_memory()).ok();
         options.declared_settings = self.declared_settings();
-        let compactable = self
-            .destinations
-            .iter()
-            .filter(|one| self.allows_compaction(one.id.as_str()));
+        let compactable =
+            self.destinations.iter().filter(|one| self.allows_compaction(one.id.as_str()));
         options.compactable_topics = compactable.map(|one| one.topic.clone()).collect();
         options.durability = self.durability();
         options
@@ -104,10 +99,8 @@ impl Profile {
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     for name in values.subscriptions() {
-        let (table, topic) = (
-            format!("subscriptions.{name}"),
-            keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name),
-        );
+        let (table, topic) =
+            (format!("subscriptions.{name}"), keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name));
         let mut written = values.written_in(&table).map(|(key, _)| key);
         if !values.is_written(topic)
             && let Some(key) = written.find(|key| key.starts_with("dead-letter-"))

@@ -32,12 +32,8 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
 
 fn check_destinations(validation: &mut Validation<'_>) {
     let values = validation.values;
-    let topics = values
-        .each(keys::DESTINATION_TOPIC)
-        .map(|entry| ("topic", entry));
-    let subjects = values
-        .each(keys::DESTINATION_SUBJECT)
-        .map(|entry| ("subject", entry));
+    let topics = values.each(keys::DESTINATION_TOPIC).map(|entry| ("topic", entry));
+    let subjects = values.each(keys::DESTINATION_SUBJECT).map(|entry| ("subject", entry));
     let mut used = BTreeSet::new();
     for (kind, (name, target)) in topics.chain(subjects) {
         let key = format!("destinations.{name}.{kind}");

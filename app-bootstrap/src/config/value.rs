@@ -71,11 +71,7 @@ impl Kind {
                     DeValue::String(text) if is_valid(text) => Ok(text.to_string()),
                     _ => Err(self.allowed()),
                 };
-                entries
-                    .iter()
-                    .map(entry)
-                    .collect::<Result<_, _>>()
-                    .map(Value::Texts)
+                entries.iter().map(entry).collect::<Result<_, _>>().map(Value::Texts)
             }
             (Self::Count(..), DeValue::Integer(number)) => self.accept(&number.to_string()),
             (Self::Count(..) | Self::Addresses | Self::Contracts | Self::Names, _) => {
@@ -96,18 +92,13 @@ impl Kind {
             Self::Word(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
             Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
             Self::Path => (!text.is_empty()).then(|| Value::Path(text.into())),
-            Self::Count(min, max) => text
-                .parse()
-                .ok()
-                .filter(|count| (min..=max).contains(count))
-                .map(Value::Count),
-            Self::Span(min, max) => duration(text)
-                .filter(|span| (min..=max).contains(span))
-                .map(Value::Span),
-            Self::Address => text
-                .parse::<SocketAddr>()
-                .ok()
-                .map(|_| Value::Text(text.to_owned())),
+            Self::Count(min, max) => {
+                text.parse().ok().filter(|count| (min..=max).contains(count)).map(Value::Count)
+            }
+            Self::Span(min, max) => {
+                duration(text).filter(|span| (min..=max).contains(span)).map(Value::Span)
+            }
+            Self::Address => text.parse::<SocketAddr>().ok().map(|_| Value::Text(text.to_owned())),
             Self::Addresses | Self::Contracts | Self::Names => None,
             Self::Secret => return Secret::parse(text).map(Value::Secret),
         };
@@ -122,11 +113,7 @@ impl Kind {
             Self::Path => "a path".to_owned(),
             Self::Count(min, max) => format!("an integer from {min} to {max}"),
             Self::Span(min, max) => {
-                format!(
-                    "a duration from \"{}\" to \"{}\"",
-                    WithUnit(min),
-                    WithUnit(max)
-                )
+                format!("a duration from \"{}\" to \"{}\"", WithUnit(min), WithUnit(max))
             }
             Self::Addresses => {
                 "a non-empty list of \"host:port\" strings, such as [\"kafka-1:9092\"]".to_owned()
@@ -164,9 +151,8 @@ impl fmt::Display for Value {
 fn without_credentials(text: &str) -> String {
     let masked = text.split_once("://").and_then(|(scheme, rest)| {
         let (credentials, rest) = rest.rsplit_once('@')?;
-        let in_path = credentials
-            .split_once('/')
-            .is_some_and(|(host, _)| !host.contains([':', '@']));
+        let in_path =
+            credentials.split_once('/').is_some_and(|(host, _)| !host.contains([':', '@']));
         (!in_path).then(|| format!("{scheme}://***@{rest}"))
     });
     masked.unwrap_or_else(|| text.to_owned())
@@ -184,13 +170,8 @@ fn quoted(text: &str) -> toml::Value {
 /// Displays a duration in the largest unit that divides it evenly.
 struct WithUnit(Duration);
 
-const UNITS: [(&str, u64); 5] = [
-    ("d", 86_400_000),
-    ("h", 3_600_000),
-    ("m", 60_000),
-    ("s", 1_000),
-    ("ms", 1),
-];
+const UNITS: [(&str, u64); 5] =
+    [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 impl fmt::Display for WithUnit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -206,11 +187,7 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (count, unit) = text.split_at(digits);
     let (_, length) = UNITS.iter().find(|(name, _)| *name == unit)?;
-    count
-        .parse::<u64>()
-        .ok()?
-        .checked_mul(*length)
-        .map(Duration::from_millis)
+    count.parse::<u64>().ok()?.checked_mul(*length).map(Duration::from_millis)
 }
 
 fn is_name(text: &str, max: usize) -> bool {
@@ -258,15 +235,7 @@ mod tests {
         for good in ["kafka-1:9093", "127.0.0.1:1", "[::1]:9092"] {
             assert!(is_address(good), "{good}");
         }
-        for bad in [
-            "kafka",
-            "kafka:",
-            ":9092",
-            "kafka:0",
-            "kafka:65536",
-            "kafka://a:1",
-            "a b:1",
-        ] {
+        for bad in ["kafka", "kafka:", ":9092", "kafka:0", "kafka:65536", "kafka://a:1", "a b:1"] {
             assert!(!is_address(bad), "{bad}");
         }
     }

@@ -30,8 +30,7 @@ impl<'s> Values<'s> {
 
     /// The value of a key that is required or has a default. Validation uses [`find`](Self::find) instead.
     pub(super) fn get<T: ValueType>(self, key: TypedKey<'_, T, true>) -> T::Ref<'s> {
-        self.find(key)
-            .unwrap_or_else(|| panic!("a valid profile has a value for {key}"))
+        self.find(key).unwrap_or_else(|| panic!("a valid profile has a value for {key}"))
     }
 
     /// The entries of a list, or none if it is unset or invalid.
@@ -48,19 +47,13 @@ impl<'s> Values<'s> {
         key: TypedKey<'static, T, ALWAYS_SET, true>,
     ) -> impl Iterator<Item = (&'s str, T::Ref<'s>)> {
         self.0.all().iter().filter_map(move |setting| {
-            Some((
-                key.entry_in(&setting.name)?,
-                T::extract(setting.value.as_ref()?)?,
-            ))
+            Some((key.entry_in(&setting.name)?, T::extract(setting.value.as_ref()?)?))
         })
     }
 
     /// The name of every subscription, valid or not.
     pub(super) fn subscriptions(self) -> impl Iterator<Item = &'s str> {
-        self.0
-            .all()
-            .iter()
-            .filter_map(|setting| keys::SUBSCRIPTION_URL.entry_in(&setting.name))
+        self.0.all().iter().filter_map(|setting| keys::SUBSCRIPTION_URL.entry_in(&setting.name))
     }
 
     /// Whether the file sets the key, even to an invalid value.
@@ -79,14 +72,9 @@ impl<'s> Values<'s> {
     /// The settings that the file has in a table, with their keys within it.
     pub(super) fn written_in(self, table: &str) -> impl Iterator<Item = (&'s str, &'s Setting)> {
         let settings = self.0.starting_with(&format!("{table}."));
-        let written = settings
-            .into_iter()
-            .filter(|setting| setting.line.is_some());
+        let written = settings.into_iter().filter(|setting| setting.line.is_some());
         written.filter_map(move |setting| {
-            Some((
-                setting.name.strip_prefix(table)?.strip_prefix('.')?,
-                setting,
-            ))
+            Some((setting.name.strip_prefix(table)?.strip_prefix('.')?, setting))
         })
     }
 
@@ -97,10 +85,7 @@ impl<'s> Values<'s> {
 
 impl<'s> Validation<'s> {
     pub(super) fn new(values: Values<'s>) -> Self {
-        Self {
-            values,
-            problems: Vec::new(),
-        }
+        Self { values, problems: Vec::new() }
     }
 
     pub(super) fn is_production(&self) -> bool {
@@ -124,10 +109,7 @@ impl<'s> Validation<'s> {
             [true, false] => second,
             _ => return,
         };
-        self.reject(
-            missing,
-            format!("missing; {first} and {second} must be set together"),
-        );
+        self.reject(missing, format!("missing; {first} and {second} must be set together"));
     }
 
     /// In production, rejects every secret that is written in the profile itself.

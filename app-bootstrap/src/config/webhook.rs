@@ -47,10 +47,8 @@ impl Profile {
             policy.rate_limit = NonZeroU32::new(narrow(rate));
         }
         if let Some(delays) = self.find(keys::SUBSCRIPTION_RETRY_SCHEDULE.of(name)) {
-            policy.retry_schedule = delays
-                .iter()
-                .filter_map(|delay| super::value::delay(delay))
-                .collect();
+            policy.retry_schedule =
+                delays.iter().filter_map(|delay| super::value::delay(delay)).collect();
         }
         Webhook {
             policy,

@@ -57,10 +57,7 @@ pub(crate) struct CardVersions {
 pub(crate) fn versions() -> BTreeMap<String, CardVersions> {
     let entry = |card: Card| {
         let versions = serde_json::from_value(card.more.into());
-        (
-            card.card_id,
-            versions.expect("every card has both versions"),
-        )
+        (card.card_id, versions.expect("every card has both versions"))
     };
     written().into_iter().map(entry).collect()
 }
@@ -80,9 +77,7 @@ pub fn scenarios() -> BTreeSet<String> {
     let cards = written().into_iter();
     let cards = cards.flat_map(|card| card.required_scenarios);
     let tuples = listed().into_iter();
-    cards
-        .chain(tuples.flat_map(|tuple| tuple.interaction_scenarios))
-        .collect()
+    cards.chain(tuples.flat_map(|tuple| tuple.interaction_scenarios)).collect()
 }
 
 #[derive(Deserialize)]

@@ -15,11 +15,8 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 
 /// The cards that every subscription uses.
-const CONSUMER_CARDS: [&str; 3] = [
-    "messaging-inbox-consume.v1",
-    "kafka-rdkafka-consumer.v1",
-    "postgresql-inbox.v1",
-];
+const CONSUMER_CARDS: [&str; 3] =
+    ["messaging-inbox-consume.v1", "kafka-rdkafka-consumer.v1", "postgresql-inbox.v1"];
 
 impl Card {
     /// The pages in `runbooks/` that cover this capability's failures.
@@ -113,9 +110,7 @@ impl Tuple {
     fn find(environment: &str, selected: &BTreeSet<&str>) -> Option<Self> {
         let tuple = listed().into_iter().find(|tuple| {
             tuple.environment == environment
-                && selected
-                    .iter()
-                    .all(|id| tuple.selectable_cards.contains(*id))
+                && selected.iter().all(|id| tuple.selectable_cards.contains(*id))
         })?;
         let used = |card: &Card| {
             tuple.cards.contains(&card.card_id) || selected.contains(card.card_id.as_str())
@@ -194,9 +189,7 @@ mod tests {
                 kind != LoginKind::Plaintext
             );
         }
-        let used = listed()
-            .into_iter()
-            .flat_map(|tuple| &tuple.cards | &tuple.selectable_cards);
+        let used = listed().into_iter().flat_map(|tuple| &tuple.cards | &tuple.selectable_cards);
         assert_eq!(
             used.collect::<BTreeSet<_>>(),
             crate::release::card_files::versions().into_keys().collect()
@@ -205,15 +198,10 @@ mod tests {
 
     #[test]
     fn production_is_refused_until_everything_was_shown() {
-        let production = listed()
-            .into_iter()
-            .find(|tuple| tuple.environment == "production");
+        let production = listed().into_iter().find(|tuple| tuple.environment == "production");
         let selectable = production.unwrap().selectable_cards;
-        let tuple = Tuple::find(
-            "production",
-            &selectable.iter().map(String::as_str).collect(),
-        )
-        .unwrap();
+        let tuple =
+            Tuple::find("production", &selectable.iter().map(String::as_str).collect()).unwrap();
         let build = Identity::of_this_build();
         let admit = |qualified: serde_json::Value| {
             let evidence = Evidence::compare(&qualified.to_string(), &build);
@@ -221,11 +209,7 @@ mod tests {
             if let Ok(evidence) = &evidence {
                 cards.iter_mut().for_each(|card| card.promote(evidence));
             }
-            Tuple {
-                cards,
-                ..tuple.clone()
-            }
-            .promoted(evidence.as_ref())
+            Tuple { cards, ..tuple.clone() }.promoted(evidence.as_ref())
         };
         let same = serde_json::to_value(&build).unwrap();
         assert_eq!(admit(same.clone()), Ok(()));
@@ -239,10 +223,7 @@ mod tests {
             for version in ["cardVersion", "scenarioVersion"] {
                 let mut other = same.clone();
                 other["cards"][card_id][version] = 99.into();
-                assert_eq!(
-                    admit(other).unwrap_err().why,
-                    format!("NOT_SHOWN: {card_id}")
-                );
+                assert_eq!(admit(other).unwrap_err().why, format!("NOT_SHOWN: {card_id}"));
             }
         }
     }
@@ -268,16 +249,9 @@ mod tests {
             ("production", plain, "kafka-sasl-ssl-plain.v1"),
         ] {
             let basic = selected(environment, login, "");
-            let full = selected(
-                environment,
-                &format!("{login}\ncompression = 'lz4'"),
-                tables,
-            );
+            let full = selected(environment, &format!("{login}\ncompression = 'lz4'"), tables);
             assert!(basic.contains(card));
-            assert_eq!(
-                Vec::from_iter(&basic - &full),
-                ["kafka-compression-none.v1"]
-            );
+            assert_eq!(Vec::from_iter(&basic - &full), ["kafka-compression-none.v1"]);
             assert_eq!(
                 Vec::from_iter(&full - &basic),
                 [
@@ -301,10 +275,7 @@ mod tests {
             let id = format!("`{}`", card.card_id);
             let row = page.lines().find(|line| line.contains(&id)).expect(&id);
             let maturity = serde_json::to_value(card.maturity).unwrap();
-            assert!(
-                row.contains(maturity.as_str().unwrap()),
-                "{id} is {maturity}"
-            );
+            assert!(row.contains(maturity.as_str().unwrap()), "{id} is {maturity}");
         }
     }
 

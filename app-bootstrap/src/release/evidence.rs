@@ -113,10 +113,7 @@ impl Evidence {
         let cards = cards.filter(|(id, versions)| qualified.cards.get(*id) == Some(versions));
         let bound =
             serde_json::to_vec(&(build, card_files::scenarios())).expect("all keys are strings");
-        Ok(Self {
-            fingerprint: digest(&bound),
-            cards: cards.map(|(id, _)| id.clone()).collect(),
-        })
+        Ok(Self { fingerprint: digest(&bound), cards: cards.map(|(id, _)| id.clone()).collect() })
     }
 
     /// Whether this build's version of a card is qualified.
@@ -137,11 +134,9 @@ impl Status {
             Ok(evidence) => ("PASS".to_owned(), Some(evidence.fingerprint)),
             Err(reason) => (reason.to_string(), None),
         };
-        let commit = stamp
-            .zip(evidence_fingerprint.as_ref())
-            .and_then(|(stamp, fingerprint)| {
-                stamp.strip_suffix(&format!(",{SOURCES},{fingerprint}"))
-            });
+        let commit = stamp.zip(evidence_fingerprint.as_ref()).and_then(|(stamp, fingerprint)| {
+            stamp.strip_suffix(&format!(",{SOURCES},{fingerprint}"))
+        });
         Self {
             evidence_status,
             evidence_fingerprint,
@@ -153,9 +148,7 @@ impl Status {
 
     /// The fingerprint, or the reason why there is none.
     pub(crate) fn summary(&self) -> &str {
-        self.evidence_fingerprint
-            .as_ref()
-            .unwrap_or(&self.evidence_status)
+        self.evidence_fingerprint.as_ref().unwrap_or(&self.evidence_status)
     }
 }
 

@@ -31,34 +31,23 @@ impl Certificates {
     ) {
         let mut databases = vec![(DATABASE, &stores.relay)];
         databases.extend(
-            profile
-                .find(keys::OPERATORS_DATABASE)
-                .map(|_| (OPERATOR_DATABASE, &stores.operators)),
+            profile.find(keys::OPERATORS_DATABASE).map(|_| (OPERATOR_DATABASE, &stores.operators)),
         );
         let mut sources = Vec::from_iter(profile.client_certificates());
         for (key, store) in databases {
             sources.extend(store.client_certificate().map(|pem| (key, Some(pem))));
         }
-        self.0
-            .retain(|known, _| sources.iter().any(|(key, _)| key == known));
+        self.0.retain(|known, _| sources.iter().any(|(key, _)| key == known));
         for (key, pem) in sources {
             if !failing.iter().any(|part| part.has(key))
                 && let Some((unix_seconds, expires_at)) =
                     pem.as_deref().and_then(ClientCertificate::validity)
             {
-                self.0.insert(
-                    key.to_owned(),
-                    Validity {
-                        unix_seconds,
-                        expires_at,
-                    },
-                );
+                self.0.insert(key.to_owned(), Validity { unix_seconds, expires_at });
             }
         }
         metrics.set_certificates(
-            self.0
-                .iter()
-                .map(|(key, validity)| (key.as_str(), validity.unix_seconds.clone())),
+            self.0.iter().map(|(key, validity)| (key.as_str(), validity.unix_seconds.clone())),
         );
     }
 }

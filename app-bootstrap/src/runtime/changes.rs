@@ -29,11 +29,7 @@ pub(super) enum Change {
 impl Changes {
     /// Call it before the first secret is used, so that no change is missed.
     pub(super) fn new(in_use: Sha256Digest) -> Self {
-        Self {
-            in_use,
-            last_poll: in_use,
-            rejected: None,
-        }
+        Self { in_use, last_poll: in_use, rejected: None }
     }
 
     pub(super) fn poll(&mut self, digest: Sha256Digest) -> Change {

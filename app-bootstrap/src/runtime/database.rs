@@ -46,20 +46,14 @@ impl Stores {
             // The second connection keeps one slow job from delaying an event or the lease renewal.
             relay: Arc::new(open(profile, DATABASE, url)?.with_idle_connections(2)),
             inboxes: Arc::new(
-                inboxes?
-                    .with_required_role("countersign_consumer")
-                    .with_idle_connections(1),
+                inboxes?.with_required_role("countersign_consumer").with_idle_connections(1),
             ),
         })
     }
 
     /// Uses one pool for everything.
     pub(crate) fn shared(store: &Arc<PostgresStore>) -> Self {
-        Self {
-            relay: Arc::clone(store),
-            operators: Arc::clone(store),
-            inboxes: Arc::clone(store),
-        }
+        Self { relay: Arc::clone(store), operators: Arc::clone(store), inboxes: Arc::clone(store) }
     }
 
     /// Waits until the database is available, and checks that this profile may relay from it.
@@ -163,11 +157,7 @@ pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyh
     let errors = profile.destinations.iter().filter_map(|one| {
         let topic = &find(one.id.as_str())?.topic;
         (*topic != one.topic).then(|| {
-            let key = if profile.uses_jetstream() {
-                "stream/subject"
-            } else {
-                "topic"
-            };
+            let key = if profile.uses_jetstream() { "stream/subject" } else { "topic" };
             format!(
                 "destinations.{}.{key} is {}, \
                  but the database binds this destination to {topic}; correct the \

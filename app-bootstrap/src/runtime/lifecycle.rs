@@ -133,8 +133,7 @@ impl Runtime {
         stores: &Stores,
         topics: Option<TopicWatch>,
     ) {
-        self.health
-            .set_only_consumes(profile.destinations.is_empty());
+        self.health.set_only_consumes(profile.destinations.is_empty());
         let jobs = BackgroundJobs {
             store: stores.relay.clone(),
             view: stores.relay.clone(),
@@ -150,8 +149,7 @@ impl Runtime {
                 backlog: profile.backlog,
             },
         };
-        self.supervisor
-            .spawn_background("background jobs", jobs.run());
+        self.supervisor.spawn_background("background jobs", jobs.run());
         let watch = super::schema_watch::run(stores.relay.clone(), self.health.clone());
         self.supervisor.spawn_background("schema watch", watch);
         let process = Process {
@@ -159,15 +157,11 @@ impl Runtime {
             name: self.worker.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };
-        let (store, health, metrics) = (
-            stores.relay.clone(),
-            self.health.clone(),
-            self.metrics.clone(),
-        );
-        self.supervisor
-            .spawn_background("status report", async move {
-                report_findings(&*store, &process, &health, &IntervalTimer, &*metrics).await;
-            });
+        let (store, health, metrics) =
+            (stores.relay.clone(), self.health.clone(), self.metrics.clone());
+        self.supervisor.spawn_background("status report", async move {
+            report_findings(&*store, &process, &health, &IntervalTimer, &*metrics).await;
+        });
     }
 
     /// Starts a background job that uses the brokers and the profile's part `own`. After a reload, `start` is called

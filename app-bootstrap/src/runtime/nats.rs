@@ -39,10 +39,8 @@ pub(crate) async fn command(
     json: bool,
 ) -> anyhow::Result<Exit> {
     let Some(nats) = Nats::load(file)? else {
-        let unreadable = library_input::PROFILE
-            .read_to_string(file)
-            .err()
-            .map(|error| format!(" ({error})"));
+        let unreadable =
+            library_input::PROFILE.read_to_string(file).err().map(|error| format!(" ({error})"));
         anyhow::bail!(
             "{}{}: no [nats] table; add one with `bundle` and `servers`, as docs/guides/nats-operations.md shows",
             file.display(),
@@ -180,9 +178,7 @@ async fn run_and_replace(
             loop {
                 let ready = probed.is_ready().await;
                 metrics.set_ready(ready);
-                ProcessTimer
-                    .sleep(if ready { RELOAD } else { RELOAD / 4 })
-                    .await;
+                ProcessTimer.sleep(if ready { RELOAD } else { RELOAD / 4 }).await;
             }
         };
         next = tokio::select! {
@@ -255,20 +251,13 @@ pub(crate) async fn open_and_test(
 /// A digest of the settings and secrets whose change needs a new executor. The client itself reads well-formed TLS
 /// files for each connection.
 fn digest(nats: &Nats) -> Sha256Digest {
-    let policy = [
-        "nats.groups.",
-        keys::NATS_REVOKED.name,
-        keys::NATS_EVIDENCE.name,
-    ];
+    let policy = ["nats.groups.", keys::NATS_REVOKED.name, keys::NATS_EVIDENCE.name];
     let settings = nats.settings.iter().filter(|setting| {
         setting.name.starts_with("nats.") && !policy.iter().any(|key| setting.name.starts_with(key))
     });
     let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE].into_iter();
     let files = files.filter_map(|key| nats.path(key));
-    let tls = nats
-        .connection()
-        .ok()
-        .and_then(|settings| settings.preloaded_tls_files());
+    let tls = nats.connection().ok().and_then(|settings| settings.preloaded_tls_files());
     let files: String = files
         .map(|file| changes::content(&Secret::File(file)))
         .chain(tls.into_iter().flatten().flatten())
@@ -283,12 +272,8 @@ pub(crate) fn postgres(
     url: &Secret,
 ) -> anyhow::Result<PostgresStore> {
     let protected = nats.environment() == Environment::Production;
-    let store = PostgresStore::at(
-        url.read().context(key)?.expose_secret(),
-        protected,
-        CONNECTIONS,
-    )
-    .context(key)?;
+    let store = PostgresStore::at(url.read().context(key)?.expose_secret(), protected, CONNECTIONS)
+        .context(key)?;
     for warning in store.url_warnings() {
         tracing::warn!("{key} URL: {warning}");
     }
@@ -335,11 +320,7 @@ async fn follow(
                 }
             }
         }
-        if let Some(latest) = nats
-            .as_ref()
-            .map(policy)
-            .filter(|latest| *latest != current)
-        {
+        if let Some(latest) = nats.as_ref().map(policy).filter(|latest| *latest != current) {
             operations.reload(&latest);
             current = latest;
             tracing::info!("reloaded the NATS groups, revocations and evidence");
@@ -359,11 +340,8 @@ async fn open(
                 .unwrap_or_else(|| nats.file.with_file_name("operations.db")),
         ),
     };
-    let mut config = Config::new(
-        nats.path(keys::NATS_BUNDLE)
-            .context("nats.bundle is missing")?,
-        store,
-    );
+    let mut config =
+        Config::new(nats.path(keys::NATS_BUNDLE).context("nats.bundle is missing")?, store);
     config.application = nats.text(keys::NATS_APPLICATION);
     config.require_connection = require_connection;
     config.nats = nats.connection()?;
@@ -400,25 +378,13 @@ fn policy(nats: &Nats) -> Policy {
 
 fn status_pages(metrics: &NatsMetrics) -> Vec<(&'static str, Page)> {
     let (probed, scraped) = (metrics.clone(), metrics.clone());
-    let scrape = move || Answer {
-        yes: true,
-        body: Body::Metrics(scraped.encode()),
-    };
+    let scrape = move || Answer { yes: true, body: Body::Metrics(scraped.encode()) };
     let readiness = move || {
         let yes = probed.is_ready();
-        Answer {
-            yes,
-            body: Body::Json(serde_json::json!({ "ready": yes }).to_string()),
-        }
+        Answer { yes, body: Body::Json(serde_json::json!({ "ready": yes }).to_string()) }
     };
     vec![
-        (
-            "/livez",
-            Arc::new(|| Answer {
-                yes: true,
-                body: Body::Json("{}".to_owned()),
-            }),
-        ),
+        ("/livez", Arc::new(|| Answer { yes: true, body: Body::Json("{}".to_owned()) })),
         ("/readyz", Arc::new(readiness)),
         ("/metrics", Arc::new(scrape)),
     ]

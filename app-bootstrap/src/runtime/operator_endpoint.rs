@@ -32,10 +32,7 @@ pub(crate) async fn start(
     let Some(configured) = &profile.operators else {
         return Ok(None);
     };
-    let operators = Operators {
-        store: store.clone(),
-        view: store.clone(),
-    };
+    let operators = Operators { store: store.clone(), view: store.clone() };
     let commands = Host::new(store.clone(), [sessions::operators()]);
     let (authenticator, token) = authenticator(profile)?;
     let authenticator = authenticator.reporting_to(&runtime.health);

@@ -44,11 +44,7 @@ pub(super) fn message(payload: &(dyn Any + Send)) -> &'static str {
 
 fn report(info: &PanicHookInfo<'_>, first: &watch::Sender<Option<Panic>>) {
     let location = info.location().map(|location| format!(" at {location}"));
-    let cause = format!(
-        "panicked{}: {}",
-        location.unwrap_or_default(),
-        message(info.payload())
-    );
+    let cause = format!("panicked{}: {}", location.unwrap_or_default(), message(info.payload()));
     let is_fatal = !is_handling_request();
     let task = match TASK_NAME.try_with(String::clone) {
         Ok(name) => name,

@@ -38,10 +38,7 @@ pub(crate) struct ProcessTimer;
 
 #[async_trait::async_trait]
 impl Timer for ProcessTimer {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the one implementation of the timer port"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the one implementation of the timer port")]
     async fn sleep(&self, duration: Duration) {
         tokio::time::sleep(duration).await;
     }
@@ -53,14 +50,9 @@ pub(crate) fn draw_token() -> ClaimToken {
 }
 
 /// The wall clock, which is used only to check certificates and to compare with the database's clock.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "certificates expire by the wall clock"
-)]
+#[expect(clippy::disallowed_methods, reason = "certificates expire by the wall clock")]
 pub(crate) fn wall_clock() -> DatabaseInstant {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     DatabaseInstant::from_epoch_micros(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
@@ -72,9 +64,7 @@ pub(crate) fn worker_name() -> String {
 /// This machine's name.
 pub(crate) fn host() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let host = host
-        .or_else(|| output("/usr/bin/uname", "-n"))
-        .unwrap_or_default();
+    let host = host.or_else(|| output("/usr/bin/uname", "-n")).unwrap_or_default();
     let host = host.trim();
     if host.is_empty() { "host" } else { host }.to_owned()
 }
@@ -94,10 +84,6 @@ pub(crate) fn user() -> String {
 }
 
 fn output(program: &str, argument: &str) -> Option<String> {
-    let output = std::process::Command::new(program)
-        .arg(argument)
-        .env_clear()
-        .output()
-        .ok()?;
+    let output = std::process::Command::new(program).arg(argument).env_clear().output().ok()?;
     (output.status.success()).then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -88,51 +88,35 @@ impl Reloader {
                 descriptor.set_certificates(certificates.clone());
             };
         report_certificates(&self.live.get(), &stores, &[]);
-        runtime
-            .supervisor
-            .spawn_background("profile reload", async move {
-                let mut unannounced = BTreeSet::new();
-                loop {
-                    let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
-                    report_certificates(&self.live.get(), &stores, &failing);
-                    health.set_findings("reload", Vec::from_iter(self.rejection()));
-                    let secrets = changed.iter().filter(|part| **part != Part::Destinations);
-                    unannounced.extend(secrets.map(Part::to_string));
-                    if changed.contains(&Part::Destinations) {
-                        tracing::info!("destinations reloaded");
-                    }
-                    // Operators revoke the old credentials when they see this line.
-                    let is_complete = failing.iter().all(|part| *part == Part::Destinations);
-                    if is_complete && !unannounced.is_empty() {
-                        let parts = Vec::from_iter(std::mem::take(&mut unannounced)).join(",");
-                        tracing::info!(parts, "secrets reloaded");
-                    }
-                    if !changed.is_empty() && self.live.get().operators.is_some() {
-                        let details = "{}".to_owned();
-                        audit(
-                            &stores.operators,
-                            &worker,
-                            "renew_secrets",
-                            "secrets",
-                            details,
-                        )
-                        .await;
-                    }
+        runtime.supervisor.spawn_background("profile reload", async move {
+            let mut unannounced = BTreeSet::new();
+            loop {
+                let (changed, failing) = self.poll(&stores, broker.as_ref()).await;
+                report_certificates(&self.live.get(), &stores, &failing);
+                health.set_findings("reload", Vec::from_iter(self.rejection()));
+                let secrets = changed.iter().filter(|part| **part != Part::Destinations);
+                unannounced.extend(secrets.map(Part::to_string));
+                if changed.contains(&Part::Destinations) {
+                    tracing::info!("destinations reloaded");
                 }
-            });
+                // Operators revoke the old credentials when they see this line.
+                let is_complete = failing.iter().all(|part| *part == Part::Destinations);
+                if is_complete && !unannounced.is_empty() {
+                    let parts = Vec::from_iter(std::mem::take(&mut unannounced)).join(",");
+                    tracing::info!(parts, "secrets reloaded");
+                }
+                if !changed.is_empty() && self.live.get().operators.is_some() {
+                    let details = "{}".to_owned();
+                    audit(&stores.operators, &worker, "renew_secrets", "secrets", details).await;
+                }
+            }
+        });
     }
 
     fn rejection(&self) -> Option<Finding> {
-        let parts = self
-            .parts
-            .iter()
-            .filter(|(_, changes)| changes.is_rejected());
+        let parts = self.parts.iter().filter(|(_, changes)| changes.is_rejected());
         let mut names = Vec::from_iter(parts.map(|(part, _)| part.to_string()));
-        names.extend(
-            self.file_error
-                .is_rejected()
-                .then(|| "the profile".to_owned()),
-        );
+        names.extend(self.file_error.is_rejected().then(|| "the profile".to_owned()));
         (!names.is_empty()).then(|| Finding {
             code: "SECRETS_REFUSED",
             about: About::Whole("profile"),
@@ -219,9 +203,7 @@ impl Reloader {
 fn digest(part: &Part, profile: &Profile) -> Sha256Digest {
     let mut files: Vec<u8> = Vec::new();
     if *part == Part::Broker {
-        let evidence = profile
-            .broker_evidence()
-            .and_then(|files| files.read().ok());
+        let evidence = profile.broker_evidence().and_then(|files| files.read().ok());
         files.extend(evidence.unwrap_or_default().concat());
         let system_cas = profile.relay_login().system_cas_digest();
         files.extend(system_cas.iter().flat_map(Sha256Digest::as_bytes));
@@ -249,9 +231,9 @@ async fn reload(
         }
         Part::Broker | Part::Nats => broker.reload(profile).await,
         Part::Connect => connect_client(profile).map(drop),
-        Part::Webhook(name) => profile.subscription(name).map_or(Ok(()), |subscription| {
-            callback(profile, subscription).map(drop)
-        }),
+        Part::Webhook(name) => profile
+            .subscription(name)
+            .map_or(Ok(()), |subscription| callback(profile, subscription).map(drop)),
     }
 }
 
@@ -289,8 +271,7 @@ impl NewDestinations {
                 self.triggers.check.notify_one();
             }
         }
-        self.deadline
-            .take_if(|deadline| stalled.is_empty() || *deadline <= Instant::now());
+        self.deadline.take_if(|deadline| stalled.is_empty() || *deadline <= Instant::now());
         self.deadline.is_some()
     }
 

@@ -36,11 +36,7 @@ impl Signals {
 
     pub(crate) async fn next(&mut self) -> Request {
         match self {
-            Self::Unix {
-                interrupt,
-                terminate,
-                hang_up,
-            } => tokio::select! {
+            Self::Unix { interrupt, terminate, hang_up } => tokio::select! {
                 _ = interrupt.recv() => Request::Stop,
                 _ = terminate.recv() => Request::Stop,
                 _ = hang_up.recv() => Request::Reload,

@@ -55,20 +55,9 @@ impl StatusEndpoints {
             );
             let (code, about) = ("NO_SOCKET", About::Whole("status socket"));
             tracing::warn!(code, "{text}");
-            health.set_findings(
-                "status socket",
-                vec![Finding {
-                    code,
-                    about,
-                    stops: &[],
-                    text,
-                }],
-            );
+            health.set_findings("status socket", vec![Finding { code, about, stops: &[], text }]);
         }
-        Ok(Self {
-            _local: local.ok(),
-            _open: open,
-        })
+        Ok(Self { _local: local.ok(), _open: open })
     }
 }
 
@@ -76,27 +65,12 @@ fn public_routes(health: &Arc<HealthMonitor>, metrics: &Arc<Metrics>) -> Vec<(&'
     let metrics = Arc::clone(metrics);
     vec![
         ("/livez", Arc::new(|| answer(true, "{}".to_owned()))),
-        (
-            "/readyz",
-            readiness(&Role::OWN_WORK, health, Some(metrics.clone())),
-        ),
+        ("/readyz", readiness(&Role::OWN_WORK, health, Some(metrics.clone()))),
         ("/readyz/relay", readiness(&[Role::Relay], health, None)),
-        (
-            "/readyz/consumer",
-            readiness(&[Role::Consumer], health, None),
-        ),
-        (
-            "/readyz/producer",
-            readiness(&[Role::Producer], health, None),
-        ),
+        ("/readyz/consumer", readiness(&[Role::Consumer], health, None)),
+        ("/readyz/producer", readiness(&[Role::Producer], health, None)),
         ("/readyz/append", readiness(&[Role::Append], health, None)),
-        (
-            "/metrics",
-            Arc::new(move || Answer {
-                yes: true,
-                body: Body::Metrics(metrics.encode()),
-            }),
-        ),
+        ("/metrics", Arc::new(move || Answer { yes: true, body: Body::Metrics(metrics.encode()) })),
     ]
 }
 

@@ -39,10 +39,7 @@ async fn reports_a_panic_with_its_message_only_if_that_is_a_literal() {
 
     let payload = String::from("card 4111");
     let cause = failure_of(async move { panic!("cannot parse {payload}") }).await;
-    assert_eq!(
-        cause,
-        "panicked: message withheld because it may contain data"
-    );
+    assert_eq!(cause, "panicked: message withheld because it may contain data");
 }
 
 #[tokio::test]
@@ -90,8 +87,5 @@ async fn shutdown_reports_a_worker_that_fails_while_draining() {
         anyhow::bail!("cannot flush")
     });
     let failure = supervisor.shutdown().await.unwrap_err();
-    assert_eq!(
-        failure.to_string(),
-        "relay failed: cannot flush; see runbooks/TASK_FAILED.md"
-    );
+    assert_eq!(failure.to_string(), "relay failed: cannot flush; see runbooks/TASK_FAILED.md");
 }

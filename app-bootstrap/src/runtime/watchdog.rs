@@ -40,19 +40,13 @@ fn limits(stores: &Stores) -> Limits {
     match intervals::watchdog_limit() {
         // The real limits have about the same ratio.
         Some(shortened) => Limits::new(shortened, 3 * shortened),
-        None => Limits::new(
-            limit(stores, PostgresStore::DEADLINE),
-            limit(stores, LONG_DEADLINE),
-        ),
+        None => Limits::new(limit(stores, PostgresStore::DEADLINE), limit(stores, LONG_DEADLINE)),
     }
 }
 
 /// The limit for a task whose transactions have this deadline.
 fn limit(stores: &Stores, deadline: Duration) -> Duration {
-    let call = stores
-        .relay
-        .longest_call(deadline)
-        .max(stores.operators.longest_call(deadline));
+    let call = stores.relay.longest_call(deadline).max(stores.operators.longest_call(deadline));
     call.saturating_add(LONGEST_PAUSE + MARGIN)
 }
 
@@ -63,10 +57,9 @@ mod tests {
 
     #[test]
     fn the_limits_grow_with_each_hosts_connect_timeout() {
-        for (url, minutes) in [
-            ("postgres://a/shop", [9, 29]),
-            ("postgres://a,b,c/shop?connect_timeout=60", [73, 94]),
-        ] {
+        for (url, minutes) in
+            [("postgres://a/shop", [9, 29]), ("postgres://a,b,c/shop?connect_timeout=60", [73, 94])]
+        {
             let stores = Stores::shared(&Arc::new(PostgresStore::at(url, false, 1).unwrap()));
             let limits =
                 [PostgresStore::DEADLINE, LONG_DEADLINE].map(|deadline| limit(&stores, deadline));

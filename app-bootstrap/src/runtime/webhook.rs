@@ -13,10 +13,7 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let name = subscription.consumer.as_str();
     let read = |key: String, secret: &Secret| secret.read().context(key);
     let webhook = profile.webhook(subscription);
-    let secret = read(
-        keys::SUBSCRIPTION_SECRET.of(name).to_string(),
-        &subscription.secret,
-    )?;
+    let secret = read(keys::SUBSCRIPTION_SECRET.of(name).to_string(), &subscription.secret)?;
     // Base64 has no spaces, so any around it are left from copying.
     let secret = SecretString::from(secret.expose_secret().trim());
     let [ca, certificate, key] = profile
@@ -74,19 +71,12 @@ pub(crate) fn unknown(
     if profile.is_external(subscription) {
         return None;
     }
-    let topic = published
-        .iter()
-        .filter(|one| one.destination == subscription.destination);
+    let topic = published.iter().filter(|one| one.destination == subscription.destination);
     let known: BTreeSet<_> = topic.map(|one| one.name.as_str()).collect();
     let mapping = profile.mapping(subscription);
-    let named = subscription
-        .contracts
-        .iter()
-        .filter(|name| mapping.contracts().all(|(id, _)| id != *name));
-    let unknown: Vec<_> = named
-        .filter(|name| !known.contains(name.as_str()))
-        .cloned()
-        .collect();
+    let named =
+        subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));
+    let unknown: Vec<_> = named.filter(|name| !known.contains(name.as_str())).cloned().collect();
     (!known.is_empty() && !unknown.is_empty()).then(|| {
         format!(
             "contracts not published for {}: {}. Correct subscriptions.{}.contracts; \

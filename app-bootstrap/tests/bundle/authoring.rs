@@ -19,14 +19,8 @@ pub(crate) fn succeeded(output: CommandOutput) -> String {
 fn init_writes_a_bundle_that_passes_and_never_overwrites() {
     let plant = Plant::new();
     let out = succeeded(bundle(&plant, &["init", "new"]));
-    assert!(
-        out.contains("2 contracts, 3 links, 1 interaction: verified offline\n"),
-        "{out}"
-    );
-    succeeded(bundle(
-        &plant,
-        &["generate", "rust", "new", "--out", "code"],
-    ));
+    assert!(out.contains("2 contracts, 3 links, 1 interaction: verified offline\n"), "{out}");
+    succeeded(bundle(&plant, &["generate", "rust", "new", "--out", "code"]));
 
     let lock = plant.folder().with_file_name("new/bundle.lock.json");
     let before = read_to_string(&lock).unwrap();
@@ -58,10 +52,7 @@ fn init_adds_a_profile_to_an_existing_document() {
     let plant = Plant::new();
     for (name, text) in [
         ("unix", EXISTING.to_owned()),
-        (
-            "windows",
-            format!("\u{feff}{}\r\n", EXISTING.replace('\n', "\r\n")),
-        ),
+        ("windows", format!("\u{feff}{}\r\n", EXISTING.replace('\n', "\r\n"))),
     ] {
         let path = plant.folder().with_file_name(name).join("asyncapi.yaml");
         std::fs::create_dir(path.parent().unwrap()).unwrap();
@@ -70,10 +61,7 @@ fn init_adds_a_profile_to_an_existing_document() {
         assert!(out.contains("1 contract: verified offline"), "{out}");
         assert!(out.contains("responders of `askPrice`"), "{out}");
         let written = read_to_string(&path).unwrap();
-        assert!(
-            written.starts_with(&text.replace("3.0.0", "3.1.0")),
-            "{written}"
-        );
+        assert!(written.starts_with(&text.replace("3.0.0", "3.1.0")), "{written}");
         assert!(written.contains("id: urn:app:price-service"), "{written}");
         assert!(written.contains(r#"["eu","us"]"#), "{written}");
     }
@@ -85,10 +73,7 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
     for (text, remedy) in [
         (EXISTING.replace("3.0.0", "2.6.0"), "convert this one first"),
         (format!("{EXISTING}\n...\n"), "block style"),
-        (
-            EXISTING.replace("type: number", "prefixItems: []"),
-            "use other keywords",
-        ),
+        (EXISTING.replace("type: number", "prefixItems: []"), "use other keywords"),
         (EXISTING.replace("sku", "sku.id"), "`sku.id`"),
         (r#"{"asyncapi": "3.1.0"}"#.to_owned(), "block style"),
     ] {
@@ -96,10 +81,7 @@ fn init_leaves_a_document_that_it_cannot_extend_unchanged() {
         let output = bundle(&plant, &["init", "plant"]);
         assert_eq!(output.code, Some(1));
         assert!(output.out.contains(remedy), "{}", output.out);
-        assert_eq!(
-            read_to_string(plant.path("other/asyncapi.yaml")).unwrap(),
-            text
-        );
+        assert_eq!(read_to_string(plant.path("other/asyncapi.yaml")).unwrap(), text);
     }
 }
 
@@ -110,24 +92,14 @@ fn init_explains_the_ids_of_faststream_and_changes_nothing() {
     let (plant, text) = (Plant::new(), include_str!("faststream.yaml"));
     plant.edit(&["../parcels/asyncapi.yaml", text]);
     let refused = bundle(&plant, &["init", "parcels"]);
-    assert_eq!(
-        (refused.code, refused.out.lines().count()),
-        (Some(1), 2),
-        "{}",
-        refused.out
-    );
+    assert_eq!((refused.code, refused.out.lines().count()), (Some(1), 2), "{}", refused.out);
     for part in ["`parcels.lost:Lost`", "`title`"] {
         assert!(refused.out.contains(part), "{}", refused.out);
     }
-    assert_eq!(
-        read_to_string(plant.path("../parcels/asyncapi.yaml")).unwrap(),
-        text
-    );
+    assert_eq!(read_to_string(plant.path("../parcels/asyncapi.yaml")).unwrap(), text);
     assert_eq!(plant.path("../parcels").read_dir().unwrap().count(), 1);
 
-    let titled = text
-        .replace("parcels.lost:", "")
-        .replace("parcels.refunded:", "");
+    let titled = text.replace("parcels.lost:", "").replace("parcels.refunded:", "");
     plant.edit(&["../parcels/asyncapi.yaml", &titled]);
     succeeded(bundle(&plant, &["init", "parcels"]));
 }
@@ -178,8 +150,5 @@ fn a_request_that_a_stream_captures_is_rejected() {
     plant.edit(&["P", "[crew.*.*]", "[crew.*.*, prices.us.x]"]);
     succeeded(bundle(&plant, &["lock", "plant", "--update-imports"]));
     let out = bundle(&plant, &["check", "plant"]).out;
-    assert!(
-        out.contains("NATIVE_SUBJECTS at /x-nats-contract/operations/askPrice"),
-        "{out}"
-    );
+    assert!(out.contains("NATIVE_SUBJECTS at /x-nats-contract/operations/askPrice"), "{out}");
 }

@@ -12,11 +12,7 @@ use serde_json::Value;
 /// Makes the planner's channel `ask` allow longer peer names than the worker accepts.
 fn longer_names(plant: &Plant) {
     plant.edit(&["P", "    Op: {kind", "    Member: {kind: token, alphabet: lower, first: letter, minLength: 2, maxLength: 30, prefix: ''}\n    Op: {kind"]);
-    plant.edit(&[
-        "P",
-        "ask: {parameters: {peer: Peer}}",
-        "ask: {parameters: {peer: Member}}",
-    ]);
+    plant.edit(&["P", "ask: {parameters: {peer: Peer}}", "ask: {parameters: {peer: Member}}"]);
 }
 
 #[test]
@@ -33,17 +29,9 @@ fn the_worked_example_prints_its_documented_output() {
          binding `plant` must enforce: only peer P may publish to crew.P.answer\n"
     );
     assert_eq!((checked.code, checked.err.lines().count()), (Some(0), 2));
-    assert!(
-        checked
-            .err
-            .contains("Requests and results share stream CREW")
-    );
+    assert!(checked.err.contains("Requests and results share stream CREW"));
     longer_names(&plant);
-    assert_eq!(
-        bundle(&plant, &["check", "plant"]).out.lines().count(),
-        2,
-        "it is not locked"
-    );
+    assert_eq!(bundle(&plant, &["check", "plant"]).out.lines().count(), 2, "it is not locked");
     assert_eq!(bundle(&plant, &["lock", "plant"]).code, Some(0));
     let checked = bundle(&plant, &["check", "plant"]);
     assert_eq!(
@@ -53,11 +41,7 @@ fn the_worked_example_prints_its_documented_output() {
          Use the same address and token types on both sides.\n"
     );
     assert_eq!(checked.code, Some(1));
-    assert!(
-        bundle(&plant, &["check", "plant", "--expect", digest])
-            .out
-            .contains("LOCK_DIGEST")
-    );
+    assert!(bundle(&plant, &["check", "plant", "--expect", digest]).out.contains("LOCK_DIGEST"));
 }
 
 #[test]
@@ -75,14 +59,9 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
     let result = &sarif["runs"][0]["results"][0];
     assert_eq!(result["ruleId"], "LINK_SUBJECTS");
     let location = &result["locations"][0]["physicalLocation"];
-    assert_eq!(
-        location["artifactLocation"]["uri"],
-        "plant/planner/asyncapi/asyncapi.yaml"
-    );
+    assert_eq!(location["artifactLocation"]["uri"], "plant/planner/asyncapi/asyncapi.yaml");
     assert_eq!(location["region"]["startLine"], 24);
-    let rules = sarif["runs"][0]["tool"]["driver"]["rules"]
-        .as_array()
-        .unwrap();
+    let rules = sarif["runs"][0]["tool"]["driver"]["rules"].as_array().unwrap();
     // SARIF lists every finding code as a rule.
     assert_eq!(rules.len(), 57);
 }
@@ -92,18 +71,10 @@ fn findings_are_json_lines_and_sarif_with_the_repository_s_path() {
 #[test]
 fn a_payload_that_may_not_fit_can_be_left_to_the_runtime() {
     let plant = Plant::new();
-    plant.edit(&[
-        "C",
-        "Site: {type: string}",
-        "Site: {type: string, minLength: 2}",
-    ]);
+    plant.edit(&["C", "Site: {type: string}", "Site: {type: string, minLength: 2}"]);
     plant.edit(&["P", "/site: {input: site}", "/site: {branch: peerId}"]);
     plant.lock().unwrap();
-    assert!(
-        bundle(&plant, &["check", "plant"])
-            .out
-            .contains("BINDING_UNPROVED")
-    );
+    assert!(bundle(&plant, &["check", "plant"]).out.contains("BINDING_UNPROVED"));
     let checked = bundle(&plant, &["check", "plant", "--runtime-schema-check"]);
     assert_eq!(checked.code, Some(0), "{}", checked.out);
 }
@@ -198,9 +169,7 @@ fn a_version_that_changed_since_the_previous_bundle_is_refused() {
     let older = old.folder().to_str().unwrap();
     let refused = bundle(&new, &["lock", "plant", "--previous", older]);
     assert!(
-        refused
-            .out
-            .contains("worker/asyncapi/asyncapi.yaml:3:24: LOCK_IDENTITY"),
+        refused.out.contains("worker/asyncapi/asyncapi.yaml:3:24: LOCK_IDENTITY"),
         "{}",
         refused.out
     );
@@ -217,16 +186,9 @@ fn generate_lists_its_files_and_a_bad_folder_is_a_usage_error() {
     );
     let missing = bundle(&plant, &["check", "nowhere"]);
     assert_eq!((missing.code, missing.out.as_str()), (Some(2), ""));
-    assert!(
-        missing.err.contains("cannot read or write nowhere: "),
-        "{}",
-        missing.err
-    );
+    assert!(missing.err.contains("cannot read or write nowhere: "), "{}", missing.err);
     // A file blocks the output folder. Permissions would not work, because the tests may run as root.
-    let taken = bundle(
-        &plant,
-        &["generate", "rust", "plant", "--out", "code/mod.rs"],
-    );
+    let taken = bundle(&plant, &["generate", "rust", "plant", "--out", "code/mod.rs"]);
     assert_eq!((taken.code, taken.out.as_str()), (Some(2), ""));
     let reason = "cannot read or write code/mod.rs: ";
     assert!(taken.err.contains(reason), "{}", taken.err);
@@ -270,9 +232,6 @@ fn link_payload_names_the_first_difference() {
         plant.sign();
         plant.lock().unwrap();
         let out = bundle(&plant, &["check", "plant"]).out;
-        assert!(
-            out.contains("LINK_PAYLOAD") && out.contains(expected),
-            "{out}"
-        );
+        assert!(out.contains("LINK_PAYLOAD") && out.contains(expected), "{out}");
     }
 }

@@ -21,41 +21,21 @@ fn file(plant: &Plant, name: &str, text: &str) -> String {
 
 /// Runs `bundle provision --plan`, and asserts that its errors contain no password or NKey seed (`SUA…`).
 fn plan(plant: &Plant, url: &str, flags: &[&str]) -> CommandOutput {
-    let command = [
-        "provision",
-        "plant",
-        "--plan",
-        "--value=peer=north",
-        "--server",
-        url,
-    ];
+    let command = ["provision", "plant", "--plan", "--value=peer=north", "--server", url];
     let output = bundle(plant, &[&command[..], flags].concat());
-    assert!(
-        !output.err.contains("hunter") && !output.err.contains("SUA"),
-        "{}",
-        output.err
-    );
+    assert!(!output.err.contains("hunter") && !output.err.contains("SUA"), "{}", output.err);
     output
 }
 
 /// Only a command that has logged in can see that the stream is missing.
 #[track_caller]
 fn assert_accepted(output: &CommandOutput) {
-    assert!(
-        output.out.starts_with("stream CREW: missing"),
-        "{}",
-        output.err
-    );
+    assert!(output.out.starts_with("stream CREW: missing"), "{}", output.err);
 }
 
 #[track_caller]
 fn assert_rejected(output: &CommandOutput, code: i32, reason: &str) {
-    assert_eq!(
-        (output.code, output.out.as_str()),
-        (Some(code), ""),
-        "{}",
-        output.err
-    );
+    assert_eq!((output.code, output.out.as_str()), (Some(code), ""), "{}", output.err);
     assert!(output.err.contains(reason), "{}", output.err);
 }
 
@@ -102,9 +82,7 @@ fn jwt(issuer: &KeyPair, subject: &KeyPair, mut nats: Value) -> String {
     let claims =
         json!({"iat": 1, "iss": issuer.public_key(), "sub": subject.public_key(), "nats": nats});
     let header = json!({"typ": "JWT", "alg": "ed25519-nkey"});
-    let signed = [header, claims]
-        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
-        .join(".");
+    let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let signature = URL_SAFE_NO_PAD.encode(issuer.sign(signed.as_bytes()).unwrap());
     format!("{signed}.{signature}")
 }
@@ -112,11 +90,8 @@ fn jwt(issuer: &KeyPair, subject: &KeyPair, mut nats: Value) -> String {
 #[test]
 fn accepts_a_credentials_file() {
     let plant = Plant::new();
-    let (operator, system, account) = (
-        KeyPair::new_operator(),
-        KeyPair::new_account(),
-        KeyPair::new_account(),
-    );
+    let (operator, system, account) =
+        (KeyPair::new_operator(), KeyPair::new_account(), KeyPair::new_account());
     let limits = json!({"subs": -1, "data": -1, "payload": -1, "conn": -1, "mem_storage": -1, "disk_storage": -1});
     let accounts = json!({
         system.public_key(): jwt(&operator, &system, json!({"type": "account"})),
@@ -132,19 +107,13 @@ fn accepts_a_credentials_file() {
         let text = format!(
             "-----BEGIN NATS USER JWT-----\n{}\n------END NATS USER JWT------\n\n\
              -----BEGIN USER NKEY SEED-----\n{}\n------END USER NKEY SEED------\n",
-            jwt(
-                account,
-                &user,
-                json!({"type": "user", "subs": -1, "data": -1, "payload": -1})
-            ),
+            jwt(account, &user, json!({"type": "user", "subs": -1, "data": -1, "payload": -1})),
             user.seed().unwrap()
         );
         file(&plant, name, &text)
     };
-    let (known, unknown) = (
-        credentials("a.creds", &account),
-        credentials("b.creds", &KeyPair::new_account()),
-    );
+    let (known, unknown) =
+        (credentials("a.creds", &account), credentials("b.creds", &KeyPair::new_account()));
     for version in versions() {
         let nats = Nats::configured(version, &config);
         assert_accepted(&plan(&plant, &nats.url(), &["--credentials", &known]));
@@ -161,22 +130,11 @@ fn verifies_the_server_and_presents_a_client_certificate() {
     let plant = Plant::new();
     let certificate = |name: &str| {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        let key = file(
-            &plant,
-            &format!("{name}.key"),
-            &made.signing_key.serialize_pem(),
-        );
+        let key = file(&plant, &format!("{name}.key"), &made.signing_key.serialize_pem());
         (file(&plant, &format!("{name}.pem"), &made.cert.pem()), key)
     };
     let (server, client) = (certificate("server"), certificate("client"));
-    let mutual = [
-        "--tls-ca",
-        &server.0,
-        "--tls-cert",
-        &client.0,
-        "--tls-key",
-        &client.1,
-    ];
+    let mutual = ["--tls-ca", &server.0, "--tls-cert", &client.0, "--tls-key", &client.1];
     for version in versions() {
         let start = |first: bool| {
             let tls = json!({"cert_file": server.0, "key_file": server.1, "ca_file": client.0, "verify": true,
@@ -191,11 +149,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         assert_rejected(&plan(&plant, &url, &other_ca), 9, "certificate");
         let [old, new] = [&client.0, &server.0].map(|ca| std::fs::read_to_string(ca).unwrap());
         let joined = file(&plant, "joined.pem", &[old.trim_end(), &new].concat());
-        assert_accepted(&plan(
-            &plant,
-            &url,
-            &[&["--tls-ca", &joined], &mutual[2..]].concat(),
-        ));
+        assert_accepted(&plan(&plant, &url, &[&["--tls-ca", &joined], &mutual[2..]].concat()));
         assert_accepted(&plan(
             &plant,
             &start(true).url(),
@@ -203,11 +157,7 @@ fn verifies_the_server_and_presents_a_client_certificate() {
         ));
         // A CA requires TLS, whatever the URL's scheme.
         let plain = Nats::configured(version, "");
-        assert_rejected(
-            &plan(&plant, &plain.url(), &mutual[..2]),
-            9,
-            "cannot connect",
-        );
+        assert_rejected(&plan(&plant, &plain.url(), &mutual[..2]), 9, "cannot connect");
     }
 }
 
@@ -217,24 +167,12 @@ fn explains_invalid_settings_without_showing_secrets() {
     let (url, wrong) = (nats.url(), file(&plant, "wrong", "hunter2"));
     let with_login = url.replace("//", "//ops:hunter2@");
     let cases: [(&str, &[&str], &str); 6] = [
-        (
-            &url,
-            &["--credentials", &wrong],
-            "is not a credentials file",
-        ),
+        (&url, &["--credentials", &wrong], "is not a credentials file"),
         (&url, &["--nkey", &wrong], "has no NKey user seed"),
         (&url, &["--tls-ca", &wrong], "is not a PEM file"),
-        (
-            &url,
-            &["--user", "ops", "--password-file", "absent"],
-            "cannot read absent",
-        ),
+        (&url, &["--user", "ops", "--password-file", "absent"], "cannot read absent"),
         (&with_login, &["--nkey", &wrong], "several credentials"),
-        (
-            "nats://ops:hunter2@127.0.0.1:port",
-            &[],
-            "a server URL is invalid",
-        ),
+        ("nats://ops:hunter2@127.0.0.1:port", &[], "a server URL is invalid"),
     ];
     for (url, flags, reason) in cases {
         assert_rejected(&plan(&plant, url, flags), 2, reason);

@@ -15,10 +15,7 @@ use std::process::Command;
 fn check(plant: &Plant) -> CommandOutput {
     let mut command = Command::new("sh");
     command
-        .args([
-            "-c",
-            "ulimit -v 1500000 && ulimit -t 60 && exec \"$0\" bundle check \"$1\"",
-        ])
+        .args(["-c", "ulimit -v 1500000 && ulimit -t 60 && exec \"$0\" bundle check \"$1\""])
         .arg(env!("CARGO_BIN_EXE_countersign"))
         .arg(plant.folder());
     capture(&mut command)
@@ -30,11 +27,7 @@ fn assert_rejected(plant: &Plant, code: &str, locations: &[&str]) {
     let findings = output.out.lines().filter(|line| !line.starts_with("  "));
     let findings: Vec<&str> = findings.collect();
     assert!(!findings.is_empty(), "{}", output.err);
-    assert!(
-        findings.iter().all(|line| line.contains(code)),
-        "{code}: {}",
-        output.out
-    );
+    assert!(findings.iter().all(|line| line.contains(code)), "{code}: {}", output.out);
     for location in locations {
         let found = findings.iter().any(|line| line.contains(location));
         assert!(found, "{location}: {}", output.out);
@@ -50,14 +43,7 @@ fn rejects_paths_outside_the_bundle_without_opening_them() {
     // Following either symlink would never end.
     plant.edit(&["everything", "->", "/"]);
     plant.edit(&["again", "->", "."]);
-    let paths = [
-        "../secret",
-        "/etc/passwd",
-        "a/../../b",
-        "a\\\\b",
-        "./notes.txt",
-        "a//b",
-    ];
+    let paths = ["../secret", "/etc/passwd", "a/../../b", "a\\\\b", "./notes.txt", "a//b"];
     let entries = paths.map(|path| format!("{{\"path\": \"{path}\", \"sha256\": \"\"}},"));
     let entries = format!("\"entries\":[{}", entries.concat());
     plant.edit(&["bundle.lock.json", "\"entries\":[", &entries]);
@@ -81,10 +67,7 @@ fn large_files_and_many_values_are_refused_early() {
     let file = std::fs::File::create(plant.path("shared/large.yaml")).unwrap();
     file.set_len(100 << 20).unwrap();
     plant.edit(&["shared/deep.yaml", &"[".repeat(7 << 20)]);
-    plant.edit(&[
-        "shared/laughs.yaml",
-        "a: &a [x, x]\nb: &b [*a, *a]\nc: &c [*b, *b]\n",
-    ]);
+    plant.edit(&["shared/laughs.yaml", "a: &a [x, x]\nb: &b [*a, *a]\nc: &c [*b, *b]\n"]);
     let locations = ["large.yaml", "deep.yaml", "laughs.yaml"];
     assert_rejected(&plant, "READ_SYNTAX", &locations);
     for value in ["1,", "{a: },"] {
@@ -128,11 +111,7 @@ fn reference_bombs_are_not_expanded() {
     assert_rejected(&plant, "LINK_UNPROVED", &[]);
     // A cycle of references.
     let plant = Plant::new();
-    plant.edit(&[
-        "C",
-        "Site: {type: string}",
-        "Site: {$ref: '#/Other'}\nOther: {$ref: '#/Site'}",
-    ]);
+    plant.edit(&["C", "Site: {type: string}", "Site: {$ref: '#/Other'}\nOther: {$ref: '#/Site'}"]);
     plant.sign();
     plant.relock();
     assert_rejected(&plant, "RESOLVE_REFERENCE", &[]);
@@ -140,19 +119,13 @@ fn reference_bombs_are_not_expanded() {
 
 #[test]
 fn deeply_nested_schemas_are_rejected_in_time() {
-    for (begin, end) in [
-        ("{items: ", "}"),
-        ("{properties: {a: ", "}}"),
-        ("{additionalProperties: ", "}"),
-    ] {
+    for (begin, end) in
+        [("{items: ", "}"), ("{properties: {a: ", "}}"), ("{additionalProperties: ", "}")]
+    {
         let plant = Plant::new();
         let depth = 50 / begin.matches('{').count();
         let schema = format!("{}{{type: 1}}{}", begin.repeat(depth), end.repeat(depth));
-        plant.edit(&[
-            "P",
-            "  schemas:\n",
-            &format!("  schemas:\n    Deep: {schema}\n"),
-        ]);
+        plant.edit(&["P", "  schemas:\n", &format!("  schemas:\n    Deep: {schema}\n")]);
         assert_rejected(&plant, "READ_ASYNCAPI", &[]);
     }
 }
@@ -170,11 +143,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
     };
     // A listed error is copied at every level above it.
     let wrong = list(20_000, |_| "1".to_owned());
-    let deep = format!(
-        "{}{{allOf: [{wrong}]}}{}",
-        "{items: ".repeat(40),
-        "}".repeat(40)
-    );
+    let deep = format!("{}{{allOf: [{wrong}]}}{}", "{items: ".repeat(40), "}".repeat(40));
     let plant = with_schemas(&format!("    Deep: {deep}\n"));
     assert_rejected(&plant, "READ_ASYNCAPI", &["at /components/schemas/Deep"]);
 
@@ -192,11 +161,7 @@ fn errors_in_a_large_contract_take_bounded_memory() {
 fn contracts_that_expand_without_bound_are_refused() {
     let plant = Plant::new();
     let messages = list(5_000, |number| format!("m{number}: {{}}"));
-    plant.edit(&[
-        "P",
-        "messages: {notice:",
-        &format!("messages: {{{messages}, notice:"),
-    ]);
+    plant.edit(&["P", "messages: {notice:", &format!("messages: {{{messages}, notice:")]);
     let operation =
         |number| format!("  o{number}: {{action: send, channel: {{$ref: '#/channels/notice'}}}}\n");
     let operations: String = (0..5_000).map(operation).collect();
@@ -205,10 +170,8 @@ fn contracts_that_expand_without_bound_are_refused() {
 
     // Every value below a long key has that key in its JSON pointer.
     let plant = Plant::new();
-    let (key, members) = (
-        "k".repeat(1 << 20),
-        list(10_000, |number| format!("\"m{number}\": {{}}")),
-    );
+    let (key, members) =
+        ("k".repeat(1 << 20), list(10_000, |number| format!("\"m{number}\": {{}}")));
     plant.edit(&["shared/long.json", &format!("{{\"{key}\": {{{members}}}}}")]);
     assert_rejected(&plant, "READ_SYNTAX", &["shared/long.json"]);
 }

@@ -51,16 +51,8 @@ fn consumers(
     on: Value,
     changes: impl IntoIterator<Item = Value>,
 ) -> Case {
-    let consumers = changes
-        .into_iter()
-        .map(|changes| ("A", consumer(changes)))
-        .collect();
-    Case {
-        name,
-        streams: vec![stream(on)],
-        consumers,
-        accepted,
-    }
+    let consumers = changes.into_iter().map(|changes| ("A", consumer(changes))).collect();
+    Case { name, streams: vec![stream(on)], consumers, accepted }
 }
 
 fn cases() -> Vec<Case> {
@@ -68,22 +60,10 @@ fn cases() -> Vec<Case> {
     let long = |length| "n".repeat(length);
     vec![
         streams("as it is", true, [json!({})]),
-        streams(
-            "in memory, evicting",
-            true,
-            [json!({"storage": "memory", "discard": "old"})],
-        ),
+        streams("in memory, evicting", true, [json!({"storage": "memory", "discard": "old"})]),
         streams("interest", true, [json!({"retention": "interest"})]),
-        streams(
-            "largest numbers",
-            true,
-            [json!({"max_msgs": i64::MAX, "max_age": i64::MAX})],
-        ),
-        streams(
-            "smallest numbers",
-            true,
-            [json!({"max_msgs": 1, "max_bytes": 1})],
-        ),
+        streams("largest numbers", true, [json!({"max_msgs": i64::MAX, "max_age": i64::MAX})]),
+        streams("smallest numbers", true, [json!({"max_msgs": 1, "max_bytes": 1})]),
         streams("no messages", false, [json!({"max_msgs": 0})]),
         streams("unlimited messages", false, [json!({"max_msgs": -1})]),
         streams("no age", false, [json!({"max_age": 0})]),
@@ -92,22 +72,14 @@ fn cases() -> Vec<Case> {
             true,
             [json!({"duplicate_window": 100_000_000, "max_age": 100_000_000})],
         ),
-        streams(
-            "shorter window",
-            false,
-            [json!({"duplicate_window": 99_999_999})],
-        ),
+        streams("shorter window", false, [json!({"duplicate_window": 99_999_999})]),
         streams("no window", false, [json!({"duplicate_window": 0})]),
         streams(
             "shorter age",
             false,
             [json!({"duplicate_window": 99_999_999, "max_age": 99_999_999})],
         ),
-        streams(
-            "window above age",
-            false,
-            [json!({"duplicate_window": 3_600_000_000_001_u64})],
-        ),
+        streams("window above age", false, [json!({"duplicate_window": 3_600_000_000_001_u64})]),
         streams("two replicas", false, [json!({"num_replicas": 2})]),
         streams("a float", false, [json!({"max_bytes": 1e9})]),
         streams("a replica as float", false, [json!({"num_replicas": 1.0})]),
@@ -118,29 +90,13 @@ fn cases() -> Vec<Case> {
         streams("a name too long", false, [json!({"name": long(256)})]),
         streams("everything", false, [json!({"subjects": [">"]})]),
         streams("a first wildcard", false, [json!({"subjects": ["*.b"]})]),
-        streams(
-            "the server's subjects",
-            false,
-            [json!({"subjects": ["$JS.API.>"]})],
-        ),
+        streams("the server's subjects", false, [json!({"subjects": ["$JS.API.>"]})]),
         streams("an inbox", true, [json!({"subjects": ["_INBOX.a.>"]})]),
         streams("an empty token", false, [json!({"subjects": ["a..b"]})]),
         streams("an inner >", false, [json!({"subjects": ["a.>.b"]})]),
-        streams(
-            "a subject twice",
-            false,
-            [json!({"subjects": ["a.b", "a.b"]})],
-        ),
-        streams(
-            "subjects that overlap",
-            false,
-            [json!({"subjects": ["a.*", "a.b"]})],
-        ),
-        streams(
-            "subjects that do not",
-            true,
-            [json!({"subjects": ["a.*", "a.b.>"]})],
-        ),
+        streams("a subject twice", false, [json!({"subjects": ["a.b", "a.b"]})]),
+        streams("subjects that overlap", false, [json!({"subjects": ["a.*", "a.b"]})]),
+        streams("subjects that do not", true, [json!({"subjects": ["a.*", "a.b.>"]})]),
         streams(
             "streams that overlap",
             false,
@@ -151,16 +107,8 @@ fn cases() -> Vec<Case> {
             true,
             [json!({}), json!({"name": "B", "subjects": ["b.*"]})],
         ),
-        streams(
-            "a native field more",
-            false,
-            [json!({"max_msgs_per_subject": 1})],
-        ),
-        streams(
-            "unknown retention",
-            false,
-            [json!({"retention": "forever"})],
-        ),
+        streams("a native field more", false, [json!({"max_msgs_per_subject": 1})]),
+        streams("unknown retention", false, [json!({"retention": "forever"})]),
         consumers("as it is", true, json!({}), [json!({})]),
         consumers(
             "largest numbers",
@@ -174,85 +122,20 @@ fn cases() -> Vec<Case> {
             json!({}),
             [json!({"ack_wait": 1, "max_deliver": 1, "max_ack_pending": 1})],
         ),
-        consumers(
-            "default by zero",
-            false,
-            json!({}),
-            [json!({"ack_wait": 0})],
-        ),
-        consumers(
-            "unlimited by zero",
-            false,
-            json!({}),
-            [json!({"max_deliver": 0})],
-        ),
-        consumers(
-            "pending by zero",
-            false,
-            json!({}),
-            [json!({"max_ack_pending": 0})],
-        ),
+        consumers("default by zero", false, json!({}), [json!({"ack_wait": 0})]),
+        consumers("unlimited by zero", false, json!({}), [json!({"max_deliver": 0})]),
+        consumers("pending by zero", false, json!({}), [json!({"max_ack_pending": 0})]),
         consumers("a float", false, json!({}), [json!({"max_deliver": 5.0})]),
-        consumers(
-            "no acknowledgement",
-            false,
-            json!({}),
-            [json!({"ack_policy": "none"})],
-        ),
-        consumers(
-            "a name with a dot",
-            false,
-            json!({}),
-            [json!({"durable_name": "c.d"})],
-        ),
-        consumers(
-            "a name with a wildcard",
-            false,
-            json!({}),
-            [json!({"durable_name": "c*"})],
-        ),
-        consumers(
-            "a name too long",
-            false,
-            json!({}),
-            [json!({"durable_name": long(256)})],
-        ),
-        consumers(
-            "the whole stream",
-            true,
-            json!({}),
-            [json!({"filter_subject": "a.*"})],
-        ),
-        consumers(
-            "the stream's one subject",
-            true,
-            json!({"subjects": ["a.b"]}),
-            [json!({})],
-        ),
-        consumers(
-            "outside the stream",
-            false,
-            json!({}),
-            [json!({"filter_subject": "b.b"})],
-        ),
-        consumers(
-            "more than the stream",
-            false,
-            json!({}),
-            [json!({"filter_subject": "a.>"})],
-        ),
-        consumers(
-            "two of the same",
-            true,
-            json!({}),
-            [json!({}), json!({"durable_name": "d"})],
-        ),
-        consumers(
-            "new messages",
-            true,
-            json!({}),
-            [json!({"deliver_policy": "new"})],
-        ),
+        consumers("no acknowledgement", false, json!({}), [json!({"ack_policy": "none"})]),
+        consumers("a name with a dot", false, json!({}), [json!({"durable_name": "c.d"})]),
+        consumers("a name with a wildcard", false, json!({}), [json!({"durable_name": "c*"})]),
+        consumers("a name too long", false, json!({}), [json!({"durable_name": long(256)})]),
+        consumers("the whole stream", true, json!({}), [json!({"filter_subject": "a.*"})]),
+        consumers("the stream's one subject", true, json!({"subjects": ["a.b"]}), [json!({})]),
+        consumers("outside the stream", false, json!({}), [json!({"filter_subject": "b.b"})]),
+        consumers("more than the stream", false, json!({}), [json!({"filter_subject": "a.>"})]),
+        consumers("two of the same", true, json!({}), [json!({}), json!({"durable_name": "d"})]),
+        consumers("new messages", true, json!({}), [json!({"deliver_policy": "new"})]),
         consumers(
             "new messages by interest",
             true,
@@ -263,25 +146,14 @@ fn cases() -> Vec<Case> {
             "work queue",
             true,
             queue(),
-            [
-                json!({}),
-                json!({"durable_name": "d", "filter_subject": "a.c"}),
-            ],
+            [json!({}), json!({"durable_name": "d", "filter_subject": "a.c"})],
         ),
-        consumers(
-            "work queue, new messages",
-            false,
-            queue(),
-            [json!({"deliver_policy": "new"})],
-        ),
+        consumers("work queue, new messages", false, queue(), [json!({"deliver_policy": "new"})]),
         consumers(
             "work queue, overlapping",
             false,
             queue(),
-            [
-                json!({}),
-                json!({"durable_name": "d", "filter_subject": "a.*"}),
-            ],
+            [json!({}), json!({"durable_name": "d", "filter_subject": "a.*"})],
         ),
         consumers(
             "work queue, the same",
@@ -304,9 +176,8 @@ fn checker_accepts(case: &Case) -> bool {
     let names = |number: usize| format!("s{number}");
     let owned = |config: &Value| json!({"authority": "contract", "config": config});
     let streams = case.streams.iter().enumerate();
-    let streams: serde_json::Map<_, _> = streams
-        .map(|(number, config)| (names(number), owned(config)))
-        .collect();
+    let streams: serde_json::Map<_, _> =
+        streams.map(|(number, config)| (names(number), owned(config))).collect();
     let consumers = case.consumers.iter().enumerate();
     let consumers: serde_json::Map<_, _> = consumers
         .map(|(number, (_, config))| (names(number), with(owned(config), &json!({"stream": "s0"}))))

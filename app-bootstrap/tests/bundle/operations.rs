@@ -68,67 +68,31 @@ const REQUEST: [[&str; 3]; 3] = [
 fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
     let site = Site::new(&IN_MEMORY);
     site.respond("crew.*.ask", |mut ask, _| {
-        let peer = ask["peer"]
-            .as_str()
-            .filter(|peer| *peer != "cyd")?
-            .to_owned();
+        let peer = ask["peer"].as_str().filter(|peer| *peer != "cyd")?.to_owned();
         ask["approved"] = (ask.as_object_mut()?.remove("site")? == "hall 7").into();
         Some((format!("crew.{peer}.answer"), ask))
     });
     let done = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT]);
-    assert_eq!(
-        (&done["output"], &done["durable"]),
-        (&json!({"approvals": 2}), &json!(false))
-    );
+    assert_eq!((&done["output"], &done["durable"]), (&json!({"approvals": 2}), &json!(false)));
     assert_eq!(
         site.json(EXIT_INDETERMINATE, &["show", done["id"].as_str().unwrap()])["state"],
         "INDETERMINATE"
     );
-    let refused = site.operation(
-        1,
-        &[
-            "start",
-            "inspect",
-            "--key",
-            "b",
-            "--input",
-            &INPUT.replace('7', "8"),
-        ],
-    );
-    assert!(
-        refused.out.contains(": FAILED, 0 of 3 succeeded, 2 needed"),
-        "{}",
-        refused.out
-    );
+    let refused =
+        site.operation(1, &["start", "inspect", "--key", "b", "--input", &INPUT.replace('7', "8")]);
+    assert!(refused.out.contains(": FAILED, 0 of 3 succeeded, 2 needed"), "{}", refused.out);
 
-    let pipeline = site
-        .operation(0, &["start", "approveSite", "--key", "c", "--input", INPUT])
-        .out;
+    let pipeline = site.operation(0, &["start", "approveSite", "--key", "c", "--input", INPUT]).out;
     assert!(
         pipeline.contains("step 1, inspect: SUCCEEDED, 2 of 3 succeeded, 2 needed"),
         "{pipeline}"
     );
-    assert!(
-        pipeline.contains("step 2, sendNotice: SUCCEEDED"),
-        "{pipeline}"
-    );
+    assert!(pipeline.contains("step 2, sendNotice: SUCCEEDED"), "{pipeline}");
     let detached = site.operation(
         EXIT_REJECTED,
-        &[
-            "start",
-            "approveSite",
-            "--key",
-            "d",
-            "--input",
-            INPUT,
-            "--no-wait",
-        ],
+        &["start", "approveSite", "--key", "d", "--input", INPUT, "--no-wait"],
     );
-    assert!(
-        detached.err.contains("remove --no-wait"),
-        "{}",
-        detached.err
-    );
+    assert!(detached.err.contains("remove --no-wait"), "{}", detached.err);
 }
 
 /// The key `early` fails because no service listens yet. Repeating it returns that stored failure, although a new
@@ -137,47 +101,23 @@ fn runs_an_in_memory_interaction_and_a_pipeline_over_core_nats() {
 fn a_request_prints_its_reply_and_is_sent_once_per_key() {
     let site = Site::new(&REQUEST);
     let start = |key, input| {
-        [
-            "start",
-            "getPlan",
-            "--key",
-            key,
-            "--input",
-            input,
-            "--parameter",
-            "peer=ada",
-        ]
+        ["start", "getPlan", "--key", key, "--input", input, "--parameter", "peer=ada"]
     };
     assert_eq!(site.json(1, &start("early", "\"hall\""))["state"], "FAILED");
     site.respond("plans.ada", |site, reply| {
-        Some((
-            reply?,
-            if site == "hall" {
-                json!({"approvals": 4})
-            } else {
-                json!([])
-            },
-        ))
+        Some((reply?, if site == "hall" { json!({"approvals": 4}) } else { json!([]) }))
     });
     assert_eq!(site.json(1, &start("early", "\"hall\""))["state"], "FAILED");
-    assert_eq!(
-        site.json(0, &start("good", "\"hall\""))["output"],
-        json!({"approvals": 4})
-    );
+    assert_eq!(site.json(0, &start("good", "\"hall\""))["output"], json!({"approvals": 4}));
     assert!(
-        site.operation(1, &start("bad", "\"yard\""))
-            .out
-            .contains("the first response is invalid")
+        site.operation(1, &start("bad", "\"yard\"")).out.contains("the first response is invalid")
     );
     for (arguments, code) in [
         (start("good", "\"yard\""), "RUN_KEY_REUSED"),
         (start("new", "7"), "RUN_INPUT"),
         (start("new", "{"), "RUN_INPUT"),
     ] {
-        assert!(
-            site.operation(EXIT_REJECTED, &arguments).err.contains(code),
-            "{arguments:?}"
-        );
+        assert!(site.operation(EXIT_REJECTED, &arguments).err.contains(code), "{arguments:?}");
     }
 }
 
@@ -188,33 +128,15 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
     let [port] = testkit::ports::reserve();
     let listen = format!("[metrics]\nlisten = '127.0.0.1:{port}'");
     site.configure(&listen);
-    let mut serve = Serve(
-        site.command(&["serve"])
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap(),
-    );
+    let mut serve = Serve(site.command(&["serve"]).stderr(Stdio::null()).spawn().unwrap());
     until("serve is ready", || get(port, "/readyz"));
     let [first, second] = ["a", "b"].map(|key| {
-        let started = site.json(
-            0,
-            &[
-                "start",
-                "inspect",
-                "--key",
-                key,
-                "--input",
-                INPUT,
-                "--no-wait",
-            ],
-        );
+        let started =
+            site.json(0, &["start", "inspect", "--key", key, "--input", INPUT, "--no-wait"]);
         started["id"].as_str().unwrap().to_owned()
     });
     until("the requests are published", || {
-        site.operation(0, &["show", &first])
-            .out
-            .contains("branch cyd: DISPATCHED")
-            .then_some(())
+        site.operation(0, &["show", &first]).out.contains("branch cyd: DISPATCHED").then_some(())
     });
     let page = site.operation(0, &["list", "--limit", "1"]);
     assert!(
@@ -234,14 +156,8 @@ fn serve_follows_revocations_and_operations_can_be_listed_and_cancelled() {
         [0, 1, 2].map(|index| &failed["branches"][index]["state"]),
         ["REVOKED", "REVOKED", "DISPATCHED"]
     );
-    assert_eq!(
-        site.json(EXIT_REJECTED, &["cancel", &first])["state"],
-        "FAILED"
-    );
-    assert_eq!(
-        site.json(0, &["list", "--state", "cancelled"])["id"],
-        second
-    );
+    assert_eq!(site.json(EXIT_REJECTED, &["cancel", &first])["state"], "FAILED");
+    assert_eq!(site.json(0, &["list", "--state", "cancelled"])["id"], second);
 
     kill_process(Pid::from_child(&serve.0), Signal::TERM).unwrap();
     assert!(serve.0.wait().unwrap().success());
@@ -258,28 +174,15 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
     site.provision();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
     let _serve = site.spawn(&["serve"]);
-    let started = site.json(
-        0,
-        &[
-            "start",
-            "inspect",
-            "--key",
-            "a",
-            "--input",
-            INPUT,
-            "--no-wait",
-        ],
-    );
+    let started = site.json(0, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
     let id = started["id"].as_str().unwrap();
     let answer = |peer: &str, approved: Value| {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": approved});
-        site.nats
-            .request(&format!("crew.{peer}.answer"), &answer.to_string());
+        site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
     };
     answer("bob", json!("secret"));
     site.nats.request("crew.cyd.answer", "secret");
-    site.nats
-        .request("crew.ada.answer", r#"{"approved":"secret"}"#);
+    site.nats.request("crew.ada.answer", r#"{"approved":"secret"}"#);
     answer("ada", json!(true));
     answer("cyd", json!(true));
 
@@ -291,16 +194,11 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         ),
         "{shown}"
     );
-    let warnings: Vec<_> = log
-        .lines()
-        .filter(|line| !line.contains(" INFO "))
-        .collect();
+    let warnings: Vec<_> = log.lines().filter(|line| !line.contains(" INFO ")).collect();
     assert_eq!(warnings.len(), 3, "{log}");
-    for (peer, violation) in [
-        ("bob", "at /approved"),
-        ("cyd", "the payload is not JSON"),
-        ("ada", "at /op"),
-    ] {
+    for (peer, violation) in
+        [("bob", "at /approved"), ("cyd", "the payload is not JSON"), ("ada", "at /op")]
+    {
         let fields = format!("peer=\"{peer}\" violation=\"{violation}");
         assert!(log.contains(&fields), "{log}");
     }
@@ -312,18 +210,12 @@ fn serve_starts_quietly_explains_invalid_results_and_exports_metrics() {
         "countersign_nats_operations_total{name=\"inspect\",outcome=\"SUCCEEDED\"} 1",
         "countersign_nats_ignored_results_total{reason=\"invalid\"} 3",
     ] {
-        until(line, || {
-            get(port, "/metrics").filter(|page| page.contains(line))
-        });
+        until(line, || get(port, "/metrics").filter(|page| page.contains(line)));
     }
 
     for command in ["show", "cancel"] {
         let prefix = site.operation(EXIT_REJECTED, &[command, &id[..10]]);
-        assert!(
-            prefix.out.is_empty() && prefix.err.contains("not found"),
-            "{}",
-            prefix.err
-        );
+        assert!(prefix.out.is_empty() && prefix.err.contains("not found"), "{}", prefix.err);
     }
 }
 
@@ -334,20 +226,12 @@ fn start_prints_the_id_while_it_waits() {
     site.respond("plans.ada", |_, _| None);
     for arguments in [
         &["inspect", "--key=a", "--input", INPUT][..],
-        &[
-            "getPlan",
-            "--key=b",
-            "--input=\"hall\"",
-            "--parameter=peer=ada",
-        ],
+        &["getPlan", "--key=b", "--input=\"hall\"", "--parameter=peer=ada"],
     ] {
         let _waiting = site.spawn(&[&["operation", "start"], arguments].concat());
         let log = site.wait_for_log("waiting for ");
         // The length of an operation's id.
-        let id = log
-            .split_whitespace()
-            .find(|word| word.len() == 66)
-            .unwrap();
+        let id = log.split_whitespace().find(|word| word.len() == 66).unwrap();
         assert_eq!(site.json(0, &["show", id])["state"], "RUNNING");
     }
 }
@@ -360,18 +244,7 @@ fn a_key_runs_again_on_another_store_within_the_duplicate_window() {
     site.provision();
     for (store, requests) in [("one", 3), ("one", 3), ("other", 6)] {
         site.configure(&format!("state-file = '{store}.db'"));
-        site.operation(
-            0,
-            &[
-                "start",
-                "inspect",
-                "--key",
-                "a",
-                "--input",
-                INPUT,
-                "--no-wait",
-            ],
-        );
+        site.operation(0, &["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"]);
         let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
         assert_eq!(stream["state"]["messages"], requests);
     }
@@ -394,22 +267,9 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
     site.provision();
     let forged = json!({ "op": "another", "branch": "x", "attempt": 7, "peer": "x", "fence": 7, "site": "hall 7" });
     let input = json!({ "crew": "day", "site": forged }).to_string();
-    let started = site.json(
-        0,
-        &[
-            "start",
-            "inspect",
-            "--key",
-            "k",
-            "--input",
-            &input,
-            "--no-wait",
-        ],
-    );
-    let stored = site.nats.answer(
-        "STREAM.MSG.GET.CREW",
-        &json!({ "last_by_subj": "crew.ada.ask" }),
-    );
+    let started = site.json(0, &["start", "inspect", "--key", "k", "--input", &input, "--no-wait"]);
+    let stored =
+        site.nats.answer("STREAM.MSG.GET.CREW", &json!({ "last_by_subj": "crew.ada.ask" }));
     let encoded = stored["message"]["data"].as_str().unwrap();
     let request = base64::Engine::decode(&base64::prelude::BASE64_STANDARD, encoded).unwrap();
     assert_eq!(
@@ -418,10 +278,7 @@ fn a_bound_parent_does_not_let_the_caller_choose_the_correlation_fields() {
     );
     let checked = capture(&mut site.command(&["bundle", "check", "plant"]));
     assert_eq!(
-        (
-            checked.code,
-            checked.err.matches("BINDING_CORRELATION").count()
-        ),
+        (checked.code, checked.err.matches("BINDING_CORRELATION").count()),
         (Some(0), 1),
         "{}",
         checked.err

@@ -14,14 +14,7 @@ const PEERS: [&str; 2] = ["--value=peer=north", "--value=peer=south"];
 
 fn provision(plant: &Plant, nats: &Nats, mode: &str) -> CommandOutput {
     let server = nats.url();
-    bundle(
-        plant,
-        &[
-            &["provision", "plant", mode, "--server", &server],
-            &PEERS[..],
-        ]
-        .concat(),
-    )
+    bundle(plant, &[&["provision", "plant", mode, "--server", &server], &PEERS[..]].concat())
 }
 
 #[test]
@@ -47,21 +40,12 @@ fn creates_owned_resources_once_and_reports_drift() {
             applied.err
         );
         let again = provision(&plant, &nats, "--apply");
-        assert_eq!(
-            again.out.matches(": matches the contract").count(),
-            4,
-            "{}",
-            again.out
-        );
+        assert_eq!(again.out.matches(": matches the contract").count(), 4, "{}", again.out);
         // A manual change to the stream.
         let mut config = nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
         config["max_msgs"] = 5.into();
         config["max_msgs_per_subject"] = 2.into();
-        assert!(
-            nats.answer("STREAM.UPDATE.CREW", &config)
-                .get("config")
-                .is_some()
-        );
+        assert!(nats.answer("STREAM.UPDATE.CREW", &config).get("config").is_some());
         let differs = provision(&plant, &nats, "--apply");
         assert_eq!(differs.code, Some(1));
         let first = differs.out.lines().next().unwrap();
@@ -70,10 +54,7 @@ fn creates_owned_resources_once_and_reports_drift() {
             "stream CREW: max_msgs is 5, expected 100000; max_msgs_per_subject is 2, expected the default"
         );
         let left = nats.answer("STREAM.INFO.CREW", &json!({}));
-        assert_eq!(
-            left["config"]["max_msgs"], 5,
-            "an existing stream is not changed"
-        );
+        assert_eq!(left["config"]["max_msgs"], 5, "an existing stream is not changed");
     }
 }
 
@@ -83,10 +64,7 @@ fn compares_external_resources_but_never_writes_them() {
     // Make the stream external, so that no contract in the bundle owns it.
     let config = std::fs::read_to_string(plant.path("S")).unwrap();
     let planner = std::fs::read_to_string(plant.path("P")).unwrap();
-    let line = planner
-        .lines()
-        .find(|line| line.starts_with("    crew: {authority"))
-        .unwrap();
+    let line = planner.lines().find(|line| line.starts_with("    crew: {authority")).unwrap();
     let digest = "0000000000000000000000000000000000000000000000000000000000000001";
     let external = format!(
         "    crew: {{authority: external, artifact: {{path: shared/streams.json, sha256: '{digest}'}}, pointer: /CREW}}"
@@ -97,9 +75,7 @@ fn compares_external_resources_but_never_writes_them() {
     plant.lock().unwrap();
     let applied = provision(&plant, &nats, "--apply");
     assert!(
-        applied
-            .out
-            .starts_with("stream CREW: missing; its external owner must create it\n"),
+        applied.out.starts_with("stream CREW: missing; its external owner must create it\n"),
         "{}",
         applied.out
     );
@@ -108,25 +84,14 @@ fn compares_external_resources_but_never_writes_them() {
     let mut config = serde_json::from_str::<serde_json::Value>(&config).unwrap()["CREW"].clone();
     config["num_replicas"] = 1.into();
     config["max_msgs"] = 7.into();
-    assert!(
-        nats.answer("STREAM.CREATE.CREW", &config)
-            .get("config")
-            .is_some()
-    );
+    assert!(nats.answer("STREAM.CREATE.CREW", &config).get("config").is_some());
     let applied = provision(&plant, &nats, "--apply");
     assert!(
-        applied
-            .out
-            .starts_with("stream CREW: max_msgs is 7, expected 100000\n"),
+        applied.out.starts_with("stream CREW: max_msgs is 7, expected 100000\n"),
         "{}",
         applied.out
     );
-    assert_eq!(
-        applied.out.matches(": created").count(),
-        3,
-        "{}",
-        applied.out
-    );
+    assert_eq!(applied.out.matches(": created").count(), 3, "{}", applied.out);
 }
 
 #[test]
@@ -135,40 +100,20 @@ fn names_a_missing_value_an_unknown_binding_and_an_unreachable_server() {
     let plan = |more: &[&str]| {
         bundle(
             &plant,
-            &[
-                &[
-                    "provision",
-                    "plant",
-                    "--plan",
-                    "--server",
-                    "nats://127.0.0.1:1",
-                ],
-                more,
-            ]
-            .concat(),
+            &[&["provision", "plant", "--plan", "--server", "nats://127.0.0.1:1"], more].concat(),
         )
     };
     let values = plan(&[]);
     assert_eq!(values.code, Some(2));
     assert!(
-        values
-            .err
-            .contains("consumer worker-{peer} is created once for each value of `peer`"),
+        values.err.contains("consumer worker-{peer} is created once for each value of `peer`"),
         "{}",
         values.err
     );
     let value = plan(&["--value=peer=North"]);
-    assert!(
-        value.err.contains("`North` is not a valid `peer`"),
-        "{}",
-        value.err
-    );
+    assert!(value.err.contains("`North` is not a valid `peer`"), "{}", value.err);
     let binding = plan(&["--binding=office"]);
-    assert!(
-        binding.err.contains("these bindings: plant"),
-        "{}",
-        binding.err
-    );
+    assert!(binding.err.contains("these bindings: plant"), "{}", binding.err);
     let server = plan(&PEERS);
     assert_eq!((server.code, server.out.as_str()), (Some(9), ""));
     assert!(server.err.contains("cannot connect"), "{}", server.err);

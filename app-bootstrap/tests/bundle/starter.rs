@@ -31,15 +31,11 @@ struct Starter {
 
 impl Starter {
     fn new() -> Self {
-        let this = Self {
-            folder: tempfile::tempdir().unwrap(),
-            nats: Nats::start(VERSIONS[1], 1),
-        };
+        let this = Self { folder: tempfile::tempdir().unwrap(), nats: Nats::start(VERSIONS[1], 1) };
         succeeded(this.shell(&this.guide_block("nats-operations.md", 0)));
-        for (file, page, index) in [
-            ("countersign.toml", "nats-operations.md", 1),
-            ("worker.py", "nats-workers.md", 0),
-        ] {
+        for (file, page, index) in
+            [("countersign.toml", "nats-operations.md", 1), ("worker.py", "nats-workers.md", 0)]
+        {
             write(this.folder.path().join(file), this.guide_block(page, index)).unwrap();
         }
         this
@@ -47,12 +43,7 @@ impl Starter {
 
     fn guide_block(&self, page: &str, index: usize) -> String {
         let guide = read_to_string(format!("../docs/guides/{page}")).unwrap();
-        let (_, block) = guide
-            .split("```")
-            .nth(2 * index + 1)
-            .unwrap()
-            .split_once('\n')
-            .unwrap();
+        let (_, block) = guide.split("```").nth(2 * index + 1).unwrap().split_once('\n').unwrap();
         block.replace("nats://127.0.0.1:4222", &self.nats.url())
     }
 
@@ -60,23 +51,15 @@ impl Starter {
         let script = format!("countersign() {{ \"$0\" \"$@\"; }}\n{script}");
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script, env!("CARGO_BIN_EXE_countersign")]);
-        capture(
-            shell
-                .current_dir(&self.folder)
-                .env_remove("COUNTERSIGN_PROFILE"),
-        )
+        capture(shell.current_dir(&self.folder).env_remove("COUNTERSIGN_PROFILE"))
     }
 
     fn python(&self, arguments: &[&str]) -> Serve {
-        let packages = testkit::root()
-            .join("target/services/downloads")
-            .join(NATS_PY);
+        let packages = testkit::root().join("target/services/downloads").join(NATS_PY);
         let _installing = testkit::lock(&packages.join("lock"));
         if !packages.join("nats").exists() {
             let install = ["-m", "pip", "install", "--quiet", NATS_PY, "--target"];
-            succeeded(capture(
-                Command::new("python3").args(install).arg(&packages),
-            ));
+            succeeded(capture(Command::new("python3").args(install).arg(&packages)));
         }
         let mut python = Command::new("python3");
         python.args(arguments).env("PYTHONPATH", packages);
@@ -110,10 +93,7 @@ fn the_guides_operation_succeeds_although_its_request_fills_the_stream() {
     assert_eq!(starter.shell("countersign bundle check contracts").err, "");
     let mut config = starter.api("STREAM.INFO.CREDIT")["config"].clone();
     config["max_msgs"] = 1.into();
-    assert_eq!(
-        starter.nats.answer("STREAM.UPDATE.CREDIT", &config)["config"]["max_msgs"],
-        1
-    );
+    assert_eq!(starter.nats.answer("STREAM.UPDATE.CREDIT", &config)["config"]["max_msgs"], 1);
     let _worker = starter.python(&["worker.py"]);
     starter.check_credit();
 }
@@ -124,9 +104,7 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
     let mut config = starter.api("CONSUMER.INFO.CREDIT.billing-eu")["config"].clone();
     config["ack_wait"] = 3_000_000_000_u64.into();
     let update = json!({"stream_name": "CREDIT", "config": config});
-    let updated = starter
-        .nats
-        .answer("CONSUMER.CREATE.CREDIT.billing-eu", &update);
+    let updated = starter.nats.answer("CONSUMER.CREATE.CREDIT.billing-eu", &update);
     assert_eq!(updated["config"]["ack_wait"], config["ack_wait"]);
     let client = async_nats::connect(starter.nats.url()).await.unwrap();
     let mut requests = client.subscribe("credit.eu.check").await.unwrap();
@@ -153,9 +131,6 @@ async fn the_guides_worker_does_a_slow_job_once_and_drops_an_expired_one() {
         (starter.deliveries().as_u64() >= Some(4)).then_some(())
     });
     // The job ran once. The original, the repeat and the retry were answered, and the expired request was not.
-    assert_eq!(
-        read_to_string(starter.folder.path().join("jobs")).unwrap(),
-        "7"
-    );
+    assert_eq!(read_to_string(starter.folder.path().join("jobs")).unwrap(), "7");
     assert_eq!(starter.api("STREAM.INFO.VERDICTS")["state"]["messages"], 3);
 }

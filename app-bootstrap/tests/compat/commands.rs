@@ -16,10 +16,7 @@ pub(crate) async fn admit(store: &dyn CommandStore) {
     };
     store.open(&session).await.unwrap();
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
-        assert_eq!(
-            store.admit(&command(id)).await.unwrap(),
-            Receipt::Accepted(sequence)
-        );
+        assert_eq!(store.admit(&command(id)).await.unwrap(), Receipt::Accepted(sequence));
     }
     assert_eq!(complete(store, "completed").await, Reported::Saved(3));
 }
@@ -27,10 +24,7 @@ pub(crate) async fn admit(store: &dyn CommandStore) {
 /// Both commands are still deduplicated, and only the pending one runs.
 pub(crate) async fn resume(store: &dyn CommandStore) {
     for (id, sequence) in [("completed", 1), ("pending", 2)] {
-        assert_eq!(
-            store.admit(&command(id)).await.unwrap(),
-            Receipt::Duplicate(sequence)
-        );
+        assert_eq!(store.admit(&command(id)).await.unwrap(), Receipt::Duplicate(sequence));
     }
     assert_eq!(complete(store, "pending").await, Reported::Saved(4));
 }
@@ -46,14 +40,8 @@ fn command(id: &str) -> Command {
 
 async fn complete(store: &dyn CommandStore, id: &str) -> Reported {
     let (expected, worker) = (command(id), ClaimToken::from_random([1; 16]));
-    let next = store
-        .dispatch(&expected.session, worker, Duration::from_secs(60))
-        .await;
+    let next = store.dispatch(&expected.session, worker, Duration::from_secs(60)).await;
     assert_eq!(next.unwrap().unwrap().command, expected);
-    let report = Report {
-        kind: UpdateKind::Completed,
-        name: None,
-        data: "{}".to_owned(),
-    };
+    let report = Report { kind: UpdateKind::Completed, name: None, data: "{}".to_owned() };
     store.report(worker, &expected.id, &report).await.unwrap()
 }

@@ -34,30 +34,19 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
     append_sampled(&app).await;
     let address = eventually("the operator API listens", async || {
         let log = relay.log();
-        Some(
-            log.split_once(" address=")?
-                .1
-                .split_once(char::is_whitespace)?
-                .0
-                .to_owned(),
-        )
+        Some(log.split_once(" address=")?.1.split_once(char::is_whitespace)?.0.to_owned())
     })
     .await;
     let remote = |server: &str| {
         let mut command = app.command(&["inbox", "list", "--server", server]);
         // Its header, {"alg":"ES256","kid":"k1"}, makes the relay fetch the keys.
         let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImsxIn0.e30.AA";
-        command
-            .envs(proxy.variables())
-            .env("COUNTERSIGN_TOKEN", token);
+        command.envs(proxy.variables()).env("COUNTERSIGN_TOKEN", token);
         command
     };
     run(&mut remote("https://service.test"));
     let direct = remote(&format!("http://{address}")).output().unwrap();
-    assert!(
-        String::from_utf8_lossy(&direct.stderr).contains("NO_TOKEN"),
-        "{direct:?}"
-    );
+    assert!(String::from_utf8_lossy(&direct.stderr).contains("NO_TOKEN"), "{direct:?}");
     for request in [
         "POST /events ",
         "GET /keys ",
@@ -65,12 +54,7 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
         "GET /internal/operations/messaging/inbox",
     ] {
         eventually(request, async || {
-            proxy
-                .requests
-                .lock()
-                .unwrap()
-                .contains(request)
-                .then_some(())
+            proxy.requests.lock().unwrap().contains(request).then_some(())
         })
         .await;
     }
@@ -79,25 +63,16 @@ async fn webhooks_jwks_traces_and_remote_commands_use_https_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn traces_follow_exporter_and_service_name_variables() {
     let app = TestApp::ready().await;
-    let attribute = (
-        "OTEL_RESOURCE_ATTRIBUTES",
-        "team=shop,service.name=from-attribute",
-    );
+    let attribute = ("OTEL_RESOURCE_ATTRIBUTES", "team=shop,service.name=from-attribute");
     let cases: [(&[_], _); 4] = [
         (&[("OTEL_TRACES_EXPORTER", "otlp")], Some("countersign")),
         (&[attribute], Some("from-attribute")),
-        (
-            &[attribute, ("OTEL_SERVICE_NAME", "from-name")],
-            Some("from-name"),
-        ),
+        (&[attribute, ("OTEL_SERVICE_NAME", "from-name")], Some("from-name")),
         (&[("OTEL_TRACES_EXPORTER", "none")], None),
     ];
     for ((variables, service), sent) in cases.into_iter().zip(1..) {
         let proxy = Proxy::start(&app);
-        let relay = app.serve_with(
-            "countersign.toml",
-            &[&proxy.variables(), variables].concat(),
-        );
+        let relay = app.serve_with("countersign.toml", &[&proxy.variables(), variables].concat());
         append_sampled(&app).await;
         app.records(sent).await;
         // Shutdown flushes the remaining spans.
@@ -112,10 +87,7 @@ async fn traces_follow_exporter_and_service_name_variables() {
 }
 
 impl Proxy {
-    #[expect(
-        deprecated,
-        reason = "the alternative would link a third cryptography library"
-    )]
+    #[expect(deprecated, reason = "the alternative would link a third cryptography library")]
     fn start(app: &TestApp) -> Self {
         let key = rcgen::generate_simple_self_signed(["service.test".to_owned()]).unwrap();
         let ca = app.path().join("ca.pem").display().to_string();
@@ -145,15 +117,9 @@ impl Proxy {
                 let Some((head, body)) = read_request(&mut stream) else {
                     continue;
                 };
-                shared
-                    .lock()
-                    .unwrap()
-                    .extend([&head, &*String::from_utf8_lossy(&body)]);
-                let body = if head.starts_with("GET") {
-                    r#"{"keys": [], "records": []}"#
-                } else {
-                    ""
-                };
+                shared.lock().unwrap().extend([&head, &*String::from_utf8_lossy(&body)]);
+                let body =
+                    if head.starts_with("GET") { r#"{"keys": [], "records": []}"# } else { "" };
                 respond(stream, 200, body);
             }
         });
@@ -175,8 +141,5 @@ impl Proxy {
 async fn append_sampled(app: &TestApp) {
     let append = r#"SELECT countersign.append('shop.order.placed', 'order-1', '{"customer": "Ada", "total": "1", "lines": []}',
         traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')"#;
-    sqlx::query(append)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
 }

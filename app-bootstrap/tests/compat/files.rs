@@ -56,10 +56,7 @@ fn released_profiles_and_lock_files_are_accepted() {
         }
         run(&mut countersign(&tree, "bundle check examples/plant"));
         for profile in ["compose", "systemd"] {
-            run(&mut countersign(
-                &tree.join("config/deploy").join(profile),
-                "config show",
-            ));
+            run(&mut countersign(&tree.join("config/deploy").join(profile), "config show"));
         }
     }
     run(&mut countersign(

@@ -12,10 +12,7 @@ pub(crate) struct Interface(BTreeMap<String, BTreeSet<String>>);
 
 impl Interface {
     pub(crate) fn add(&mut self, subject: &str, fact: impl ToString) {
-        self.0
-            .entry(subject.to_owned())
-            .or_default()
-            .insert(fact.to_string());
+        self.0.entry(subject.to_owned()).or_default().insert(fact.to_string());
     }
 
     /// Adds the path and type of every field in `documents`.
@@ -66,11 +63,7 @@ impl Interface {
 
 /// Whether a current fact upholds a released one. Making an argument optional breaks no caller.
 fn satisfies(current: &str, released: &str) -> bool {
-    let prefix = if released.starts_with("body ") {
-        "body requires "
-    } else {
-        "requires "
-    };
+    let prefix = if released.starts_with("body ") { "body requires " } else { "requires " };
     let required = |fact: &str| fact.strip_prefix(prefix)?.parse::<u32>().ok();
     match required(current).zip(required(released)) {
         Some((now, before)) => now <= before,
@@ -81,11 +74,7 @@ fn satisfies(current: &str, released: &str) -> bool {
 impl fmt::Display for Interface {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (subject, facts) in &self.0 {
-            writeln!(
-                f,
-                "{subject} | {}",
-                Vec::from_iter(facts.clone()).join(" | ")
-            )?;
+            writeln!(f, "{subject} | {}", Vec::from_iter(facts.clone()).join(" | "))?;
         }
         Ok(())
     }
@@ -99,11 +88,7 @@ fn reports_removed_and_retyped_fields_but_not_additions() {
         interface
     };
     let released = of(r#"{"a": [{"b": 1}], "c": null}"#).to_string();
-    assert!(
-        of(r#"{"a": [{"b": 2, "new": 1}], "c": "set"}"#)
-            .missing(&released)
-            .is_empty()
-    );
+    assert!(of(r#"{"a": [{"b": 2, "new": 1}], "c": "set"}"#).missing(&released).is_empty());
     assert_eq!(
         of(r#"{"a": [{"b": "1"}], "cc": null}"#).missing(&released),
         ["json x: .a[].b:number", "json x: .c:"]

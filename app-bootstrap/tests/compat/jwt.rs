@@ -42,10 +42,7 @@ pub(crate) async fn server_url(relay: &Serving) -> String {
     eventually("the operator API listens", async || {
         let log = relay.log();
         let (_, rest) = log.split_once("console listening address=")?;
-        Some(format!(
-            "http://{}",
-            rest.split_once(char::is_whitespace)?.0
-        ))
+        Some(format!("http://{}", rest.split_once(char::is_whitespace)?.0))
     })
     .await
 }

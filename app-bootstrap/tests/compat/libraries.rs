@@ -73,10 +73,7 @@ impl Libraries {
             let index = files.iter().position(is_linked).unwrap_or(0);
             (name, files.swap_remove(index))
         };
-        Self {
-            files: built.into_iter().map(choose).collect(),
-            search_paths,
-        }
+        Self { files: built.into_iter().map(choose).collect(), search_paths }
     }
 
     /// Replaces crates with released ones, which must be in dependency order. `emit` is `metadata` or `link`.
@@ -176,17 +173,13 @@ impl Libraries {
         if !script.exists() {
             run(self.rustc(package, "build.rs").arg("-o").arg(&script));
         }
-        run(Command::new(script)
-            .current_dir(&package.directory)
-            .env("OUT_DIR", &package.directory))
+        run(Command::new(script).current_dir(&package.directory).env("OUT_DIR", &package.directory))
     }
 
     /// The toolchain beside Cargo built the libraries; a release's toolchain file may name another.
     fn tool(&self, name: &str) -> Command {
         let mut command = Command::new(Path::new(env!("CARGO")).with_file_name(name));
-        command
-            .args(["--edition=2024", "--cap-lints=allow"])
-            .args(&self.search_paths);
+        command.args(["--edition=2024", "--cap-lints=allow"]).args(&self.search_paths);
         command
     }
 }
@@ -195,11 +188,7 @@ impl Package {
     pub(crate) fn at(directory: PathBuf) -> Self {
         let manifest: toml::Table = read(directory.join("Cargo.toml")).parse().unwrap();
         let name = manifest["package"]["name"].as_str().unwrap();
-        Self {
-            name: name.replace('-', "_"),
-            directory,
-            manifest,
-        }
+        Self { name: name.replace('-', "_"), directory, manifest }
     }
 
     /// A tree's library packages, each after its dependencies. Development tools and macros are left out.

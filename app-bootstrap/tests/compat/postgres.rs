@@ -72,35 +72,16 @@ async fn resume(app: &TestApp) {
         ("invalid-1", "HOLD"),
         ("skipped-1", "SKIPPED"),
     ] {
-        assert_eq!(
-            field(app, &format!("events show {id}"), "state"),
-            state,
-            "{id}"
-        );
+        assert_eq!(field(app, &format!("events show {id}"), "state"), state, "{id}");
     }
     assert_eq!(field(app, "events show cdc-1", "eventId"), "cdc-1");
 
     // The release selected `failed-1` for a bulk requeue.
-    run_action(
-        app,
-        &format!("bulk apply {}", field(app, "bulk list", "bulkId")),
-    );
+    run_action(app, &format!("bulk apply {}", field(app, "bulk list", "bulkId")));
     run_action(app, "events requeue held-1");
-    run_action(
-        app,
-        &format!(
-            "scopes release {}",
-            field(app, "events show paused-1", "recordKey")
-        ),
-    );
-    run_action(
-        app,
-        &format!("inbox retry {}", field(app, "inbox list", "record")),
-    );
-    run_action(
-        app,
-        &format!("replay cancel {}", field(app, "replay list", "id")),
-    );
+    run_action(app, &format!("scopes release {}", field(app, "events show paused-1", "recordKey")));
+    run_action(app, &format!("inbox retry {}", field(app, "inbox list", "record")));
+    run_action(app, &format!("replay cancel {}", field(app, "replay list", "id")));
     // This event follows `delivered-1` in its partition, so its arrival proves that the inbox skipped the old record.
     let append = r#"SELECT countersign.append('shop.order.placed', 'delivered',
         '{"customer": "Ada", "total": "1", "lines": []}', event_id => 'delivered-2')"#;
@@ -124,11 +105,8 @@ async fn resume(app: &TestApp) {
     assert_eq!(accepted, expected);
 
     execute(app, &read(app.path().join("append.sql"))).await;
-    let newest = column(
-        app,
-        "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC",
-    )
-    .await;
+    let newest =
+        column(app, "SELECT event_id FROM countersign.outbox_event ORDER BY position DESC").await;
     assert_ne!(newest[0], "delivered-2");
     receiver.wait_for(&[&newest[0]]).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -161,10 +139,8 @@ pub(crate) async fn load(app: &TestApp) {
 }
 
 pub(crate) async fn produce(app: &TestApp, topic: &str, records: &[Value]) {
-    let producer: FutureProducer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
+    let producer: FutureProducer =
+        rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
     for line in records {
         // Verification compares the headers' order, which only the list of pairs keeps.
         let headers: Vec<(String, Value)> = match line["headers"].clone() {
@@ -174,16 +150,9 @@ pub(crate) async fn produce(app: &TestApp, topic: &str, records: &[Value]) {
         let (key, value) = (bytes(&line["key"]), bytes(&line["value"]));
         let mut record = FutureRecord::to(topic)
             .partition(line["partition"].as_i64().unwrap().try_into().unwrap())
-            .headers(
-                headers
-                    .iter()
-                    .fold(OwnedHeaders::new(), |all, (key, value)| {
-                        all.insert(Header {
-                            key,
-                            value: value.as_str(),
-                        })
-                    }),
-            );
+            .headers(headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {
+                all.insert(Header { key, value: value.as_str() })
+            }));
         (record.key, record.payload) = (key.as_ref(), value.as_ref());
         producer.send(record, LIMIT).await.unwrap();
     }
@@ -200,24 +169,15 @@ fn bytes(field: &Value) -> Option<Vec<u8>> {
 /// A string field of the first document that a command prints.
 pub(crate) fn field(app: &TestApp, command: &str, name: &str) -> String {
     let document = &query(app, command)[0];
-    document[name]
-        .as_str()
-        .unwrap_or_else(|| panic!("no {name} in {document}"))
-        .to_owned()
+    document[name].as_str().unwrap_or_else(|| panic!("no {name} in {document}")).to_owned()
 }
 
 pub(crate) async fn execute(app: &TestApp, script: &str) {
-    sqlx::raw_sql(AssertSqlSafe(script))
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::raw_sql(AssertSqlSafe(script)).execute(&mut app.connect().await).await.unwrap();
 }
 
 pub(crate) async fn column(app: &TestApp, sql: &str) -> Vec<String> {
-    sqlx::query_scalar(AssertSqlSafe(sql))
-        .fetch_all(&mut app.connect().await)
-        .await
-        .unwrap()
+    sqlx::query_scalar(AssertSqlSafe(sql)).fetch_all(&mut app.connect().await).await.unwrap()
 }
 
 /// Waits until a query returns this one text.
@@ -238,21 +198,11 @@ pub(crate) async fn wait_for_sql_value(app: &TestApp, sql: &str, expected: &str)
 
 /// Appends a valid event, whose ID is its aggregate and a number.
 pub(crate) async fn append(app: &TestApp, id: &str) {
-    append_payload(
-        app,
-        id,
-        r#"{"customer": "김하늘", "total": "19.90", "lines": []}"#,
-    )
-    .await;
+    append_payload(app, id, r#"{"customer": "김하늘", "total": "19.90", "lines": []}"#).await;
 }
 
 pub(crate) async fn append_payload(app: &TestApp, id: &str, payload: &str) {
     let append = "SELECT countersign.append('shop.order.placed', split_part($1, '-', 1), $2, event_id => $1, \
                   traceparent => '00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01')";
-    sqlx::query(append)
-        .bind(id)
-        .bind(payload)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(append).bind(id).bind(payload).execute(&mut app.connect().await).await.unwrap();
 }

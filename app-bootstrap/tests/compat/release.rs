@@ -11,12 +11,7 @@ pub(crate) struct Release {
 
 const FIXTURES: &str = "app-bootstrap/tests/compat/fixtures";
 /// The code that writes stored data, as Git pathspecs.
-const PRODUCT: [&str; 4] = [
-    "*/src/*.rs",
-    "adapters/*/src/*",
-    "adapters/*/migrations/*",
-    ":!xtask",
-];
+const PRODUCT: [&str; 4] = ["*/src/*.rs", "adapters/*/src/*", "adapters/*/migrations/*", ":!xtask"];
 
 /// Every recorded release, oldest first.
 pub(crate) fn releases() -> Vec<Release> {
@@ -47,9 +42,7 @@ pub(crate) fn oldest_and_newest<T>(mut items: Vec<T>) -> Vec<T> {
 pub(crate) fn recording() -> Option<Release> {
     let release = requested()?;
     let commit = &release.commit;
-    let changes = run(git()
-        .args(["diff", "--name-only", commit, "--"])
-        .args(PRODUCT));
+    let changes = run(git().args(["diff", "--name-only", commit, "--"]).args(PRODUCT));
     assert!(changes.is_empty(), "changed since {commit}:\n{changes}");
     Some(release)
 }
@@ -57,9 +50,7 @@ pub(crate) fn recording() -> Option<Release> {
 /// The commit that `COUNTERSIGN_RECORD_RELEASE` asks to record.
 pub(crate) fn requested() -> Option<Release> {
     let name = std::env::var("COUNTERSIGN_RECORD_RELEASE").ok()?;
-    let commit = run(git().args(["rev-parse", "--short", &name]))
-        .trim()
-        .to_owned();
+    let commit = run(git().args(["rev-parse", "--short", &name])).trim().to_owned();
     let fixtures = root().join(FIXTURES).join(&commit);
     let committed = run(git().arg("ls-files").arg(&fixtures));
     assert!(committed.is_empty(), "{commit} is already recorded");
@@ -70,40 +61,23 @@ pub(crate) fn requested() -> Option<Release> {
 /// Extracts a commit below `target/`, where it stays for debugging until the next run of the same `test`.
 pub(crate) fn checkout(commit: &str, test: &str) -> PathBuf {
     let known = git().args(["cat-file", "-e", commit]).status().unwrap();
-    assert!(
-        known.success(),
-        "commit {commit} is missing; run `git fetch --unshallow`"
-    );
+    assert!(known.success(), "commit {commit} is missing; run `git fetch --unshallow`");
     let tree = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("compat/{commit}-{test}"));
     if tree.exists() {
         fs::remove_dir_all(&tree).unwrap();
     }
     fs::create_dir_all(&tree).unwrap();
     let archive = tempfile::NamedTempFile::new().unwrap();
-    run(git()
-        .args(["archive", commit, "--output"])
-        .arg(archive.path()));
-    run(Command::new("tar")
-        .arg("-xf")
-        .arg(archive.path())
-        .current_dir(&tree));
+    run(git().args(["archive", commit, "--output"]).arg(archive.path()));
+    run(Command::new("tar").arg("-xf").arg(archive.path()).current_dir(&tree));
     tree
 }
 
 /// The working tree's files that match a Git pathspec, relative to the workspace.
 pub(crate) fn current_files(pathspec: &str) -> Vec<String> {
-    let listed = run(git().args([
-        "ls-files",
-        "--cached",
-        "--others",
-        "--exclude-standard",
-        pathspec,
-    ]));
-    listed
-        .lines()
-        .filter(|file| root().join(file).exists())
-        .map(str::to_owned)
-        .collect()
+    let listed =
+        run(git().args(["ls-files", "--cached", "--others", "--exclude-standard", pathspec]));
+    listed.lines().filter(|file| root().join(file).exists()).map(str::to_owned).collect()
 }
 
 pub(crate) fn root() -> &'static Path {
@@ -120,15 +94,10 @@ pub(crate) fn git() -> Command {
 #[track_caller]
 pub(crate) fn run(command: &mut Command) -> String {
     let program = command.get_program().to_owned();
-    let output = command
-        .output()
-        .unwrap_or_else(|error| panic!("{program:?}: {error}"));
+    let output = command.output().unwrap_or_else(|error| panic!("{program:?}: {error}"));
     let [out, errors] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    assert!(
-        output.status.success(),
-        "{program:?} failed:\n{out}\n{errors}"
-    );
+    assert!(output.status.success(), "{program:?} failed:\n{out}\n{errors}");
     out.into_owned()
 }
 

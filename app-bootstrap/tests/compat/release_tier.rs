@@ -93,12 +93,7 @@ async fn released_binary_relays_beside_the_current_one() {
         execute(&app, &append).await;
     };
     let drained = async || {
-        wait_for_sql_value(
-            &app,
-            "SELECT count(*)::text FROM countersign.outbox_waiting",
-            "0",
-        )
-        .await
+        wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await
     };
     round().await;
     drained().await;
@@ -132,15 +127,9 @@ async fn released_binary_relays_beside_the_current_one() {
     assert_eq!(current.stop().await, Some(0));
 
     let mut delivered = BTreeMap::<_, Vec<u64>>::new();
-    for event in app
-        .records(usize::try_from(rounds * AGGREGATES).unwrap())
-        .await
-    {
+    for event in app.records(usize::try_from(rounds * AGGREGATES).unwrap()).await {
         let round = event["payload"]["total"].as_str().unwrap().parse().unwrap();
-        delivered
-            .entry(event["aggregate"]["id"].to_string())
-            .or_default()
-            .push(round);
+        delivered.entry(event["aggregate"]["id"].to_string()).or_default().push(round);
     }
     assert_eq!(delivered.len() as u64, AGGREGATES);
     for (aggregate, order) in delivered {
@@ -151,16 +140,10 @@ async fn released_binary_relays_beside_the_current_one() {
 /// That release cannot send declared headers, so the event must stay pending, and be reported, until a current relay runs.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
-    let (binary, app) = (
-        released_binary("ce1b2f37", "headers"),
-        TestApp::migrated().await,
-    );
+    let (binary, app) = (released_binary("ce1b2f37", "headers"), TestApp::migrated().await);
     let (topic, headers) = (format!("{}.typed", app.topic), "headers.source = 'shop'");
     app.create_topic(&topic, 1).await;
-    app.edit(
-        REQUEST_IDS,
-        &format!("[destinations.typed]\ntopic = '{topic}'\n{headers}"),
-    );
+    app.edit(REQUEST_IDS, &format!("[destinations.typed]\ntopic = '{topic}'\n{headers}"));
     app.run(&["contracts", "publish"]);
     execute(&app, "SELECT countersign.publish_contract('shop.typed', 1, 'typed', 'order', true, '1 day', 'internal', schema) FROM countersign.outbox_contract").await;
     execute(&app, r#"SELECT countersign.append('shop.typed', 'a', '{"customer": "Ada", "total": "1", "lines": []}')"#).await;
@@ -171,11 +154,7 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
     let undelivered = "SELECT concat(string_agg(contract_id || ' ' || state, ', ')) FROM countersign.outbox_status WHERE state <> 'DELIVERY_RECORDED'";
     wait_for_sql_value(&app, undelivered, "shop.typed READY").await;
     assert_eq!(
-        column(
-            &app,
-            "SELECT destinations::text FROM countersign.outbox_worker"
-        )
-        .await,
+        column(&app, "SELECT destinations::text FROM countersign.outbox_worker").await,
         ["{shop-events}"]
     );
     assert_eq!(app.output(&["status"]).status.code(), Some(7));
@@ -185,10 +164,7 @@ async fn a_relay_of_0_1_3_leaves_a_destination_with_headers_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
-    let (binary, app) = (
-        released_binary("e5148734", "keys"),
-        TestApp::migrated().await,
-    );
+    let (binary, app) = (released_binary("e5148734", "keys"), TestApp::migrated().await);
     app.run(&["contracts", "publish"]);
     let schedule = async |key: &str, delay: &str, total: u32| {
         let call = format!(
@@ -216,9 +192,7 @@ async fn a_relay_of_0_1_4_sends_events_that_were_scheduled_by_key() {
 
 fn released(binary: &Path, app: &TestApp) -> Command {
     let mut command = Command::new(binary);
-    command
-        .current_dir(app.path())
-        .env("DATABASE_URL", &app.url);
+    command.current_dir(app.path()).env("DATABASE_URL", &app.url);
     command
 }
 
@@ -229,13 +203,7 @@ fn released_binary(commit: &str, test: &str) -> PathBuf {
     }
     let tree = checkout(commit, test);
     let mut packages = Package::all(&tree);
-    packages.truncate(
-        packages
-            .iter()
-            .position(|it| it.name == "app_bootstrap")
-            .unwrap()
-            + 1,
-    );
+    packages.truncate(packages.iter().position(|it| it.name == "app_bootstrap").unwrap() + 1);
     let libraries = Libraries::current().with_sqlx_derive(&tree);
     let libraries = libraries.with_released(&packages, "link");
     let binary = tree.join("countersign");

@@ -6,26 +6,18 @@ use crate::release::{checkout, run};
 use std::process::Command;
 
 pub(crate) fn run_example(commit: &str, name: &str, tests: &str) {
-    let (libraries, tree) = (
-        Libraries::current(),
-        checkout_with_current_schema(commit, name),
-    );
+    let (libraries, tree) = (Libraries::current(), checkout_with_current_schema(commit, name));
     let package = Package::at(tree.join("examples").join(name));
     run(&mut libraries.library("rustc", &package));
     let library = format!("--extern={name}=lib{name}.rlib");
     if package.directory.join("src/main.rs").exists() {
-        run(libraries
-            .rustc(&package, "src/main.rs")
-            .args([&library, "--emit=metadata"]));
+        run(libraries.rustc(&package, "src/main.rs").args([&library, "--emit=metadata"]));
     }
     run_tests(libraries.rustc(&package, tests).arg(library), "");
 }
 
 pub(crate) fn run_client(commit: &str, directory: &str, filters: &str) {
-    let (libraries, tree) = (
-        Libraries::current(),
-        checkout_with_current_schema(commit, directory),
-    );
+    let (libraries, tree) = (Libraries::current(), checkout_with_current_schema(commit, directory));
     let package = Package::at(tree.join("shared-contract/clients").join(directory));
     let mut rustc = libraries.rustc(&package, "tests/it/main.rs");
     run_tests(rustc.args(libraries.link(&package.name)), filters);
@@ -34,9 +26,7 @@ pub(crate) fn run_client(commit: &str, directory: &str, filters: &str) {
 /// The released binary is the largest program that embeds the core and the adapters.
 pub(crate) fn check_application(commit: &str) {
     let package = Package::at(checkout(commit, "application").join("app-bootstrap"));
-    run(Libraries::current()
-        .library("rustc", &package)
-        .arg("--emit=metadata"));
+    run(Libraries::current().library("rustc", &package).arg("--emit=metadata"));
 }
 
 fn run_tests(rustc: &mut Command, filters: &str) {
@@ -45,9 +35,5 @@ fn run_tests(rustc: &mut Command, filters: &str) {
     let report = run(Command::new(package.join("released-tests"))
         .args(filters.split_whitespace())
         .current_dir(package));
-    assert!(
-        !report.contains(" 0 passed"),
-        "no test ran in {}",
-        package.display()
-    );
+    assert!(!report.contains(" 0 passed"), "no test ran in {}", package.display());
 }

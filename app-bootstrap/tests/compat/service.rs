@@ -72,9 +72,7 @@ impl Receiver {
         eventually(&format!("the webhook accepts {ids:?}"), async || {
             let accepted = self.accepted.lock().unwrap();
             let accepted: Vec<_> = accepted.iter().map(|it| it.id.clone()).collect();
-            ids.iter()
-                .all(|id| accepted.iter().any(|one| one == id))
-                .then_some(accepted)
+            ids.iter().all(|id| accepted.iter().any(|one| one == id)).then_some(accepted)
         })
         .await
     }
@@ -99,10 +97,7 @@ impl Receiver {
 pub(crate) fn read_request(stream: impl Read) -> Option<(String, Vec<u8>)> {
     let (mut reader, mut head) = (BufReader::new(stream), String::new());
     while !head.ends_with("\r\n\r\n") {
-        reader
-            .read_line(&mut head)
-            .ok()
-            .filter(|length| *length > 0)?;
+        reader.read_line(&mut head).ok().filter(|length| *length > 0)?;
     }
     let mut body =
         vec![0; header(&head, "content-length").map_or(0, |length| length.parse().unwrap())];
@@ -116,23 +111,17 @@ pub(crate) fn respond(mut stream: impl Write, status: u16, body: &str) {
         body.len()
     );
     // A client that has disconnected needs no response.
-    let _ = stream
-        .write_all(response.as_bytes())
-        .and_then(|()| stream.flush());
+    let _ = stream.write_all(response.as_bytes()).and_then(|()| stream.flush());
 }
 
 fn header<'a>(head: &'a str, name: &str) -> Option<&'a str> {
-    head.lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
+    head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
 }
 
 /// The binary, run in `directory` with space-separated arguments.
 pub(crate) fn countersign(directory: &Path, arguments: &str) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
-    command
-        .current_dir(directory)
-        .env_remove("COUNTERSIGN_PROFILE")
-        .args(arguments.split(' '));
+    command.current_dir(directory).env_remove("COUNTERSIGN_PROFILE").args(arguments.split(' '));
     command
 }
 
@@ -143,9 +132,7 @@ pub(crate) fn documents(directory: &Path, arguments: &str) -> Vec<Value> {
 }
 
 pub(crate) fn parse(output: &str) -> Vec<Value> {
-    let documents: Result<_, _> = serde_json::Deserializer::from_str(output)
-        .into_iter()
-        .collect();
+    let documents: Result<_, _> = serde_json::Deserializer::from_str(output).into_iter().collect();
     documents.unwrap_or_else(|error| panic!("{error}: {output}"))
 }
 
@@ -163,10 +150,7 @@ pub(crate) fn query(app: &TestApp, arguments: &str) -> Vec<Value> {
 pub(crate) async fn operator_api(relay: &Serving) -> (String, String) {
     eventually("the relay prints its token", async || {
         let log = relay.log();
-        let (line, _) = log
-            .split_once("COUNTERSIGN_SERVER=http://")?
-            .1
-            .split_once('\n')?;
+        let (line, _) = log.split_once("COUNTERSIGN_SERVER=http://")?.1.split_once('\n')?;
         let (address, token) = line.split_once(" COUNTERSIGN_TOKEN=")?;
         Some((address.to_owned(), token.to_owned()))
     })
@@ -175,10 +159,7 @@ pub(crate) async fn operator_api(relay: &Serving) -> (String, String) {
 
 /// Runs an operator action on the app's database.
 pub(crate) fn run_action(app: &TestApp, arguments: &str) -> Vec<Value> {
-    query(
-        app,
-        &format!("{arguments} --reference INC-1 --reason compatibility"),
-    )
+    query(app, &format!("{arguments} --reference INC-1 --reason compatibility"))
 }
 
 /// Applies a disposition to an event in SQLite, through the operator API.
@@ -189,34 +170,19 @@ pub(crate) async fn dispose(store: &Arc<SqliteStore>, event: &str, disposition: 
         "disposition": disposition, "deliveryGeneration": seen["deliveryGeneration"], "rowVersion": seen["rowVersion"],
         "reasonCode": "TEST", "reason": "compatibility", "reference": "INC-1",
     });
-    api.act(
-        &format!("{path}/dispositions"),
-        &format!("{disposition}-{event}"),
-        &request,
-    )
-    .await
-    .unwrap();
+    api.act(&format!("{path}/dispositions"), &format!("{disposition}-{event}"), &request)
+        .await
+        .unwrap();
 }
 
 pub(crate) fn embedded_api(store: &Arc<SqliteStore>) -> Caller {
-    let operators = Operators {
-        store: store.clone(),
-        view: store.clone(),
-    };
+    let operators = Operators { store: store.clone(), view: store.clone() };
     let ada = Principal::owner(OperatorId::parse("ada").unwrap());
     Caller::Here(inbound_operator_http::local(operators, ada))
 }
 
 /// The audit log of a SQLite store, in the format of `audit export`.
 pub(crate) async fn export_audit(store: &Arc<SqliteStore>) -> String {
-    let page: Value = embedded_api(store)
-        .see(&format!("{BASE}/audit"))
-        .await
-        .unwrap();
-    page["rows"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|row| format!("{row}\n"))
-        .collect()
+    let page: Value = embedded_api(store).see(&format!("{BASE}/audit")).await.unwrap();
+    page["rows"].as_array().unwrap().iter().map(|row| format!("{row}\n")).collect()
 }

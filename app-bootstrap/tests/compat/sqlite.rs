@@ -39,11 +39,7 @@ async fn released_database_migrates_whole_and_resumes() {
         let store = Arc::new(SqliteStore::open(&file).await.unwrap());
         let after = column(&mut database, &rows).await;
         lost.retain(|row| !after.contains(row));
-        assert!(
-            lost.is_empty(),
-            "rows of {} lost or changed: {lost:#?}",
-            release.commit
-        );
+        assert!(lost.is_empty(), "rows of {} lost or changed: {lost:#?}", release.commit);
 
         let api = embedded_api(&store);
         for (id, state) in [
@@ -57,10 +53,7 @@ async fn released_database_migrates_whole_and_resumes() {
             assert_eq!(event["state"], state, "{id}");
         }
         let held: Value = api.see(&format!("{BASE}/inbox")).await.unwrap();
-        assert_eq!(
-            held["records"][0]["trouble"], "UNREADABLE: not JSON",
-            "{held}"
-        );
+        assert_eq!(held["records"][0]["trouble"], "UNREADABLE: not JSON", "{held}");
         for id in ["failed-1", "held-1"] {
             dispose(&store, id, "REMEDIATE_AND_REQUEUE").await;
         }
@@ -68,23 +61,15 @@ async fn released_database_migrates_whole_and_resumes() {
         // The demo reads the whole journal again, so an inbox that forgot an event would apply it twice.
         let account = &documents(directory, "demo --data-dir .")[0];
         // The demo's 12 events, the six that the recorder added, and `pending-3`.
-        assert_eq!(
-            ["committed", "recorded", "applied"].map(|count| &account[count]),
-            [19; 3]
-        );
+        assert_eq!(["committed", "recorded", "applied"].map(|count| &account[count]), [19; 3]);
         crate::commands::resume(&*store).await;
         std::fs::write(directory.join("new.jsonl"), export_audit(&store).await).unwrap();
-        run(&mut countersign(
-            directory,
-            "audit verify audit.jsonl new.jsonl",
-        ));
+        run(&mut countersign(directory, "audit verify audit.jsonl new.jsonl"));
     }
 }
 
 pub(crate) async fn connect(file: &Path) -> SqliteConnection {
-    SqliteConnection::connect_with(&SqliteConnectOptions::new().filename(file))
-        .await
-        .unwrap()
+    SqliteConnection::connect_with(&SqliteConnectOptions::new().filename(file)).await.unwrap()
 }
 
 /// Commits a work log and its event for each `AGGREGATE-NUMBER`.
@@ -95,16 +80,10 @@ pub(crate) async fn append(file: &Path, ids: &[&str]) {
             "kind": "reserve-work-log", "eventId": id, "workLogId": id.split('-').next(), "title": id, "minutes": 5,
             "occurredAt": "2026-07-28T05:10:30Z", "correlationId": "compatibility",
         });
-        business
-            .execute(&portfolio::Command::parse(&line.to_string()).unwrap())
-            .await
-            .unwrap();
+        business.execute(&portfolio::Command::parse(&line.to_string()).unwrap()).await.unwrap();
     }
 }
 
 pub(crate) async fn column(database: &mut SqliteConnection, sql: &str) -> Vec<String> {
-    sqlx::query_scalar(AssertSqlSafe(sql))
-        .fetch_all(database)
-        .await
-        .unwrap()
+    sqlx::query_scalar(AssertSqlSafe(sql)).fetch_all(database).await.unwrap()
 }

@@ -22,10 +22,7 @@ impl Adopted {
     async fn run_audited_repair(&self, arguments: &[&str], detail: &str) {
         let grants = "GRANT countersign_operator TO {user}; ALTER TABLE outbox OWNER TO {user}";
         let operator = create_user(&self.app, "operator", grants).await;
-        run_expecting_exit(
-            0,
-            adopt_command(&self.app, arguments).env("DATABASE_URL", operator),
-        );
+        run_expecting_exit(0, adopt_command(&self.app, arguments).env("DATABASE_URL", operator));
         let audit = format!(
             "countersign.outbox_audit WHERE reference = 'CHG-1' AND details::jsonb ? '{detail}'"
         );
@@ -35,11 +32,7 @@ impl Adopted {
     /// Applies the plan with the privileges that the guide lists.
     async fn apply_as_owner(&self, tables: &[&str]) -> String {
         let mut grants = vec!["GRANT countersign_operator TO {user}".to_owned()];
-        grants.extend(
-            tables
-                .iter()
-                .map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")),
-        );
+        grants.extend(tables.iter().map(|table| format!("ALTER TABLE {table} OWNER TO {{user}}")));
         let owner = create_user(&self.app, "owner", &grants.join(";")).await;
         run_expecting_exit(
             0,
@@ -50,9 +43,7 @@ impl Adopted {
 
 /// The runbook's SQL block that contains this text.
 fn runbook_sql(text: &str) -> &'static str {
-    let mut blocks = RUNBOOK
-        .split("```")
-        .filter_map(|block| block.strip_prefix("sql\n"));
+    let mut blocks = RUNBOOK.split("```").filter_map(|block| block.strip_prefix("sql\n"));
     blocks.find(|block| block.contains(text)).unwrap()
 }
 
@@ -92,14 +83,10 @@ async fn reports_and_repairs_a_replaced_table() {
     // Repeating it publishes nothing.
     table.alter(&reinsert).await;
     // The old table no longer publishes its inserts.
-    table
-        .alter("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'")
-        .await;
+    table.alter("INSERT INTO retired SELECT * FROM outbox WHERE payload = '2'").await;
     table.execute_as_app("ROW(k, 4)").await;
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3", "4"]);
-    table
-        .run_audited_repair(&["acknowledge", "outbox"], "missedRowsAcknowledged")
-        .await;
+    table.run_audited_repair(&["acknowledge", "outbox"], "missedRowsAcknowledged").await;
     table.app.run(&["adopt", "status"]);
 }
 
@@ -109,9 +96,7 @@ async fn reports_and_repairs_a_replaced_table() {
 async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let table = Adopted::new(OUTBOX).await;
     let mut owner = table.app.connect().await;
-    table
-        .alter("ALTER TABLE outbox DISABLE TRIGGER countersign_adopt")
-        .await;
+    table.alter("ALTER TABLE outbox DISABLE TRIGGER countersign_adopt").await;
     eventually("the relay has noticed", async || {
         let noted = "countersign.outbox_adoption WHERE missed_rows";
         (count(&mut owner, noted).await == 1).then_some(())
@@ -122,9 +107,7 @@ async fn reports_missed_rows_after_a_trigger_is_enabled_by_hand() {
     let early = sqlx::raw_sql(acknowledge).execute(&mut owner).await;
     assert!(early.unwrap_err().to_string().contains("needs repair"));
 
-    table
-        .alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt")
-        .await;
+    table.alter("ALTER TABLE outbox ENABLE TRIGGER countersign_adopt").await;
     let printed = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["status"]));
     assert!(printed.contains("may have unpublished rows"), "{printed}");
     execute(&mut owner, acknowledge).await;
@@ -142,15 +125,8 @@ async fn counts_missed_rows_whose_ids_were_used_before() {
     let insert = "INSERT INTO outbox (payload) VALUES ('a'), ('b')";
     table.alter(insert).await;
     table.wait_for_values("k", 2).await;
-    table
-        .alter(&format!("DROP TABLE outbox; {create}; {insert}"))
-        .await;
-    assert!(
-        table
-            .apply_as_owner(&["outbox"])
-            .await
-            .contains("Up to 2 rows")
-    );
+    table.alter(&format!("DROP TABLE outbox; {create}; {insert}")).await;
+    assert!(table.apply_as_owner(&["outbox"]).await.contains("Up to 2 rows"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,10 +135,7 @@ async fn follows_a_table_that_becomes_a_partition() {
     table.alter("ALTER TABLE outbox RENAME TO first; CREATE TABLE outbox (LIKE first) PARTITION BY LIST (aggregateid); \
          ALTER TABLE outbox ATTACH PARTITION first FOR VALUES IN ('k'); CREATE TABLE rest PARTITION OF outbox DEFAULT; \
          GRANT ALL ON outbox TO PUBLIC").await;
-    run_expecting_exit(
-        EXIT_PROBLEM_FOUND,
-        &mut table.app.command(&["adopt", "status"]),
-    );
+    run_expecting_exit(EXIT_PROBLEM_FOUND, &mut table.app.command(&["adopt", "status"]));
     table.apply_as_owner(&["outbox", "first", "rest"]).await;
     table.execute_as_app("ROW(k, 1); ROW(other, 2)").await;
     assert_eq!(table.wait_for_values("other", 2).await, ["2"]);
@@ -174,16 +147,8 @@ async fn a_renamed_table_keeps_its_adoption() {
     table
         .alter("ALTER TABLE outbox RENAME TO events; ALTER TABLE events RENAME aggregateid TO key")
         .await;
-    table.app.run(&[
-        "adopt",
-        "plan",
-        "public.outbox",
-        "--rename-column",
-        "aggregateid=key",
-    ]);
-    table
-        .alter("CREATE VIEW outbox AS TABLE events; GRANT ALL ON outbox TO PUBLIC")
-        .await;
+    table.app.run(&["adopt", "plan", "public.outbox", "--rename-column", "aggregateid=key"]);
+    table.alter("CREATE VIEW outbox AS TABLE events; GRANT ALL ON outbox TO PUBLIC").await;
     table.apply_as_owner(&["events"]).await;
     table.execute_as_app("ROW(k, 1)").await;
     assert_eq!(table.wait_for_values("k", 1).await, ["1"]);
@@ -200,18 +165,14 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     table.execute_as_app(&format!("INSERT INTO outbox VALUES ('{large}', current_database(), 'k', 'T', to_jsonb(repeat('x', 2000000))); ROW(k, 1)")).await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(1)).await;
     let rename = |table: &Adopted, change| {
-        table
-            .app
-            .run(&["adopt", "plan", "outbox", "--rename-column", change])
+        table.app.run(&["adopt", "plan", "outbox", "--rename-column", change])
     };
     rename(&table, "aggregateid=type");
     assert!(
         run_expecting_exit(1, &mut adopt_command(&table.app, &["apply", "outbox"]))
             .contains("the record key cannot change")
     );
-    table
-        .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
-        .await;
+    table.alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
     table.execute_as_app("ROW(k, 2); ROW(other, 1)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(3).blocked(1)).await;
     rename(&table, "type=typo");
@@ -223,10 +184,7 @@ async fn keeps_the_order_across_a_renamed_key_column() {
     table.apply_as_owner(&["outbox"]).await;
     table.execute_as_app("ROW(k, 3)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(1).blocked(3)).await;
-    run_expecting_exit(
-        0,
-        &mut adopt_command(&table.app, &["discard", "outbox", large]),
-    );
+    run_expecting_exit(0, &mut adopt_command(&table.app, &["discard", "outbox", large]));
     assert_eq!(table.wait_for_values("k", 4).await, ["1", "2", "3"]);
     run_expecting_exit(0, &mut adopt_command(&table.app, &["revert", "outbox"]));
 }
@@ -236,28 +194,13 @@ async fn keeps_the_order_across_a_renamed_key_column() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repairs_the_rows_of_a_rename_that_was_rolled_back() {
     let mut table = Adopted::new(OUTBOX).await;
-    table
-        .alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id")
-        .await;
+    table.alter("ALTER TABLE outbox RENAME aggregateid TO aggregate_id").await;
     table.execute_as_app("ROW(k, 1); ROW(k, 2)").await;
     wait_for_queue(&table.app, waiting(0).quarantined(2)).await;
-    table
-        .alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid")
-        .await;
-    let undo = |from| {
-        [
-            "undo-rename",
-            "outbox",
-            "--from",
-            from,
-            "--to",
-            "aggregateid",
-        ]
-    };
+    table.alter("ALTER TABLE outbox RENAME aggregate_id TO aggregateid").await;
+    let undo = |from| ["undo-rename", "outbox", "--from", from, "--to", "aggregateid"];
     run_expecting_exit(EXIT_REJECTED, &mut adopt_command(&table.app, &undo("typo")));
-    table
-        .run_audited_repair(&undo("aggregate_id"), "renamedColumn")
-        .await;
+    table.run_audited_repair(&undo("aggregate_id"), "renamedColumn").await;
     table.execute_as_app("ROW(k, 3)").await;
     assert_eq!(table.wait_for_values("k", 3).await, ["1", "2", "3"]);
 }
@@ -273,9 +216,7 @@ async fn a_generated_trigger_function_is_no_drift_in_either_capture_mode() {
     let before = query_column(&table.app, installed).await;
     table.app.run(&["migrate"]);
     assert_eq!(query_column(&table.app, installed).await, before);
-    table
-        .run_audited_repair(&["capture-mode", "outbox", "inline"], "captureMode")
-        .await;
+    table.run_audited_repair(&["capture-mode", "outbox", "inline"], "captureMode").await;
     let inline = "pg_trigger WHERE tgfoid = 'countersign.capture_insert'::regproc";
     assert_eq!(count(&mut table.app.connect().await, inline).await, 1);
     assert!(!store.has_drifted().await.unwrap());
@@ -292,11 +233,7 @@ async fn a_renamed_table_gets_a_topic_under_either_name() {
     let app = &table.app;
     table.alter("ALTER TABLE outbox RENAME TO events").await;
     let route = ["--set", "route.topic.replacement=${routedByValue}"];
-    for (name, options) in [
-        ("outbox", &[][..]),
-        ("events", &[]),
-        ("public.outbox", &route),
-    ] {
+    for (name, options) in [("outbox", &[][..]), ("events", &[]), ("public.outbox", &route)] {
         let topic = format!("{}.{name}", app.topic);
         app.create_topic(&topic, 1).await;
         app.run(&[&["adopt", "plan", name, "--topic", &topic], options].concat());

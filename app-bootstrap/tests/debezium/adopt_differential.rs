@@ -76,10 +76,8 @@ struct Comparable {
 }
 
 fn cases(app: &str) -> Vec<Case> {
-    let (headers, envelope) = (
-        EVERY_COLUMN.replace('P', "header"),
-        EVERY_COLUMN.replace('P', "envelope"),
-    );
+    let (headers, envelope) =
+        (EVERY_COLUMN.replace('P', "header"), EVERY_COLUMN.replace('P', "envelope"));
     let case = |name: &'static str, payload_type, properties: &[(&'static str, &str)]| {
         let topic = format!("{app}.{name}");
         let route = (".route.topic.replacement", topic.as_str());
@@ -87,10 +85,7 @@ fn cases(app: &str) -> Vec<Case> {
         Case {
             name,
             payload_type,
-            properties: properties
-                .iter()
-                .map(|(key, value)| (*key, (*value).to_owned()))
-                .collect(),
+            properties: properties.iter().map(|(key, value)| (*key, (*value).to_owned())).collect(),
             topics: vec![topic],
         }
     };
@@ -120,9 +115,7 @@ fn cases(app: &str) -> Vec<Case> {
         time("time_nanos", "nanoseconds"),
         Case {
             properties: Vec::new(),
-            topics: ["Order", "Customer"]
-                .map(|kind| format!("outbox.event.{app}-{kind}"))
-                .into(),
+            topics: ["Order", "Customer"].map(|kind| format!("outbox.event.{app}-{kind}")).into(),
             ..case("defaults", "jsonb", &[])
         },
         Case {
@@ -143,20 +136,12 @@ fn cases(app: &str) -> Vec<Case> {
         case(
             "headers",
             "json",
-            &[
-                (PLACEMENT, &headers),
-                (".table.field.event.timestamp", "created"),
-            ],
+            &[(PLACEMENT, &headers), (".table.field.event.timestamp", "created")],
         ),
         case(
             "json_schemas",
             "jsonb",
-            &[
-                json,
-                ("key.converter", JSON),
-                ("header.converter", JSON),
-                (PLACEMENT, &headers),
-            ],
+            &[json, ("key.converter", JSON), ("header.converter", JSON), (PLACEMENT, &headers)],
         ),
         case(
             "json_plain",
@@ -175,33 +160,19 @@ fn cases(app: &str) -> Vec<Case> {
         case(
             "expand_nulls",
             "json",
-            &[
-                json,
-                EXPAND,
-                (".table.json.payload.null.behavior", "optional_bytes"),
-            ],
+            &[json, EXPAND, (".table.json.payload.null.behavior", "optional_bytes")],
         ),
         case(
             "expand_string",
             "jsonb",
-            &[
-                EXPAND,
-                (PLACEMENT, "type:envelope,number:envelope,day:envelope"),
-            ],
+            &[EXPAND, (PLACEMENT, "type:envelope,number:envelope,day:envelope")],
         ),
-        case(
-            "envelope",
-            "jsonb",
-            &[json, (PLACEMENT, &envelope), (".route.by.field", "type")],
-        ),
+        case("envelope", "jsonb", &[json, (PLACEMENT, &envelope), (".route.by.field", "type")]),
         case(
             "bytes",
             "bytea",
             &[
-                (
-                    "value.converter",
-                    "io.debezium.converters.BinaryDataConverter",
-                ),
+                ("value.converter", "io.debezium.converters.BinaryDataConverter"),
                 (".table.field.event.key", "id"),
             ],
         ),
@@ -246,34 +217,24 @@ impl Case {
                                    WHERE n % 3 > 0) AS sometimes ON true",
             self.name
         );
-        let insert = sqlx::query(sqlx::AssertSqlSafe(insert))
-            .bind(self.payloads())
-            .bind(KEYS.to_vec());
-        insert
-            .bind(&app.topic)
-            .bind(self.name)
-            .execute(&mut connection)
-            .await
-            .unwrap();
+        let insert =
+            sqlx::query(sqlx::AssertSqlSafe(insert)).bind(self.payloads()).bind(KEYS.to_vec());
+        insert.bind(&app.topic).bind(self.name).execute(&mut connection).await.unwrap();
     }
 
     /// The records after `offsets`, once all rows have arrived. Advances `offsets`.
     async fn records(&self, app: &TestApp, offsets: &mut Vec<Offsets>) -> Vec<Comparable> {
         offsets.resize(self.topics.len(), Offsets::new());
         let mut found = Vec::new();
-        within(
-            CONNECT_LIMIT,
-            &format!("the records of {}", self.name),
-            async || {
-                for (topic, offsets) in self.topics.iter().zip(offsets.iter_mut()) {
-                    for record in read(app, topic, ReadFrom::Offsets(offsets.clone())).await {
-                        offsets.insert(record.partition, record.offset + 1);
-                        found.push(self.comparable(topic, record));
-                    }
+        within(CONNECT_LIMIT, &format!("the records of {}", self.name), async || {
+            for (topic, offsets) in self.topics.iter().zip(offsets.iter_mut()) {
+                for record in read(app, topic, ReadFrom::Offsets(offsets.clone())).await {
+                    offsets.insert(record.partition, record.offset + 1);
+                    found.push(self.comparable(topic, record));
                 }
-                (found.len() >= self.payloads().len()).then_some(())
-            },
-        )
+            }
+            (found.len() >= self.payloads().len()).then_some(())
+        })
         .await;
         found.sort();
         found
@@ -281,22 +242,16 @@ impl Case {
 
     fn comparable(&self, topic: &str, record: TopicRecord) -> Comparable {
         let text = |bytes: Vec<u8>| bytes.escape_ascii().to_string();
-        let headers = record
-            .headers
-            .into_iter()
-            .filter(|(name, _)| !name.starts_with("__debezium."));
+        let headers =
+            record.headers.into_iter().filter(|(name, _)| !name.starts_with("__debezium."));
         Comparable {
-            headers: headers
-                .map(|(name, value)| (name, value.map(text)))
-                .collect(),
+            headers: headers.map(|(name, value)| (name, value.map(text))).collect(),
             topic: topic.to_owned(),
             // Kafka's producer puts a record without a key on any partition.
             partition: record.key.as_ref().map(|_| record.partition),
             key: record.key.map(text),
             value: record.value.map(text),
-            timestamp: record
-                .timestamp
-                .filter(|_| self.has(".table.field.event.timestamp")),
+            timestamp: record.timestamp.filter(|_| self.has(".table.field.event.timestamp")),
         }
     }
 }
@@ -317,16 +272,10 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
              aggregateid varchar(255), payload {payload}, {COLUMNS}); CREATE PUBLICATION {name} FOR TABLE {table}"
         );
         execute(&mut database, &create).await;
-        let properties: Vec<_> = case
-            .properties
-            .iter()
-            .map(|(key, value)| (*key, value.as_str()))
-            .collect();
-        let (config, app, connect) = (
-            router_config(&app, &name, table, &properties),
-            &app,
-            &connect,
-        );
+        let properties: Vec<_> =
+            case.properties.iter().map(|(key, value)| (*key, value.as_str())).collect();
+        let (config, app, connect) =
+            (router_config(&app, &name, table, &properties), &app, &connect);
         starts.push(async move {
             for topic in &case.topics {
                 app.create_topic(topic, 3).await;
@@ -345,41 +294,19 @@ async fn adopted_tables_publish_the_same_records_as_debezium() {
         let mut offsets = Vec::new();
         expected.push((case.records(&app, &mut offsets).await, offsets));
         let address = connector_url(&connect, &connector(case));
-        app.run(&[
-            "adopt",
-            "plan",
-            case.name,
-            "--connector",
-            &address,
-            "--brokers",
-            &app.brokers,
-        ]);
+        app.run(&["adopt", "plan", case.name, "--connector", &address, "--brokers", &app.brokers]);
     }
     app.run(&["migrate"]);
     let _relay = app.serve();
     for case in &cases {
-        within(
-            CONNECT_LIMIT,
-            "the connector is asked to stop",
-            async || {
-                connect
-                    .client
-                    .apply(&connector(case), ConnectorAction::Stop)
-                    .await
-                    .ok()
-            },
-        )
+        within(CONNECT_LIMIT, "the connector is asked to stop", async || {
+            connect.client.apply(&connector(case), ConnectorAction::Stop).await.ok()
+        })
         .await;
     }
     for (case, (debezium, offsets)) in cases.iter().zip(&mut expected) {
         within(CONNECT_LIMIT, "the connector stops", async || {
-            connect
-                .client
-                .status(&connector(case))
-                .await
-                .ok()??
-                .is_stopped()
-                .then_some(())
+            connect.client.status(&connector(case)).await.ok()??.is_stopped().then_some(())
         })
         .await;
         case.insert(&app).await;

@@ -15,14 +15,7 @@ pub(crate) const BINARY: &str = "io.debezium.converters.BinaryDataConverter";
 /// The table of Debezium's documentation.
 pub(crate) const OUTBOX: &str = "CREATE TABLE outbox (id uuid PRIMARY KEY, aggregatetype varchar(255) NOT NULL, \
                                  aggregateid varchar(255) NOT NULL, type varchar(255) NOT NULL, payload jsonb)";
-const AUDIT_FLAGS: [&str; 6] = [
-    "--reference",
-    "CHG-1",
-    "--reason",
-    "test",
-    "--approval",
-    "CHG-2",
-];
+const AUDIT_FLAGS: [&str; 6] = ["--reference", "CHG-1", "--reason", "test", "--approval", "CHG-2"];
 
 /// A database, a topic and an empty folder.
 pub(crate) async fn empty_app() -> TestApp {
@@ -55,9 +48,7 @@ pub(crate) async fn create_user(app: &TestApp, suffix: &str, grants: &str) -> St
 
 /// A connection of an application that has privileges on its own tables only.
 pub(crate) async fn connect_as_application(app: &TestApp) -> PgConnection {
-    PgConnection::connect(&application_url(app).await)
-        .await
-        .unwrap()
+    PgConnection::connect(&application_url(app).await).await.unwrap()
 }
 
 pub(crate) async fn application_url(app: &TestApp) -> String {
@@ -82,14 +73,8 @@ pub(crate) fn router_config(
         (".type", "io.debezium.transforms.outbox.EventRouter"),
     ];
     for (key, value) in defaults.iter().chain(properties) {
-        let prefix = if key.starts_with('.') {
-            "transforms.outbox"
-        } else {
-            ""
-        };
-        config
-            .0
-            .insert(format!("{prefix}{key}"), (*value).to_owned());
+        let prefix = if key.starts_with('.') { "transforms.outbox" } else { "" };
+        config.0.insert(format!("{prefix}{key}"), (*value).to_owned());
     }
     config
 }
@@ -184,11 +169,7 @@ impl Adopted {
         let relay = app.serve_fast();
         run_expecting_exit(0, &mut adopt_command(&app, &["apply", "outbox"]));
         let app_connection = connect_as_application(&app).await;
-        Self {
-            relay,
-            app_connection,
-            app,
-        }
+        Self { relay, app_connection, app }
     }
 
     /// Runs statements as the application. `ROW(key, number)` inserts a row for the app's topic.

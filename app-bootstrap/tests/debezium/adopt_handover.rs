@@ -61,30 +61,13 @@ impl DebeziumDeployment {
         );
         execute(&mut app.connect().await, &accounts).await;
         // Debezium creates its default publication, which is for all tables.
-        connect
-            .start(
-                &app.topic,
-                &router_config(&app, &app.topic, "outbox", properties),
-            )
-            .await;
-        Self {
-            connect,
-            app,
-            topic,
-        }
+        connect.start(&app.topic, &router_config(&app, &app.topic, "outbox", properties)).await;
+        Self { connect, app, topic }
     }
 
     fn plan(&self, connector: &str) {
         let app = &self.app;
-        app.run(&[
-            "adopt",
-            "plan",
-            "outbox",
-            "--connector",
-            connector,
-            "--brokers",
-            &app.brokers,
-        ]);
+        app.run(&["adopt", "plan", "outbox", "--connector", connector, "--brokers", &app.brokers]);
         app.run(&["migrate"]);
     }
 
@@ -107,17 +90,12 @@ impl DebeziumDeployment {
 
     /// A command of the guide, as its reader's shell runs it.
     fn shell(&self, line: &str) -> Command {
-        let binary = Path::new(env!("CARGO_BIN_EXE_countersign"))
-            .parent()
-            .unwrap();
+        let binary = Path::new(env!("CARGO_BIN_EXE_countersign")).parent().unwrap();
         let mut shell = Command::new("bash");
         shell
             .args(["-c", &format!("exec {line}")])
             .current_dir(self.app.path())
-            .env(
-                "PATH",
-                format!("{}:{}", binary.display(), std::env::var("PATH").unwrap()),
-            )
+            .env("PATH", format!("{}:{}", binary.display(), std::env::var("PATH").unwrap()))
             .env("DATABASE_URL", &self.app.url)
             .env("KAFKA", &self.app.brokers)
             .env("CONNECTOR", connector_url(&self.connect, &self.app.topic));
@@ -127,10 +105,8 @@ impl DebeziumDeployment {
 
 impl Load {
     async fn start(deployment: &DebeziumDeployment) -> Self {
-        let (url, stop_writing) = (
-            application_url(&deployment.app).await,
-            Arc::new(AtomicBool::new(false)),
-        );
+        let (url, stop_writing) =
+            (application_url(&deployment.app).await, Arc::new(AtomicBool::new(false)));
         let mut writers = JoinSet::new();
         for number in 0..WRITERS {
             writers.spawn(write(
@@ -153,26 +129,14 @@ impl Load {
                 let text =
                     |bytes: Option<&[u8]>| String::from_utf8(bytes.unwrap().to_vec()).unwrap();
                 let headers: Vec<_> = record.headers().unwrap().iter().collect();
-                let id = text(
-                    headers
-                        .iter()
-                        .find(|header| header.key == "id")
-                        .unwrap()
-                        .value,
-                );
+                let id = text(headers.iter().find(|header| header.key == "id").unwrap().value);
                 let value: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
                 assert_eq!(value["event"], id);
-                let debezium = headers
-                    .iter()
-                    .any(|header| header.key.starts_with("__debezium."));
+                let debezium = headers.iter().any(|header| header.key.starts_with("__debezium."));
                 log.lock().unwrap().push((text(record.key()), id, debezium));
             }
         });
-        Self {
-            stop_writing,
-            writers,
-            consumed,
-        }
+        Self { stop_writing, writers, consumed }
     }
 
     /// Waits until the consumer has got 200 more records from this publisher.
@@ -186,10 +150,8 @@ impl Load {
                 .count()
         };
         let before = count();
-        within(CONNECT_LIMIT, "records flow", async || {
-            (count() >= before + 200).then_some(())
-        })
-        .await;
+        within(CONNECT_LIMIT, "records flow", async || (count() >= before + 200).then_some(()))
+            .await;
     }
 
     /// Checks that every committed event was consumed once, in the order of its account's versions.
@@ -276,45 +238,23 @@ async fn the_guide_migrates_a_running_service_and_back() {
     let mut background = Vec::new();
     for line in migration {
         match line.strip_suffix(" &") {
-            Some(line) => background.push(Background(
-                deployment
-                    .shell(line)
-                    .stderr(Stdio::null())
-                    .spawn()
-                    .unwrap(),
-            )),
-            None => println!(
-                "$ {line}\n{}",
-                run_expecting_exit(0, &mut deployment.shell(line))
-            ),
+            Some(line) => background
+                .push(Background(deployment.shell(line).stderr(Stdio::null()).spawn().unwrap())),
+            None => println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line))),
         }
     }
     load.wait_for_records(false).await;
-    let status = deployment
-        .connect
-        .client
-        .status(&deployment.app.topic)
-        .await
-        .unwrap()
-        .unwrap();
+    let status = deployment.connect.client.status(&deployment.app.topic).await.unwrap().unwrap();
     assert!(status.is_stopped());
     let slots = "pg_replication_slots WHERE database = current_database()";
     assert_eq!(count(&mut deployment.app.connect().await, slots).await, 0);
 
     for line in guide_commands("Go back to Debezium") {
-        println!(
-            "$ {line}\n{}",
-            run_expecting_exit(0, &mut deployment.shell(line))
-        );
+        println!("$ {line}\n{}", run_expecting_exit(0, &mut deployment.shell(line)));
     }
     load.wait_for_records(true).await;
     load.verify().await;
-    assert!(
-        deployment
-            .app
-            .run(&["adopt", "status"])
-            .contains("no table is adopted")
-    );
+    assert!(deployment.app.run(&["adopt", "status"]).contains("no table is adopted"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -336,11 +276,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
         run_expecting_exit(EXIT_REJECTED, &mut adopt("apply"))
             .contains("needs the REPLICATION attribute")
     );
-    execute(
-        &mut app.connect().await,
-        &format!("ALTER ROLE {}_owner REPLICATION", app.topic),
-    )
-    .await;
+    execute(&mut app.connect().await, &format!("ALTER ROLE {}_owner REPLICATION", app.topic)).await;
 
     let crash = |action: &str, step: &str| {
         let killed = output(adopt(action).env("COUNTERSIGN_TEST_KILL_AFTER", step));
@@ -348,14 +284,7 @@ async fn resumes_after_sigkill_at_every_step_with_least_privilege() {
     };
     // An abort discards the held rows, and the connector publishes them from its slot.
     crash("apply", "install-trigger");
-    let abort = [
-        "cutover",
-        "abort",
-        "--reference",
-        "CHG-1",
-        "--reason",
-        "test",
-    ];
+    let abort = ["cutover", "abort", "--reference", "CHG-1", "--reason", "test"];
     run_expecting_exit(0, app.command(&abort).env("DATABASE_URL", &owner));
     load.wait_for_records(true).await;
 
@@ -415,13 +344,9 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
 
     // On a busy machine the deadline can pass while the connector stops, before the lock is tried.
     eventually("the handover gives up on the lock", async || {
-        let printed = run_expecting_exit(
-            1,
-            &mut adopt_command(app, &["apply", "outbox", "--deadline", "8"]),
-        );
-        printed
-            .contains("an open transaction holds a lock on public.outbox")
-            .then_some(())
+        let printed =
+            run_expecting_exit(1, &mut adopt_command(app, &["apply", "outbox", "--deadline", "8"]));
+        printed.contains("an open transaction holds a lock on public.outbox").then_some(())
     })
     .await;
     deployment.insert("meanwhile").await;
@@ -430,10 +355,7 @@ async fn resumes_the_connector_when_the_lock_deadline_passes() {
     execute(&mut open, "COMMIT").await;
     run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox"]));
     deployment.insert("after").await;
-    assert_eq!(
-        deployment.wait_for_values(4).await,
-        ["before", "meanwhile", "slow", "after"]
-    );
+    assert_eq!(deployment.wait_for_values(4).await, ["before", "meanwhile", "slow", "after"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -445,17 +367,8 @@ async fn publishes_the_rows_that_a_failed_connector_left() {
     deployment.insert("before").await;
     deployment.wait_for_values(1).await;
     let large = "x".repeat(30_000);
-    let row = |text: &str| {
-        format!(
-            "(gen_random_uuid(), '{}', 'k', 'T', '\"{text}\"')",
-            app.topic
-        )
-    };
-    let insert = format!(
-        "INSERT INTO outbox VALUES {}, {}",
-        row("first"),
-        row(&large)
-    );
+    let row = |text: &str| format!("(gen_random_uuid(), '{}', 'k', 'T', '\"{text}\"')", app.topic);
+    let insert = format!("INSERT INTO outbox VALUES {}, {}", row("first"), row(&large));
     execute(&mut app.connect().await, &insert).await;
     within(CONNECT_LIMIT, "the connector fails", async || {
         client.status(&app.topic).await.ok()??.failure().map(drop)
@@ -503,22 +416,14 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
         stopped.then_some(())
     })
     .await;
-    let offsets = eventually("the offsets", async || {
-        client.offsets(&app.topic).await.ok()
-    })
-    .await;
+    let offsets = eventually("the offsets", async || client.offsets(&app.topic).await.ok()).await;
     let offset = json!(offsets[0].offset).to_string();
     deployment.insert("unpublished").await;
-    let printed = run_expecting_exit(
-        0,
-        &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]),
-    );
+    let printed =
+        run_expecting_exit(0, &mut adopt_command(app, &["apply", "outbox", "--offset", &offset]));
     assert!(printed.contains("queued 1 rows"), "{printed}");
     deployment.insert("after").await;
-    assert_eq!(
-        deployment.wait_for_values(3).await,
-        ["published", "unpublished", "after"]
-    );
+    assert_eq!(deployment.wait_for_values(3).await, ["published", "unpublished", "after"]);
 
     let replan = ["adopt", "plan", "outbox", "--set", "route.by.field=type"];
     assert!(run_expecting_exit(1, &mut app.command(&replan)).contains("pass --connector again"));
@@ -527,8 +432,5 @@ async fn takes_over_from_a_connector_that_the_operator_stops() {
         0,
         &mut adopt_command(app, &["revert", "public.outbox", "--without-connector"]),
     );
-    assert!(
-        app.run(&["adopt", "status"])
-            .contains("no table is adopted")
-    );
+    assert!(app.run(&["adopt", "status"]).contains("no table is adopted"));
 }

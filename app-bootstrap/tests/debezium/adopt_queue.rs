@@ -14,11 +14,8 @@ const DOCUMENT: &str = "INSERT INTO outbox SELECT gen_random_uuid(), current_dat
 
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_in_batches_and_singly_around_bad_rows() {
-    let Adopted {
-        relay,
-        mut app_connection,
-        app,
-    } = Adopted::new(&OUTBOX.replace("PRIMARY KEY", "")).await;
+    let Adopted { relay, mut app_connection, app } =
+        Adopted::new(&OUTBOX.replace("PRIMARY KEY", "")).await;
     relay.stop().await;
     // Row 510 repeats the id of row 509, row 570 has an unknown topic, and the rows from 621 have 100 kB each.
     let rows = "BEGIN ISOLATION LEVEL REPEATABLE READ; \
@@ -38,15 +35,9 @@ async fn admits_in_batches_and_singly_around_bad_rows() {
 
     let _relay = app.serve_fast();
     let records = records(&app, &app.topic, 689).await.into_iter();
-    let numbers = records.map(|record| {
-        serde_json::from_slice::<(u32, String)>(&record.value.unwrap())
-            .unwrap()
-            .0
-    });
-    assert_eq!(
-        numbers.collect::<Vec<_>>(),
-        (1..570).chain(571..=690).collect::<Vec<_>>()
-    );
+    let numbers = records
+        .map(|record| serde_json::from_slice::<(u32, String)>(&record.value.unwrap()).unwrap().0);
+    assert_eq!(numbers.collect::<Vec<_>>(), (1..570).chain(571..=690).collect::<Vec<_>>());
 }
 
 /// The size limit of about 1 MiB applies to the Kafka record. The document fits as it is, but not after the JSON
@@ -95,13 +86,9 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
             r#"ALTER TABLE outbox RENAME "it's ""%s" TO spare"#,
             "ALTER TABLE outbox DROP spare",
         ] {
-            table
-                .execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-                .await;
+            table.execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await;
             execute(&mut owner, change).await;
-            table
-                .execute_as_app(&format!("ROW({mode}, 1); ROW(k, 1); COMMIT"))
-                .await;
+            table.execute_as_app(&format!("ROW({mode}, 1); ROW(k, 1); COMMIT")).await;
             total += 2;
         }
         assert_eq!(table.wait_for_values(mode, total).await, ["1"; 4]);
@@ -110,18 +97,10 @@ async fn a_commit_with_an_old_snapshot_survives_ddl_in_both_modes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
-    let Adopted {
-        relay,
-        mut app_connection,
-        app,
-    } = Adopted::new(OUTBOX).await;
+    let Adopted { relay, mut app_connection, app } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let mut owner = app.connect().await;
-    execute(
-        &mut owner,
-        "ALTER TABLE outbox ADD added text DEFAULT 'later'",
-    )
-    .await;
+    execute(&mut owner, "ALTER TABLE outbox ADD added text DEFAULT 'later'").await;
     let insert = |n| {
         format!(
             "INSERT INTO outbox VALUES (gen_random_uuid(), current_database(), '{n}', 'T', '{n}')"
@@ -136,22 +115,13 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
         .await;
     }
     assert_eq!(
-        count(
-            &mut owner,
-            "countersign.outbox_adopted_row WHERE columns ? 'added'"
-        )
-        .await,
+        count(&mut owner, "countersign.outbox_adopted_row WHERE columns ? 'added'").await,
         40
     );
     let relay = app.serve_fast();
     let records = records(&app, &app.topic, 40).await.into_iter();
     let places: Vec<(i32, u32)> = records
-        .map(|record| {
-            (
-                record.partition,
-                serde_json::from_slice(&record.value.unwrap()).unwrap(),
-            )
-        })
+        .map(|record| (record.partition, serde_json::from_slice(&record.value.unwrap()).unwrap()))
         .collect();
     assert!(places.is_sorted(), "{places:?}");
 
@@ -162,10 +132,7 @@ async fn queued_rows_keep_commit_order_across_keys_and_isolation_levels() {
     execute(&mut owner, inline).await;
     execute(&mut app_connection, &insert(40)).await;
     assert_eq!(count(&mut owner, "countersign.outbox_event").await, 41);
-    assert_eq!(
-        count(&mut owner, "pg_proc WHERE proname LIKE 'queue_insert%'").await,
-        0
-    );
+    assert_eq!(count(&mut owner, "pg_proc WHERE proname LIKE 'queue_insert%'").await, 0);
 }
 
 /// The fourth row has an unknown topic, so it counts for the whole outbox but for no destination.
@@ -191,14 +158,7 @@ async fn queued_rows_count_toward_the_backlog_unless_appends_are_frozen() {
     assert_eq!(outbox["unresolved"], 4);
     assert!(outbox["oldest"].as_str().unwrap().starts_with("2020-01-01"));
 
-    app.run(&[
-        "outbox",
-        "freeze",
-        "--reference",
-        "CHG-1",
-        "--reason",
-        "test",
-    ]);
+    app.run(&["outbox", "freeze", "--reference", "CHG-1", "--reason", "test"]);
     assert_eq!(json(&["outbox", "status", "--json"])["unresolved"], 0);
 }
 
@@ -229,11 +189,7 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
     let hold = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM countersign.outbox_adopted_row; \
                 SELECT pg_sequence_last_value('countersign.outbox_adopted_row_number_seq')";
     execute(dump, hold).await;
-    execute(
-        database,
-        "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off",
-    )
-    .await;
+    execute(database, "SET enable_seqscan = off; SET enable_bitmapscan = off; SET jit = off").await;
     let mut costs = [[i64::MAX; 2]; 2];
     for (cost, (rows, total)) in costs.iter_mut().zip([(1_000, 1_000), (9_000, 10_000)]) {
         assert_eq!(admit(database, "k", rows).await, total);
@@ -252,18 +208,11 @@ async fn an_empty_poll_does_not_grow_under_a_dumps_snapshot_and_locks() {
 /// lower number: one that commits late, one that is retried, or one that is queued after the sequence restarts.
 #[tokio::test(flavor = "multi_thread")]
 async fn admits_rows_that_appear_below_those_already_admitted() {
-    let Adopted {
-        relay,
-        mut app_connection,
-        app,
-    } = Adopted::new(OUTBOX).await;
+    let Adopted { relay, mut app_connection, app } = Adopted::new(OUTBOX).await;
     relay.stop().await;
     let database = &mut app.connect().await;
     // `IMMEDIATE` fires the trigger now, so this row gets the lowest queue number but commits after 600 others.
-    let late = format!(
-        "BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}",
-        insert_rows("late", 1)
-    );
+    let late = format!("BEGIN; SET CONSTRAINTS ALL IMMEDIATE; {}", insert_rows("late", 1));
     execute(&mut app_connection, &late).await;
     assert_eq!(admit(database, "k", 600).await, 600);
     execute(&mut app_connection, "COMMIT").await;
@@ -281,10 +230,6 @@ async fn admits_rows_that_appear_below_those_already_admitted() {
     assert_eq!(admit(database, "k", 0).await, 904);
 
     // Logical replication copies rows, but not sequences.
-    execute(
-        database,
-        "ALTER SEQUENCE countersign.outbox_adopted_row_number_seq RESTART",
-    )
-    .await;
+    execute(database, "ALTER SEQUENCE countersign.outbox_adopted_row_number_seq RESTART").await;
     assert_eq!(admit(database, "k", 1_000).await, 1_904);
 }

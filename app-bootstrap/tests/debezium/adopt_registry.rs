@@ -36,15 +36,7 @@ mod release_tier {
                 .replace(['\'', '"'], "")
                 .replace("$KAFKA", &app.brokers)
                 .replace("orders", topic);
-            app.run(
-                &plan
-                    .lines()
-                    .next()
-                    .unwrap()
-                    .split_whitespace()
-                    .skip(1)
-                    .collect::<Vec<_>>(),
-            );
+            app.run(&plan.lines().next().unwrap().split_whitespace().skip(1).collect::<Vec<_>>());
         }
         app.run(&["migrate"]);
         let _relay = app.serve();
@@ -61,10 +53,7 @@ mod release_tier {
             execute(&mut database, &insert).await;
             let value = records(&app, topic, 1).await.remove(0).value.unwrap();
             assert_eq!(value, bytes);
-            assert_eq!(
-                convert(&app, &url, &[request(topic, &schema, &json!(value))]),
-                [payload]
-            );
+            assert_eq!(convert(&app, &url, &[request(topic, &schema, &json!(value))]), [payload]);
         }
     }
 }

@@ -24,15 +24,8 @@ async fn app_with_outbox_table() -> TestApp {
 #[track_caller]
 fn plan(app: &TestApp, code: i32, name: &str, text: &str) -> String {
     std::fs::write(app.path().join(name), text).unwrap();
-    let mut plan = app.command(&[
-        "adopt",
-        "plan",
-        "outbox",
-        "--connector",
-        name,
-        "--brokers",
-        &app.brokers,
-    ]);
+    let mut plan =
+        app.command(&["adopt", "plan", "outbox", "--connector", name, "--brokers", &app.brokers]);
     let printed = run_expecting_exit(code, plan.env("STAGE", "live").env("PASSWORD", "hunter2"));
     assert!(!printed.contains("hunter2"), "{printed}");
     printed
@@ -50,10 +43,7 @@ async fn every_file_format_gives_the_same_plan() {
     };
     let expected = planned("c.properties", CONNECT);
     let mapping = &expected["mapping"];
-    assert_eq!(
-        mapping["topics"],
-        json!({ "shop.Order": "adopted.shop-order" })
-    );
+    assert_eq!(mapping["topics"], json!({ "shop.Order": "adopted.shop-order" }));
     assert_eq!(mapping["headers"][1]["name"], "catégorie");
     assert_eq!(mapping["encoding"], json!({ "converter": "json" }));
     let items: Vec<Value> = serde_saphyr::from_multiple(STRIMZI).unwrap();
@@ -84,20 +74,13 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
             "shop.stage=dev\n%prod.shop.stage=${shop.region}-1\nshop.region=us",
             "us-1",
         ),
-        (
-            "${shop.stage:${shop.region:none}}",
-            "shop.region=asia",
-            "asia",
-        ),
+        ("${shop.stage:${shop.region:none}}", "shop.region=asia", "asia"),
         // The variable STAGE takes precedence.
         ("${stage:sandbox}", "stage=file", "live"),
     ] {
         let file = SERVER.replace("${SHOP_TOPIC_PREFIX:shop}", expression) + lines;
         let printed = plan(&app, 0, "application.properties", &file);
-        assert!(
-            printed.contains(&format!("topic    {topic}.Order")),
-            "{printed}"
-        );
+        assert!(printed.contains(&format!("topic    {topic}.Order")), "{printed}");
     }
     let cycle = SERVER.replace("SHOP_TOPIC_PREFIX", "shop.a") + "shop.a=${shop.a}${shop.a}";
     plan(&app, 1, "application.properties", &cycle);
@@ -107,29 +90,13 @@ async fn resolves_debezium_servers_expressions_from_its_own_file() {
 async fn explains_unusable_files_without_quoting_them() {
     let app = app_with_outbox_table().await;
     for (name, text, cause) in [
-        (
-            "c.yaml",
-            "a: b\npassword: hunter2: x",
-            "invalid YAML at line 2",
-        ),
-        (
-            "c.yaml",
-            &format!("{STRIMZI}---\n{STRIMZI}"),
-            "2 connectors",
-        ),
+        ("c.yaml", "a: b\npassword: hunter2: x", "invalid YAML at line 2"),
+        ("c.yaml", &format!("{STRIMZI}---\n{STRIMZI}"), "2 connectors"),
         ("c.properties", "a=b\npassword=\\uhunter2", "line 2"),
         ("c.properties", "connector.class='x'", "is in quotes"),
         ("c.properties", "hunter2", "no connector.class"),
-        (
-            "c.properties",
-            &SERVER.replace("type=kafka", "type=redis"),
-            "must be kafka",
-        ),
-        (
-            "c.properties",
-            &format!("{SERVER}%prod.debezium.format.value=avro"),
-            "! value.converter",
-        ),
+        ("c.properties", &SERVER.replace("type=kafka", "type=redis"), "must be kafka"),
+        ("c.properties", &format!("{SERVER}%prod.debezium.format.value=avro"), "! value.converter"),
     ] {
         let printed = plan(&app, 1, name, text);
         assert!(printed.contains(cause), "{printed}");
@@ -145,61 +112,21 @@ async fn judges_each_setting_as_debezium_does() {
     std::fs::write(app.path().join("values"), "topic=from-file").unwrap();
     // The exit code, the added settings and a part of the output. `@` stands for the router's prefix.
     for (code, settings, verdict) in [
-        (
-            0,
-            "@route.by.id=Id",
-            "? transforms.route.route.by.id: Debezium 3.6 ignores",
-        ),
+        (0, "@route.by.id=Id", "? transforms.route.route.by.id: Debezium 3.6 ignores"),
         (0, "internal.key.converter=x", "? internal.key.converter"),
-        (
-            0,
-            "@route.topic.replacement=${env:STAGE}.${routedByValue}",
-            "topic    live.Order",
-        ),
-        (
-            0,
-            "@route.topic.replacement=${file:values:topic}",
-            "topic    from-file",
-        ),
+        (0, "@route.topic.replacement=${env:STAGE}.${routedByValue}", "topic    live.Order"),
+        (0, "@route.topic.replacement=${file:values:topic}", "topic    from-file"),
         (1, "slot.name=${vault:shop:slot}", "--set slot.name=VALUE"),
-        (
-            1,
-            "table.include.list=${env:NOT_SET}",
-            "--set table.include.list=VALUE",
-        ),
-        (
-            1,
-            "@table.field.event.key=${env:PASSWORD}",
-            "has no column ${...}",
-        ),
-        (
-            0,
-            "@table.field.event.payload.id=type",
-            "key      column aggregateid",
-        ),
-        (
-            0,
-            "topic.prefix=\n@table.field.event.payload.id=type",
-            "key      column type",
-        ),
-        (
-            1,
-            "time.precision.mode=connect\n@table.field.event.key=at",
-            "worker's time zone",
-        ),
+        (1, "table.include.list=${env:NOT_SET}", "--set table.include.list=VALUE"),
+        (1, "@table.field.event.key=${env:PASSWORD}", "has no column ${...}"),
+        (0, "@table.field.event.payload.id=type", "key      column aggregateid"),
+        (0, "topic.prefix=\n@table.field.event.payload.id=type", "key      column type"),
+        (1, "time.precision.mode=connect\n@table.field.event.key=at", "worker's time zone"),
         (1, "key.converter.converter.encoding=UTF-16", "UTF-8"),
         (1, "plugin.name=", "default is decoderbufs"),
         (1, "skipped.operations=u,c", "skips inserts"),
-        (
-            1,
-            "schema.include.list=other",
-            "skip the rows of public.outbox",
-        ),
-        (
-            1,
-            "table.include.list=public.outbox, PUBLIC.beat",
-            "also match public.beat",
-        ),
+        (1, "schema.include.list=other", "skip the rows of public.outbox"),
+        (1, "table.include.list=public.outbox, PUBLIC.beat", "also match public.beat"),
         (
             0,
             "table.include.list=public.(outbox|beat)\nheartbeat.action.query=INSERT INTO beat(at) VALUES (now())",

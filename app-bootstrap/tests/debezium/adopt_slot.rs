@@ -38,34 +38,23 @@ impl Source {
 
     /// Runs statements in which `:name` stands for the database's name.
     async fn sql(&self, sql: &str) {
-        execute(
-            &mut self.app.connect().await,
-            &sql.replace(":name", &self.app.topic),
-        )
-        .await;
+        execute(&mut self.app.connect().await, &sql.replace(":name", &self.app.topic)).await;
     }
 
     fn config(&self, properties: &[(&str, &str)]) -> ConnectorConfig {
-        let properties = [
-            &[(".route.topic.replacement", "${routedByValue}")],
-            properties,
-        ]
-        .concat();
+        let properties = [&[(".route.topic.replacement", "${routedByValue}")], properties].concat();
         router_config(&self.app, &self.app.topic, "outbox.*", &properties)
     }
 
     /// Starts Debezium, and returns the connector's address.
     async fn start(&self, properties: &[(&str, &str)]) -> String {
-        self.connect
-            .start(&self.app.topic, &self.config(properties))
-            .await;
+        self.connect.start(&self.app.topic, &self.config(properties)).await;
         connector_url(&self.connect, &self.app.topic)
     }
 
     /// Leaves the slot of a connector that is down, and returns its file.
     async fn stopped_connector_file(&self) -> &'static str {
-        self.sql("SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')")
-            .await;
+        self.sql("SELECT pg_create_logical_replication_slot(current_database(), 'pgoutput')").await;
         self.file(&[])
     }
 
@@ -81,9 +70,7 @@ impl Source {
     /// Runs `adopt plan`, asserts its exit code and returns its output.
     #[track_caller]
     fn plan(&self, code: i32, connector: &str) -> String {
-        let mut plan = self
-            .app
-            .command(&["adopt", "plan", "outbox", "--connector", connector]);
+        let mut plan = self.app.command(&["adopt", "plan", "outbox", "--connector", connector]);
         run_expecting_exit(
             code,
             plan.args(["--topic", &self.app.topic, "--brokers", &self.app.brokers]),
@@ -176,14 +163,7 @@ async fn an_abort_restores_a_dropped_slot() {
     source.insert(2, 5).await;
     source.kill_after_step("apply", "install-trigger");
     source.insert(6, 9).await;
-    source.app.run(&[
-        "cutover",
-        "abort",
-        "--reference",
-        "CHG-1",
-        "--reason",
-        "test",
-    ]);
+    source.app.run(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]);
     assert_eq!(count(&mut source.app.connect().await, SLOTS).await, 1);
     source.assert_published_through(10).await;
 }
@@ -212,12 +192,7 @@ async fn the_table_list_must_match_the_partitions_in_both_directions() {
 
     let config = source.config(&[root[0], (".table.field.event.key", "renamed")]);
     within(CONNECT_LIMIT, "the connector is changed", async || {
-        source
-            .connect
-            .client
-            .put_config(&source.app.topic, &config)
-            .await
-            .ok()
+        source.connect.client.put_config(&source.app.topic, &config).await.ok()
     })
     .await;
     source.assert_refused("revert", EXIT_REJECTED, "skip the rows of public.outbox_1");
@@ -233,9 +208,7 @@ async fn publishes_the_rows_of_dropped_and_detached_partitions() {
     source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.insert(1, 3).await;
-    source
-        .sql("DROP TABLE outbox_1; ALTER TABLE outbox DETACH PARTITION outbox_old")
-        .await;
+    source.sql("DROP TABLE outbox_1; ALTER TABLE outbox DETACH PARTITION outbox_old").await;
     run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
@@ -260,10 +233,7 @@ async fn asks_about_relations_that_may_have_been_partitions() {
             .find(|part| part.starts_with("INSERT") && part.contains(relation))
             .expect(&printed);
         source
-            .sql(&format!(
-                "SET ROLE countersign_operator; {}",
-                decision.replace("true", publish)
-            ))
+            .sql(&format!("SET ROLE countersign_operator; {}", decision.replace("true", publish)))
             .await;
     }
     run_expecting_exit(0, source.adopt("apply").env("DATABASE_URL", &owner));
@@ -278,11 +248,8 @@ async fn refuses_an_offset_beyond_the_wal() {
     source.insert(1, 3).await;
     let offset = json!({ "lsn": 1_u64 << 60, "lsn_commit": 1_u64 << 60 }).to_string();
     assert!(
-        run_expecting_exit(
-            EXIT_REJECTED,
-            source.adopt("apply").args(["--offset", &offset])
-        )
-        .contains("beyond the end of the WAL")
+        run_expecting_exit(EXIT_REJECTED, source.adopt("apply").args(["--offset", &offset]))
+            .contains("beyond the end of the WAL")
     );
 
     // An offset from Kafka Connect is checked when the slot is read.
@@ -290,14 +257,8 @@ async fn refuses_an_offset_beyond_the_wal() {
     let read = sqlx::query(
         "SELECT countersign.queue_unpublished_rows('public.outbox', 'FFFF/0', NULL, NULL, 0)",
     );
-    let error = read
-        .execute(&mut source.app.connect().await)
-        .await
-        .unwrap_err();
-    assert!(
-        error.to_string().contains("beyond the end of the WAL"),
-        "{error}"
-    );
+    let error = read.execute(&mut source.app.connect().await).await.unwrap_err();
+    assert!(error.to_string().contains("beyond the end of the WAL"), "{error}");
     run_expecting_exit(0, &mut source.adopt("apply"));
     source.assert_published_through(4).await;
 }
@@ -310,9 +271,7 @@ async fn irreversible_steps_check_the_next_publisher() {
     source.plan(0, source.stopped_connector_file().await);
     let _relay = source.serve();
     source.kill_after_step("apply", "install-trigger");
-    source
-        .sql("ALTER PUBLICATION :name SET TABLE outbox_1, outbox_2")
-        .await;
+    source.sql("ALTER PUBLICATION :name SET TABLE outbox_1, outbox_2").await;
     source.assert_refused("apply", 1, "does not carry the inserts of public.outbox_3");
     source.sql("ALTER PUBLICATION :name SET TABLE outbox").await;
 
@@ -341,28 +300,16 @@ async fn plan_refuses_a_connector_that_forwards_messages() {
     let topic = format!("{}.message", app.topic);
     app.create_topic(&topic, 1).await;
     let emit = "SELECT pg_logical_emit_message(true, 'audit', 'event')";
-    source
-        .sql(&format!("SET synchronous_commit = on; {emit}"))
-        .await;
+    source.sql(&format!("SET synchronous_commit = on; {emit}")).await;
     assert!(source.plan(1, file).contains(REMARK));
-    source.plan(
-        0,
-        source.file(&[("message.prefix.exclude.list", "a{1,2}udit")]),
-    );
+    source.plan(0, source.file(&[("message.prefix.exclude.list", "a{1,2}udit")]));
     assert_eq!(count(&mut app.connect().await, SLOTS).await, 1);
 
     // A user that cannot read the slot learns it from Kafka Connect.
     let connector = source.start(&[]).await;
     source.sql(emit).await;
     within(CONNECT_LIMIT, "the message is forwarded", async || {
-        source
-            .connect
-            .client
-            .topics(&app.topic)
-            .await
-            .ok()?
-            .contains(&topic)
-            .then_some(())
+        source.connect.client.topics(&app.topic).await.ok()?.contains(&topic).then_some(())
     })
     .await;
     let reader = create_user(app, "reader", "GRANT SELECT ON outbox TO {user}").await;

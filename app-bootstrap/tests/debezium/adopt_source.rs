@@ -9,22 +9,11 @@ use crate::app::{Serving, TestApp};
 use serde_json::json;
 
 fn create_tenant_sql(schema: &str) -> String {
-    format!(
-        "CREATE SCHEMA {schema}; {}",
-        OUTBOX.replace("outbox", &format!("{schema}.outbox"))
-    )
+    format!("CREATE SCHEMA {schema}; {}", OUTBOX.replace("outbox", &format!("{schema}.outbox")))
 }
 
 fn plan(app: &TestApp, table: &str, options: &[&str]) -> String {
-    let plan = [
-        "adopt",
-        "plan",
-        table,
-        "--topic",
-        &app.topic,
-        "--brokers",
-        &app.brokers,
-    ];
+    let plan = ["adopt", "plan", table, "--topic", &app.topic, "--brokers", &app.brokers];
     run_expecting_exit(0, app.command(&plan).args(options))
 }
 
@@ -33,10 +22,7 @@ async fn planned(app: &TestApp, slot_options: &str) -> (Serving, String) {
     let (database, name) = (&mut app.connect().await, &app.topic);
     execute(
         database,
-        &format!(
-            "{}; CREATE PUBLICATION {name} FOR ALL TABLES",
-            create_tenant_sql("shop_a")
-        ),
+        &format!("{}; CREATE PUBLICATION {name} FOR ALL TABLES", create_tenant_sql("shop_a")),
     )
     .await;
     execute(
@@ -75,19 +61,12 @@ async fn reports_a_new_table_that_the_connector_would_have_read() {
     plan(app, "shop_b.outbox", &[]);
     apply("shop_b.outbox");
     assert!(status(EXIT_PROBLEM_FOUND).contains("adopt acknowledge"));
-    run_expecting_exit(
-        0,
-        &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]),
-    );
+    run_expecting_exit(0, &mut adopt_command(app, &["acknowledge", "shop_b.outbox"]));
     status(0);
 
     execute(database, &create_tenant_sql("shop_archive")).await;
     status(EXIT_PROBLEM_FOUND);
-    plan(
-        app,
-        "shop_a.outbox",
-        &["--connector", "c.json", "--ignore", "table.include.list"],
-    );
+    plan(app, "shop_a.outbox", &["--connector", "c.json", "--ignore", "table.include.list"]);
     apply("shop_a.outbox");
     status(0);
 }
@@ -97,21 +76,9 @@ async fn reports_a_new_table_that_the_connector_would_have_read() {
 async fn a_failover_slot_is_recreated_as_one() {
     let app = &empty_app().await;
     let database = &mut app.connect().await;
-    let is_supported = count(
-        database,
-        "pg_settings WHERE name = 'sync_replication_slots'",
-    )
-    .await
-        == 1;
-    let _relay = planned(
-        app,
-        if is_supported {
-            ", failover => true"
-        } else {
-            ""
-        },
-    )
-    .await;
+    let is_supported =
+        count(database, "pg_settings WHERE name = 'sync_replication_slots'").await == 1;
+    let _relay = planned(app, if is_supported { ", failover => true" } else { "" }).await;
     let crash = |action, step| {
         output(
             adopt_command(app, &[action, "shop_a.outbox"]).env("COUNTERSIGN_TEST_KILL_AFTER", step),
@@ -125,14 +92,7 @@ async fn a_failover_slot_is_recreated_as_one() {
     // can.
     let abort = run_expecting_exit(
         0,
-        &mut app.command(&[
-            "cutover",
-            "abort",
-            "--reference",
-            "CHG-1",
-            "--reason",
-            "test",
-        ]),
+        &mut app.command(&["cutover", "abort", "--reference", "CHG-1", "--reason", "test"]),
     );
 
     run_expecting_exit(0, &mut adopt_command(app, &["apply", "shop_a.outbox"]));
@@ -141,9 +101,5 @@ async fn a_failover_slot_is_recreated_as_one() {
     let has_failover = count(database, failover).await == 1;
     execute(database, drop_slot).await;
     assert_eq!(has_failover, is_supported);
-    assert_eq!(
-        abort.contains("ALTER_REPLICATION_SLOT"),
-        is_supported,
-        "{abort}"
-    );
+    assert_eq!(abort.contains("ALTER_REPLICATION_SLOT"), is_supported, "{abort}");
 }

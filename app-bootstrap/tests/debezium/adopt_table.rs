@@ -13,10 +13,8 @@ use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_inserted_rows_in_commit_order() {
-    let mut table = Adopted::new(&format!(
-        "{OUTBOX}; CREATE TABLE account AS SELECT 0 AS version"
-    ))
-    .await;
+    let mut table =
+        Adopted::new(&format!("{OUTBOX}; CREATE TABLE account AS SELECT 0 AS version")).await;
     // The first insert commits last, because its update waits for the other transaction's lock.
     let mut other = table.app.connect().await;
     table.execute_as_app("BEGIN; ROW(k, 2)").await;
@@ -24,14 +22,8 @@ async fn publishes_inserted_rows_in_commit_order() {
         "INSERT INTO outbox VALUES (gen_random_uuid(), '{}', 'k', 'T', '1')",
         table.app.topic
     );
-    execute(
-        &mut other,
-        &format!("BEGIN; {first}; UPDATE account SET version = 1; COMMIT"),
-    )
-    .await;
-    table
-        .execute_as_app("UPDATE account SET version = 2; COMMIT")
-        .await;
+    execute(&mut other, &format!("BEGIN; {first}; UPDATE account SET version = 1; COMMIT")).await;
+    table.execute_as_app("UPDATE account SET version = 2; COMMIT").await;
 
     table
         .execute_as_app(
@@ -39,15 +31,11 @@ async fn publishes_inserted_rows_in_commit_order() {
         )
         .await;
     table.execute_as_app("BEGIN; ROW(k, 0); ROLLBACK").await;
-    table
-        .execute_as_app("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT")
-        .await;
+    table.execute_as_app("BEGIN; SAVEPOINT s; ROW(k, 0); ROLLBACK TO s; ROW(k, 4); COMMIT").await;
     table
         .execute_as_app("BEGIN ISOLATION LEVEL REPEATABLE READ; ROW(k, 5); COMMIT; ROW(k, 6)")
         .await;
-    table
-        .execute_as_app("BEGIN ISOLATION LEVEL SERIALIZABLE; ROW(k, 7); COMMIT")
-        .await;
+    table.execute_as_app("BEGIN ISOLATION LEVEL SERIALIZABLE; ROW(k, 7); COMMIT").await;
     // The same id twice, each time deleted at once, with a payload that is stored out of line.
     let large = format!(
         "BEGIN; INSERT INTO outbox SELECT md5('id')::uuid, '{}', 'large', 'T', to_jsonb(string_agg(md5(n::text), '')) \
@@ -55,16 +43,10 @@ async fn publishes_inserted_rows_in_commit_order() {
         table.app.topic
     );
     table.execute_as_app(&large.repeat(2)).await;
-    assert_eq!(
-        table.wait_for_values("k", 9).await,
-        ["1", "2", "3", "4", "5", "6", "7"]
-    );
+    assert_eq!(table.wait_for_values("k", 9).await, ["1", "2", "3", "4", "5", "6", "7"]);
     let large = table.wait_for_values("large", 9).await;
     // 3,000 hashes of 32 characters, in quotes.
-    assert_eq!(
-        large.iter().map(String::len).collect::<Vec<_>>(),
-        [96_002; 2]
-    );
+    assert_eq!(large.iter().map(String::len).collect::<Vec<_>>(), [96_002; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,27 +65,15 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     let status = wait_for_queue(&table.app, waiting(0).quarantined(2).blocked(3)).await;
     assert_eq!(table.wait_for_values("a", 3).await, ["1", "2"]);
     let quarantine = &status["quarantine"];
-    assert_eq!(
-        quarantine[0]["reason"],
-        format!("topic \"{new_topic}\" is not in the plan")
-    );
-    assert_eq!(
-        (&quarantine[0]["blocks"], &quarantine[1]["id"]),
-        (&json!(2), &json!(too_large))
-    );
+    assert_eq!(quarantine[0]["reason"], format!("topic \"{new_topic}\" is not in the plan"));
+    assert_eq!((&quarantine[0]["blocks"], &quarantine[1]["id"]), (&json!(2), &json!(too_large)));
     let app = &table.app;
     let shown = run_expecting_exit(EXIT_PROBLEM_FOUND, &mut app.command(&["adopt", "status"]));
-    assert!(
-        shown.contains("payload: must be at most") && !shown.contains("secret"),
-        "{shown}"
-    );
+    assert!(shown.contains("payload: must be at most") && !shown.contains("secret"), "{shown}");
     table.relay.logged("ADOPTION_QUARANTINE").await;
     assert!(
-        run_expecting_exit(
-            EXIT_REJECTED,
-            &mut adopt_command(app, &["revert", "outbox"])
-        )
-        .contains("has quarantined rows")
+        run_expecting_exit(EXIT_REJECTED, &mut adopt_command(app, &["revert", "outbox"]))
+            .contains("has quarantined rows")
     );
 
     assert!(
@@ -111,16 +81,8 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
             .contains("queued 5 rows")
     );
     wait_for_queue(app, waiting(0).quarantined(2).blocked(3)).await;
-    let unapproved = [
-        "adopt",
-        "discard",
-        "outbox",
-        too_large,
-        "--reference",
-        "INC-1",
-        "--reason",
-        "test",
-    ];
+    let unapproved =
+        ["adopt", "discard", "outbox", too_large, "--reference", "INC-1", "--reason", "test"];
     assert!(
         run_expecting_exit(EXIT_REJECTED, &mut app.command(&unapproved)).contains("--approval")
     );
@@ -128,10 +90,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
         EXIT_REJECTED,
         &mut adopt_command(app, &["discard", "outbox", "no-such-row"]),
     );
-    run_expecting_exit(
-        0,
-        &mut adopt_command(app, &["discard", "outbox", too_large]),
-    );
+    run_expecting_exit(0, &mut adopt_command(app, &["discard", "outbox", too_large]));
     assert_eq!(table.wait_for_values("b", 4).await, ["1"]);
 
     app.create_topic(&new_topic, 1).await;
@@ -142,10 +101,7 @@ async fn quarantines_a_row_and_blocks_only_its_key() {
     assert_eq!(released, [&b"\"secret\""[..], b"1", b"2"]);
     table.relay.logged("destinations reloaded").await;
     let log = table.relay.log();
-    assert!(
-        !log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"),
-        "{log}"
-    );
+    assert!(!log.contains("DESTINATION_MISSING") && !log.contains("secrets reloaded"), "{log}");
     run_expecting_exit(0, &mut app.command(&["adopt", "status"]));
     let audit = "countersign.outbox_audit WHERE act IN ('retry_quarantine', 'discard_quarantined_row', 'update_adoption')";
     assert_eq!(count(&mut app.connect().await, audit).await, 3);
@@ -158,9 +114,7 @@ async fn rows_wait_during_a_freeze_and_resume_in_order() {
         app.run(&["outbox", action, "--reference", "INC-1", "--reason", "test"])
     };
     gate(&table.app, "freeze");
-    let rows: Vec<_> = (1..=200)
-        .map(|number| format!("ROW(k, {number})"))
-        .collect();
+    let rows: Vec<_> = (1..=200).map(|number| format!("ROW(k, {number})")).collect();
     table.execute_as_app(&rows[..199].join("; ")).await;
     wait_for_queue(&table.app, waiting(199)).await;
     gate(&table.app, "unfreeze");
@@ -202,19 +156,12 @@ async fn reports_and_restores_a_disabled_or_dropped_trigger() {
 async fn inserts_survive_a_change_of_the_table() {
     let mut table = Adopted::new(OUTBOX).await;
     let mut owner = table.app.connect().await;
-    execute(
-        &mut owner,
-        "ALTER TABLE outbox ADD \"odd \"\" column\" point DEFAULT '(1,2)'",
-    )
-    .await;
+    execute(&mut owner, "ALTER TABLE outbox ADD \"odd \"\" column\" point DEFAULT '(1,2)'").await;
     table.execute_as_app("ROW(k, 1)").await;
     execute(&mut owner, "ALTER TABLE outbox RENAME payload TO body").await;
     table.execute_as_app("ROW(k, 2)").await;
     let status = wait_for_queue(&table.app, waiting(0).quarantined(1)).await;
-    assert_eq!(
-        status["quarantine"][0]["reason"],
-        "the row has no column payload"
-    );
+    assert_eq!(status["quarantine"][0]["reason"], "the row has no column payload");
 
     let settings = [
         "--set",
@@ -222,9 +169,7 @@ async fn inserts_survive_a_change_of_the_table() {
         "--set",
         "table.field.event.payload=body",
     ];
-    table
-        .app
-        .run(&[&["adopt", "plan", "outbox"][..], &settings].concat());
+    table.app.run(&[&["adopt", "plan", "outbox"][..], &settings].concat());
     run_expecting_exit(0, &mut adopt_command(&table.app, &["apply", "outbox"]));
     assert_eq!(table.wait_for_values("k", 2).await, ["1", "2"]);
 }
@@ -241,39 +186,18 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
         ("value.converter", "io.confluent.connect.avro.AvroConverter"),
         ("value.converter.basic.auth.user.info", "user:hunter2"),
         ("transforms", "outbox,mask"),
-        (
-            "transforms.mask.type",
-            "org.apache.kafka.connect.transforms.MaskField$Value",
-        ),
+        ("transforms.mask.type", "org.apache.kafka.connect.transforms.MaskField$Value"),
         ("column.truncate.to.5.chars", "public.outbox.payload"),
-        (
-            "producer.override.partitioner.class",
-            "com.example.Partitioner",
-        ),
+        ("producer.override.partitioner.class", "com.example.Partitioner"),
         ("heartbeat.interval.ms", "1000"),
         (".route.topic.regex", "(?i)(?<routedByValue>.*)"),
         (".table.field.event.key", "missing"),
-        (
-            ".table.fields.additional.placement",
-            "amount:header,type:partition",
-        ),
+        (".table.fields.additional.placement", "amount:header,type:partition"),
     ];
     let mut config = router_config(&app, "p", "outbox", &properties);
     config.0.remove("key.converter");
-    std::fs::write(
-        app.path().join("connector.json"),
-        json!(config.0).to_string(),
-    )
-    .unwrap();
-    let plan = [
-        "adopt",
-        "plan",
-        "outbox",
-        "--connector",
-        "connector.json",
-        "--topic",
-        "t",
-    ];
+    std::fs::write(app.path().join("connector.json"), json!(config.0).to_string()).unwrap();
+    let plan = ["adopt", "plan", "outbox", "--connector", "connector.json", "--topic", "t"];
     let printed = run_expecting_exit(1, app.command(&plan).arg("--json"));
     assert!(!printed.contains("hunter2"), "{printed}");
     let report: Value = serde_json::from_str(printed.lines().next().unwrap()).unwrap();
@@ -283,9 +207,8 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
             .unwrap()
             .iter()
             .filter(|remark| remark["blocking"] == blocking);
-        let mut settings: Vec<_> = remarks
-            .map(|remark| remark["setting"].as_str().unwrap())
-            .collect();
+        let mut settings: Vec<_> =
+            remarks.map(|remark| remark["setting"].as_str().unwrap()).collect();
         settings.sort_unstable();
         settings
     };
@@ -303,31 +226,17 @@ async fn plan_names_every_setting_that_it_cannot_reproduce() {
     ];
     assert_eq!(
         (settings(true), settings(false)),
-        (
-            expected.to_vec(),
-            vec!["header.converter", "heartbeat.interval.ms"]
-        )
+        (expected.to_vec(), vec!["header.converter", "heartbeat.interval.ms"])
     );
     assert_eq!(std::fs::read_dir(app.path()).unwrap().count(), 1);
 
-    let config = router_config(
-        &app,
-        "p",
-        "outbox",
-        &[("column.exclude.list", "public.outbox.amount")],
-    );
-    std::fs::write(
-        app.path().join("connector.json"),
-        json!(config.0).to_string(),
-    )
-    .unwrap();
+    let config =
+        router_config(&app, "p", "outbox", &[("column.exclude.list", "public.outbox.amount")]);
+    std::fs::write(app.path().join("connector.json"), json!(config.0).to_string()).unwrap();
     assert!(run_expecting_exit(1, &mut app.command(&plan)).contains("! column.exclude.list"));
     assert!(
-        run_expecting_exit(
-            0,
-            app.command(&plan).args(["--ignore", "column.exclude.list"])
-        )
-        .contains("? column.exclude.list")
+        run_expecting_exit(0, app.command(&plan).args(["--ignore", "column.exclude.list"]))
+            .contains("? column.exclude.list")
     );
     app.run(&["config", "check"]);
     assert!(
@@ -343,10 +252,7 @@ async fn each_command_names_its_missing_privilege() {
     // The database refuses each command before it contacts Kafka Connect.
     let connect = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = connect.local_addr().unwrap();
-    app.edit(
-        "[kafka]",
-        &format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("[cdc]\nconnect-url = 'http://{address}'\n\n[kafka]"));
     execute(&mut app.connect().await, OUTBOX).await;
     let user = create_user(&app, "none", "").await;
     let operator = "needs the role countersign_operator";
@@ -358,10 +264,7 @@ async fn each_command_names_its_missing_privilege() {
     ] {
         let mut command = app.command(&command.split(' ').collect::<Vec<_>>());
         let error = run_expecting_exit(1, command.env("DATABASE_URL", &user));
-        assert!(
-            error.contains(advice) && !error.contains("countersign_relay"),
-            "{error}"
-        );
+        assert!(error.contains(advice) && !error.contains("countersign_relay"), "{error}");
     }
 }
 
@@ -390,17 +293,11 @@ async fn plan_reads_files_saved_on_windows_and_locates_syntax_errors() {
         assert_eq!(std::fs::read_to_string(&written).unwrap(), expected);
     }
     for (file, cause) in [
-        (
-            r#"{"database.password": "hunter2",}"#,
-            "trailing comma at line 1 column 33",
-        ),
+        (r#"{"database.password": "hunter2",}"#, "trailing comma at line 1 column 33"),
         (r#""hunter2""#, "expected a JSON object"),
     ] {
         let error = plan(1, file.as_bytes());
-        assert!(
-            error.contains(cause) && !error.contains("hunter2"),
-            "{error}"
-        );
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
     }
 }
 

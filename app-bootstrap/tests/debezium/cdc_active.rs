@@ -34,30 +34,20 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["first", "held"]);
     let others = "history READY, polled READY, legacy LEGACY_RECORDED_UNVERIFIED";
-    assert_eq!(
-        outbox.value(STATES).await,
-        format!("{others}, first CLAIMED, held CLAIMED")
-    );
+    assert_eq!(outbox.value(STATES).await, format!("{others}, first CLAIMED, held CLAIMED"));
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
     assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
     assert_eq!(
         outbox.value(STATES).await,
         format!("{others}, first DELIVERY_RECORDED, held DELIVERY_RECORDED")
     );
-    assert!(
-        outbox
-            .run_expecting_exit(0, "events show first")
-            .contains("DELIVERY_RECORDED")
-    );
+    assert!(outbox.run_expecting_exit(0, "events show first").contains("DELIVERY_RECORDED"));
     assert_eq!(outbox.value(REMOVE_OLD).await, "0");
     outbox.await_caught_up().await;
     let proof = "SELECT sum(events) FROM countersign.outbox_cdc_proof WHERE least(connect_lsn, slot_lsn) >= seen_lsn";
     assert_eq!(outbox.value(proof).await, "2");
     assert_eq!(outbox.value(REMOVE_OLD).await, "1");
-    assert_eq!(
-        outbox.value(STATES).await,
-        format!("{others}, held DELIVERY_RECORDED")
-    );
+    assert_eq!(outbox.value(STATES).await, format!("{others}, held DELIVERY_RECORDED"));
 
     for change in [
         "UPDATE countersign.outbox_event SET vouched = true",
@@ -70,27 +60,14 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
     outbox.append(&["migrated"]).await;
 
     // Other tables' writes do not pile up behind an idle outbox.
-    outbox
-        .sql("CREATE TABLE busy AS SELECT generate_series(1, 10000)")
-        .await;
+    outbox.sql("CREATE TABLE busy AS SELECT generate_series(1, 10000)").await;
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(3).await, ["first", "held", "migrated"]);
     let heartbeats = records(app, &format!("{}.heartbeat", app.topic), 1).await;
-    assert!(
-        heartbeats
-            .iter()
-            .all(|record| record.header("id").is_none())
-    );
+    assert!(heartbeats.iter().all(|record| record.header("id").is_none()));
     let report = outbox.json(0, "cdc verify");
-    assert_eq!(
-        (&report["phase"], &report["events"]["matched"]),
-        (&"active".into(), &3.into())
-    );
-    assert!(
-        outbox
-            .run_expecting_exit(1, "cdc remove")
-            .contains("cut over to polling first")
-    );
+    assert_eq!((&report["phase"], &report["events"]["matched"]), (&"active".into(), &3.into()));
+    assert!(outbox.run_expecting_exit(1, "cdc remove").contains("cut over to polling first"));
 
     // CDC publishes in commit order, not in sequence order, which is why it refuses ordered contracts by default.
     let append = |sequence| {
@@ -99,30 +76,20 @@ async fn publishes_only_its_own_inserts_and_retention_waits_for_the_proof() {
         )
     };
     let mut slow = app.connect().await;
-    slow.execute(AssertSqlSafe(format!("BEGIN; {}", append(1))))
-        .await
-        .unwrap();
+    slow.execute(AssertSqlSafe(format!("BEGIN; {}", append(1)))).await.unwrap();
     outbox.sql(&append(2)).await;
     slow.execute("COMMIT").await.unwrap();
     outbox.await_caught_up().await;
     let all = read(app, &app.topic, ReadFrom::Beginning).await;
-    let ids = all
-        .iter()
-        .filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
+    let ids = all.iter().filter_map(|record| record.header("id")?.strip_prefix("sequence-"));
     assert_eq!(ids.collect::<Vec<_>>(), ["2", "1"]);
 
     // An erased event does not count as missing, and its record stays in the topic.
     let why = "--reference DSR-1 --reason test";
-    outbox.json(
-        0,
-        &format!("events erase --aggregate same --key gone {why}"),
-    );
+    outbox.json(0, &format!("events erase --aggregate same --key gone {why}"));
     approve_erasure(app, "gone").await;
     let erased = outbox.json(0, &format!("erasures apply gone {why}"));
-    assert!(
-        erased["erased"]["events"] == 2 && erased["offsets"] == 2,
-        "{erased}"
-    );
+    assert!(erased["erased"]["events"] == 2 && erased["offsets"] == 2, "{erased}");
     outbox.await_caught_up().await;
     assert_eq!(cdc.confirm(Production).await.unwrap().missing, 0);
     let report = outbox.json(0, "outbox verify --destination shop-events");
@@ -137,11 +104,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     let outbox = CdcOutbox::new("").await;
     let (app, name) = (&outbox.app, &outbox.app.topic);
     outbox.append(&["unvalidated"]).await;
-    outbox
-        .sql(&format!(
-            "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
-        ))
-        .await;
+    outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     app.edit("[cdc]", "[cdc]\nheartbeat-topic = 'no-such-topic'");
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     for blocker in [
@@ -152,13 +115,8 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     ] {
         assert!(report.contains(blocker), "{report}");
     }
-    app.edit(
-        "heartbeat-topic = 'no-such-topic'",
-        "ordered-contracts = 'allow'",
-    );
-    outbox
-        .sql(&format!("SELECT pg_drop_replication_slot('{name}')"))
-        .await;
+    app.edit("heartbeat-topic = 'no-such-topic'", "ordered-contracts = 'allow'");
+    outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox
         .sql("DELETE FROM countersign.outbox_waiting; DELETE FROM countersign.outbox_event")
         .await;
@@ -180,10 +138,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.run_expecting_exit(0, "cdc verify");
     let generated = outbox.json(0, "cdc config");
     assert!(
-        generated["publication"]
-            .as_str()
-            .unwrap()
-            .contains("WHERE (dispatch_authority = 'CDC')")
+        generated["publication"].as_str().unwrap().contains("WHERE (dispatch_authority = 'CDC')")
     );
     assert_eq!(generated["config"]["transforms.route0.replacement"], **name);
     assert!(generated["config"]["database.password"].is_null());
@@ -192,11 +147,7 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
     outbox.cdc.settings.policy.allow_ordered = true;
     outbox.cdc.settings.production = true;
     let blockers = outbox.cdc.blockers(Production).await.unwrap().join("\n");
-    for blocker in [
-        "max_slot_wal_keep_size",
-        "database.sslmode",
-        "security.protocol",
-    ] {
+    for blocker in ["max_slot_wal_keep_size", "database.sslmode", "security.protocol"] {
         assert!(blockers.contains(blocker), "{blockers}");
     }
     outbox.cdc.settings.production = false;
@@ -207,32 +158,17 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
         refusal(outbox.try_sql(&append("")).await).contains("schema_sha256: required under CDC")
     );
     outbox
-        .sql(&append(
-            ", schema_sha256 => (SELECT schema_sha256 FROM countersign.outbox_contract)",
-        ))
+        .sql(&append(", schema_sha256 => (SELECT schema_sha256 FROM countersign.outbox_contract)"))
         .await;
-    outbox
-        .sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = false")
-        .await;
+    outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = false").await;
     let ordered = "SELECT countersign.publish_contract('shop.other', 1, 'shop-events', 'order', true, '1 day', 'internal', '{}')";
     assert!(refusal(outbox.try_sql(ordered).await).contains("shop.other"));
-    outbox
-        .sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = true")
-        .await;
+    outbox.sql("UPDATE countersign.outbox_cdc_connector SET allow_ordered = true").await;
     outbox.sql(ordered).await;
     for (change, problem) in [
-        (
-            bind("shop-events", &outbox.app.topic, "cloudevents"),
-            "only the envelope format",
-        ),
-        (
-            bind("shop-events", "moved", "envelope"),
-            "no route to topic moved",
-        ),
-        (
-            bind("added", "added", "envelope"),
-            "no route to topic added",
-        ),
+        (bind("shop-events", &outbox.app.topic, "cloudevents"), "only the envelope format"),
+        (bind("shop-events", "moved", "envelope"), "no route to topic moved"),
+        (bind("added", "added", "envelope"), "no route to topic added"),
     ] {
         let refusal = refusal(outbox.try_sql(&change).await);
         assert!(refusal.contains(problem), "{refusal}");
@@ -245,27 +181,12 @@ async fn rejects_setups_that_cdc_cannot_publish_faithfully() {
 async fn a_manual_switch_to_cdc_stays_unmanaged() {
     let outbox = CdcOutbox::new(ALLOW).await;
     outbox.cdc.prepare(Production).await.unwrap();
-    for action in [
-        "freeze",
-        "epoch CDC --expected 1 --approval CHG-2",
-        "unfreeze",
-    ] {
-        outbox.run_expecting_exit(
-            0,
-            &format!("outbox {action} --reference CHG-1 --reason test"),
-        );
+    for action in ["freeze", "epoch CDC --expected 1 --approval CHG-2", "unfreeze"] {
+        outbox.run_expecting_exit(0, &format!("outbox {action} --reference CHG-1 --reason test"));
     }
     outbox.append(&["manual"]).await;
-    assert_eq!(
-        outbox.value(STATES).await,
-        "manual LEGACY_RECORDED_UNVERIFIED"
-    );
-    assert_eq!(
-        outbox
-            .value("SELECT dispatch_authority FROM countersign.outbox_event")
-            .await,
-        ""
-    );
+    assert_eq!(outbox.value(STATES).await, "manual LEGACY_RECORDED_UNVERIFIED");
+    assert_eq!(outbox.value("SELECT dispatch_authority FROM countersign.outbox_event").await, "");
 }
 
 /// Drift is a difference from the connector, publication or trigger that Countersign generated. A connector that cannot
@@ -280,18 +201,11 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     // A converter that cannot serialize the key.
     outbox.stop().await;
     outbox
-        .tamper(
-            &name,
-            "key.converter",
-            "org.apache.kafka.connect.converters.IntegerConverter",
-        )
+        .tamper(&name, "key.converter", "org.apache.kafka.connect.converters.IntegerConverter")
         .await;
     outbox.append(&["poison"]).await;
     let status = outbox.until("the converter fails the task", failed).await;
-    assert!(
-        status.failure().unwrap().contains("DataException"),
-        "{status:?}"
-    );
+    assert!(status.failure().unwrap().contains("DataException"), "{status:?}");
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     assert!(
         report.contains("CDC_CONNECTOR_DOWN") && report.contains("Connect (key.converter)"),
@@ -302,26 +216,16 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(1).await, ["poison"]);
     eventually("no finding remains", async || {
-        outbox
-            .app
-            .output(&["cdc", "verify"])
-            .status
-            .success()
-            .then_some(())
+        outbox.app.output(&["cdc", "verify"]).status.success().then_some(())
     })
     .await;
 
     // A destination without a route.
     outbox.stop().await;
-    outbox
-        .tamper(&name, "transforms.route0.regex", "unrouted:another")
-        .await;
+    outbox.tamper(&name, "transforms.route0.regex", "unrouted:another").await;
     outbox.append(&["unrouted"]).await;
     let status = outbox.until("the route fails the task", failed).await;
-    assert!(
-        status.failure().unwrap().contains("InvalidTopicException"),
-        "{status:?}"
-    );
+    assert!(status.failure().unwrap().contains("InvalidTopicException"), "{status:?}");
     outbox.run_expecting_exit(0, "cdc update");
     outbox.await_caught_up().await;
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
@@ -338,17 +242,10 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
         format!("ALTER PUBLICATION {name} DROP TABLE countersign.outbox_event"),
         "ALTER TABLE countersign.outbox_event DISABLE TRIGGER cdc_production".to_owned(),
     ] {
-        connection
-            .execute(AssertSqlSafe(format!("BEGIN; {change}")))
-            .await
-            .unwrap();
+        connection.execute(AssertSqlSafe(format!("BEGIN; {change}"))).await.unwrap();
         let drift =
             sqlx::query("SELECT countersign.cdc_drift(id) FROM countersign.outbox_cdc_connector");
-        assert_eq!(
-            drift.fetch_all(&mut connection).await.unwrap().len(),
-            1,
-            "{change}"
-        );
+        assert_eq!(drift.fetch_all(&mut connection).await.unwrap().len(), 1, "{change}");
         connection.execute("ROLLBACK").await.unwrap();
     }
 
@@ -360,16 +257,8 @@ async fn reports_drift_and_stops_instead_of_skipping_a_record() {
              DISABLE TRIGGER cdc_production_guard"
         ))
         .await;
-    outbox
-        .sql("UPDATE countersign.outbox_event SET vouched = true")
-        .await;
+    outbox.sql("UPDATE countersign.outbox_event SET vouched = true").await;
     let status = outbox.until("the update fails the task", failed).await;
-    assert!(
-        status
-            .findings
-            .iter()
-            .any(|finding| finding.code == "CDC_DRIFT"),
-        "{status:?}"
-    );
+    assert!(status.findings.iter().any(|finding| finding.code == "CDC_DRIFT"), "{status:?}");
     assert_eq!(outbox.published(2).await, ["poison", "unrouted"]);
 }

@@ -19,11 +19,7 @@ const USER: &str = "relay";
 async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let (_broker, address, login) = broker().await;
     let login: toml::Table = login.parse().unwrap();
-    let ca = login["ca"]
-        .as_str()
-        .unwrap()
-        .strip_prefix("secret://file")
-        .unwrap();
+    let ca = login["ca"].as_str().unwrap().strip_prefix("secret://file").unwrap();
     let mut worker = start_worker(&address.to_string());
     let app = TestApp::at(address.to_string()).await;
     let connect = Connect::at(&app, format!("http://{}", worker.url().await));
@@ -40,31 +36,19 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
         ("ssl.truststore.location", ca),
     ] {
         let source = outbox.cdc.settings.source.as_mut().unwrap();
-        source
-            .0
-            .insert(format!("producer.override.{key}"), value.to_owned());
+        source.0.insert(format!("producer.override.{key}"), value.to_owned());
     }
     let (app, topic) = (&outbox.app, &outbox.app.topic);
-    acls::grant(
-        address,
-        "ANONYMOUS",
-        topic,
-        &[Describe, DescribeConfigs, Read],
-    );
+    acls::grant(address, "ANONYMOUS", topic, &[Describe, DescribeConfigs, Read]);
     acls::grant(address, USER, topic, &[Describe]);
     // Metadata is applied in order, so the ACLs are in force once this topic exists.
     app.create_topic("after-acls", 1).await;
     assert!(
-        outbox
-            .run_expecting_exit(EXIT_PROBLEM_FOUND, "preflight")
-            .contains("lacks the Write ACL")
+        outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "preflight").contains("lacks the Write ACL")
     );
     outbox.switch_to_cdc().await;
     let checks = outbox.run_expecting_exit(0, "preflight");
-    assert!(
-        checks.contains(&format!("  reading topic {topic}")),
-        "{checks}"
-    );
+    assert!(checks.contains(&format!("  reading topic {topic}")), "{checks}");
     outbox.start_connector().await;
     assert!(
         !outbox
@@ -75,18 +59,8 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     outbox.run_expecting_exit(0, "contracts publish");
 
     outbox.append(&["denied"]).await;
-    let status = outbox
-        .until("the ACL fails the task", |status| {
-            status.failure().is_some()
-        })
-        .await;
-    assert!(
-        status
-            .failure()
-            .unwrap()
-            .contains("TopicAuthorizationException"),
-        "{status:?}"
-    );
+    let status = outbox.until("the ACL fails the task", |status| status.failure().is_some()).await;
+    assert!(status.failure().unwrap().contains("TopicAuthorizationException"), "{status:?}");
     acls::grant(address, USER, topic, &[Write]);
     // The relay restarts the task, and is ready although it may not write itself.
     let relay = outbox.serve();
@@ -116,15 +90,7 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     let lsn = outbox.cdc.current_lsn().await.unwrap();
     assert_eq!(outbox.published(2).await, ["denied", "twice"]);
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
-    assert!(
-        !outbox
-            .cdc
-            .status(Production)
-            .await
-            .unwrap()
-            .unwrap()
-            .covers(lsn)
-    );
+    assert!(!outbox.cdc.status(Production).await.unwrap().unwrap().covers(lsn));
     worker.kill().await;
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
     limit_offset_size("1048588").await;
@@ -133,14 +99,9 @@ async fn an_acl_failure_and_a_crash_before_the_offset_commit_lose_nothing() {
     assert_eq!(outbox.published(3).await, ["denied", "twice", "twice"]);
     let mut copies = read(app, topic, ReadFrom::Beginning).await;
     copies.retain(|record| record.header("id") == Some("twice"));
-    assert_eq!(
-        (&copies[0].key, &copies[0].value),
-        (&copies[1].key, &copies[1].value)
-    );
+    assert_eq!((&copies[0].key, &copies[0].value), (&copies[1].key, &copies[1].value));
 
     outbox.await_caught_up().await;
-    let status = outbox
-        .until("the connector is ready", |status| status.is_ready())
-        .await;
+    let status = outbox.until("the connector is ready", |status| status.is_ready()).await;
     assert_eq!(status.connector.comparison.matched, 2);
 }

@@ -19,12 +19,8 @@ const DASHBOARD: &str = include_str!("../../../config/deploy/grafana/countersign
 /// The CDC metrics that the dashboard and the alert rules query.
 fn monitored_metrics() -> BTreeSet<&'static str> {
     let is_separator = |sign: char| !sign.is_ascii_alphanumeric() && sign != '_';
-    let words = DASHBOARD
-        .split(is_separator)
-        .chain(RULES.split(is_separator));
-    words
-        .filter(|word| word.starts_with("countersign_cdc_"))
-        .collect()
+    let words = DASHBOARD.split(is_separator).chain(RULES.split(is_separator));
+    words.filter(|word| word.starts_with("countersign_cdc_")).collect()
 }
 
 async fn wait_for_gap(outbox: &CdcOutbox) -> GapCause {
@@ -36,11 +32,8 @@ async fn wait_for_gap(outbox: &CdcOutbox) -> GapCause {
 }
 
 async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
-    let app = TestApp::on(
-        server.url().await,
-        environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
-    )
-    .await;
+    let app =
+        TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
     let connect = Connect::new(&app).await;
     CdcOutbox::on(app, connect, &format!("{ALLOW}\n{extra}")).await
 }
@@ -50,33 +43,20 @@ async fn on_server(server: &mut Server, extra: &str) -> CdcOutbox {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events() {
     let outbox = CdcOutbox::new(ALLOW).await;
-    let address = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
-    outbox.app.edit(
-        "[kafka]",
-        &format!("[metrics]\nlisten = '{address}'\n\n[kafka]"),
-    );
+    let address =
+        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    outbox.app.edit("[kafka]", &format!("[metrics]\nlisten = '{address}'\n\n[kafka]"));
     let name = outbox.switch_to_cdc().await;
     outbox.start_connector().await;
     let relay = outbox.serve();
     let metric = async |line: &str| {
-        eventually(line, async || {
-            get(&address, "/metrics")?.contains(line).then_some(())
-        })
-        .await
+        eventually(line, async || get(&address, "/metrics")?.contains(line).then_some(())).await
     };
 
     // `serve` alone finds the record and sees the connector pass it, which lets retention delete the event.
     outbox.append(&["proved"]).await;
     eventually("the proof is complete", async || {
-        (outbox
-            .value("SELECT countersign.remove_old('0 s', 100)")
-            .await
-            == "1")
-            .then_some(())
+        (outbox.value("SELECT countersign.remove_old('0 s', 100)").await == "1").then_some(())
     })
     .await;
     outbox.health(true, None).await;
@@ -85,11 +65,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     for name in monitored_metrics() {
         metric(&format!("\n{name}{{role=\"production\"}} ")).await;
     }
-    assert!(
-        !outbox
-            .run_expecting_exit(0, "outbox status")
-            .contains("UNVERIFIED")
-    );
+    assert!(!outbox.run_expecting_exit(0, "outbox status").contains("UNVERIFIED"));
 
     outbox.append(&["sent"]).await;
     outbox.await_caught_up().await;
@@ -98,67 +74,26 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     outbox.health(false, Some("CDC_CONNECTOR_DOWN")).await;
     metric("countersign_reason_seconds{code=\"CDC_CONNECTOR_DOWN\"}").await;
     metric("countersign_cdc_unconfirmed_events{role=\"production\"} 2").await;
-    outbox
-        .sql(&format!("SELECT pg_drop_replication_slot('{name}')"))
-        .await;
+    outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
     metric("countersign_reason_seconds{code=\"DATA_GAP_SUSPECTED\"}").await;
     let status = outbox.app.output(&["outbox", "status"]).stdout;
-    assert!(
-        String::from_utf8(status)
-            .unwrap()
-            .contains("DATA_GAP_SUSPECTED")
-    );
+    assert!(String::from_utf8(status).unwrap().contains("DATA_GAP_SUSPECTED"));
 
-    outbox
-        .sql(&format!(
-            "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
-        ))
-        .await;
-    assert_eq!(
-        outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"],
-        "SLOT_MISSING"
-    );
-    assert!(
-        outbox
-            .run_expecting_exit(1, "cdc update")
-            .contains("cannot be used again")
-    );
-    assert!(
-        outbox
-            .run_expecting_exit(1, BACKFILL)
-            .contains("cut over to polling first")
-    );
-    assert_eq!(
-        outbox
-            .value("SELECT countersign.remove_old('0 s', 100)")
-            .await,
-        "0"
-    );
-    assert_eq!(
-        outbox
-            .value("SELECT authority FROM countersign.outbox_gate")
-            .await,
-        "CDC"
-    );
+    outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
+    assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "SLOT_MISSING");
+    assert!(outbox.run_expecting_exit(1, "cdc update").contains("cannot be used again"));
+    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("cut over to polling first"));
+    assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "0");
+    assert_eq!(outbox.value("SELECT authority FROM countersign.outbox_gate").await, "CDC");
     assert_eq!(outbox.published(2).await, ["proved", "sent"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(
-        outbox
-            .run_expecting_exit(0, "cdc remove")
-            .contains("data gap remains")
-    );
+    assert!(outbox.run_expecting_exit(0, "cdc remove").contains("data gap remains"));
     assert!(outbox.cdc.blockers(Production).await.unwrap()[0].contains("cdc backfill"));
-    assert_eq!(
-        outbox.json(0, BACKFILL),
-        json!({"matched": 2, "resent": 2, "lost": 0})
-    );
+    assert_eq!(outbox.json(0, BACKFILL), json!({"matched": 2, "resent": 2, "lost": 0}));
     assert_eq!(outbox.json(0, BACKFILL)["resent"], 0);
-    assert_eq!(
-        outbox.published(4).await,
-        ["lost-1", "lost-2", "proved", "sent"]
-    );
+    assert_eq!(outbox.published(4).await, ["lost-1", "lost-2", "proved", "sent"]);
     outbox.health(true, None).await;
     let audit = "SELECT string_agg(concat_ws(' ', act, reference), ', ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'cdc%'";
     assert_eq!(
@@ -167,12 +102,7 @@ async fn a_lost_slot_stays_a_gap_until_a_backfill_sends_only_the_missing_events(
     );
     outbox.run_expecting_exit(0, "cdc verify");
     assert_eq!(relay.stop().await, Some(0));
-    assert_eq!(
-        outbox
-            .value("SELECT countersign.remove_old('0 s', 100)")
-            .await,
-        "3"
-    );
+    assert_eq!(outbox.value("SELECT countersign.remove_old('0 s', 100)").await, "3");
 }
 
 /// No check sees the slot missing. The new slot starts after the connector's last offset, which reveals the gap.
@@ -184,34 +114,16 @@ async fn detects_a_slot_that_was_recreated_between_two_checks() {
     outbox.stop().await;
     // A backfill resends 500 events per batch.
     outbox.app.append(0..1_200).await;
-    outbox
-        .sql(&format!("SELECT pg_drop_replication_slot('{name}')"))
-        .await;
-    outbox
-        .sql(&format!(
-            "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')"
-        ))
-        .await;
+    outbox.sql(&format!("SELECT pg_drop_replication_slot('{name}')")).await;
+    outbox.sql(&format!("SELECT pg_create_logical_replication_slot('{name}', 'pgoutput')")).await;
     assert_eq!(wait_for_gap(&outbox).await, GapCause::SlotAhead);
 
     // Put all 1,200 events past their requeue horizon, so that the backfill needs an approval.
     outbox.switch("POLLING_V2", "").await.unwrap();
     outbox.sql("SET session_replication_role = replica; UPDATE countersign.outbox_contract SET requeue_horizon = '0 s'").await;
-    assert!(
-        outbox
-            .run_expecting_exit(1, BACKFILL)
-            .contains("--approval")
-    );
-    assert_eq!(
-        outbox.json(0, &format!("{BACKFILL} --approval CHG-1"))["resent"],
-        1_200
-    );
-    assert_eq!(
-        outbox
-            .value("SELECT count(*) FROM countersign.outbox_waiting")
-            .await,
-        "1200"
-    );
+    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("--approval"));
+    assert_eq!(outbox.json(0, &format!("{BACKFILL} --approval CHG-1"))["resent"], 1_200);
+    assert_eq!(outbox.value("SELECT count(*) FROM countersign.outbox_waiting").await, "1200");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -223,23 +135,11 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     // A record that an earlier comparison passed over is found again, and is no gap.
     outbox.append(&["overlooked"]).await;
     outbox.await_caught_up().await;
-    let ends = outbox
-        .cdc
-        .topics
-        .end_offsets(&outbox.app.topic)
-        .await
-        .unwrap();
+    let ends = outbox.cdc.topics.end_offsets(&outbox.app.topic).await.unwrap();
     outbox
-        .sql(&format!(
-            "UPDATE countersign.outbox_cdc_topic SET offsets = '{}'",
-            json!(ends)
-        ))
+        .sql(&format!("UPDATE countersign.outbox_cdc_topic SET offsets = '{}'", json!(ends)))
         .await;
-    outbox
-        .until("the event is overdue", |status| {
-            status.connector.overdue.is_some()
-        })
-        .await;
+    outbox.until("the event is overdue", |status| status.connector.overdue.is_some()).await;
     assert_eq!(outbox.cdc.confirm(Production).await.unwrap().missing, 0);
     outbox.run_expecting_exit(0, "cdc verify");
 
@@ -257,26 +157,15 @@ async fn detects_an_event_that_a_running_connector_skipped() {
     assert_eq!(outbox.published(2).await, ["after", "overlooked"]);
 
     outbox.switch("POLLING_V2", "").await.unwrap();
-    assert!(
-        outbox
-            .run_expecting_exit(1, BACKFILL)
-            .contains("still streaming")
-    );
+    assert!(outbox.run_expecting_exit(1, BACKFILL).contains("still streaming"));
     outbox.stop().await;
-    assert_eq!(
-        outbox.json(0, BACKFILL),
-        json!({"matched": 2, "resent": 1, "lost": 0})
-    );
+    assert_eq!(outbox.json(0, BACKFILL), json!({"matched": 2, "resent": 1, "lost": 0}));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reports_lag_and_retained_wal_and_then_its_loss() {
     let mut server = Server::start("postgres", &["-c", "max_slot_wal_keep_size=48MB"]);
-    let outbox = on_server(
-        &mut server,
-        "maximum-lag = '1s'\nmaximum-retained-wal = 1000000",
-    )
-    .await;
+    let outbox = on_server(&mut server, "maximum-lag = '1s'\nmaximum-retained-wal = 1000000").await;
     outbox.switch_to_cdc().await;
     outbox.append(&["waiting"]).await;
     let next_segment = "SELECT pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()";
@@ -287,10 +176,7 @@ async fn reports_lag_and_retained_wal_and_then_its_loss() {
             .filter(|report| report.contains("CDC_LAG"))
     })
     .await;
-    assert!(
-        report.contains("CDC_WAL_RETAINED") && !report.contains("DATA_GAP"),
-        "{report}"
-    );
+    assert!(report.contains("CDC_WAL_RETAINED") && !report.contains("DATA_GAP"), "{report}");
     // More segments of 16 MB than `max_slot_wal_keep_size` allows, so the checkpoint invalidates the slot.
     for _ in 0..4 {
         outbox.sql(next_segment).await;
@@ -313,24 +199,14 @@ async fn a_failover_is_a_gap_even_if_the_slot_survives() {
     );
 
     // Ending archive recovery starts a new timeline, as a standby's promotion does.
-    outbox
-        .sql("ALTER SYSTEM SET restore_command = 'false'")
-        .await;
+    outbox.sql("ALTER SYSTEM SET restore_command = 'false'").await;
     server.stop().await;
     std::fs::write(server.folder().join("data/recovery.signal"), "").unwrap();
     server.start_again().await;
-    assert_eq!(
-        outbox
-            .value("SELECT slot_name FROM pg_replication_slots")
-            .await,
-        name
-    );
+    assert_eq!(outbox.value("SELECT slot_name FROM pg_replication_slots").await, name);
     let _relay = outbox.serve();
     outbox.health(false, Some("DATA_GAP_SUSPECTED")).await;
-    assert_eq!(
-        outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"],
-        "FAILOVER"
-    );
+    assert_eq!(outbox.json(EXIT_PROBLEM_FOUND, "cdc verify")["gap"], "FAILOVER");
 }
 
 #[tokio::test(flavor = "multi_thread")]

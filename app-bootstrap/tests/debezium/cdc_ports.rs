@@ -21,15 +21,9 @@ async fn manages_a_connector_and_reads_its_topic() {
     let mut config = source_config(&app, name);
     for (key, value) in [
         ("name", name),
-        (
-            "value.converter",
-            "org.apache.kafka.connect.storage.StringConverter",
-        ),
+        ("value.converter", "org.apache.kafka.connect.storage.StringConverter"),
         ("transforms", "outbox"),
-        (
-            "transforms.outbox.type",
-            "io.debezium.transforms.outbox.EventRouter",
-        ),
+        ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
         ("transforms.outbox.route.topic.replacement", name),
     ] {
         config.0.insert(key.to_owned(), value.to_owned());
@@ -40,17 +34,11 @@ async fn manages_a_connector_and_reads_its_topic() {
     let missing = client.apply(name, ConnectorAction::Stop).await;
     assert_eq!(missing, Err(ConnectError::NotFound(name.to_owned())));
     let mut invalid = config.clone();
-    invalid
-        .0
-        .insert("slot.name".to_owned(), "Not A Slot".to_owned());
+    invalid.0.insert("slot.name".to_owned(), "Not A Slot".to_owned());
     let problems = client.validate(&invalid).await.unwrap();
     assert!(problems[0].starts_with("slot.name: "), "{problems:?}");
     let plugins = client.versions().await.unwrap().plugins;
-    assert!(
-        plugins
-            .iter()
-            .any(|(class, _)| class.ends_with("PostgresConnector"))
-    );
+    assert!(plugins.iter().any(|(class, _)| class.ends_with("PostgresConnector")));
 
     connect.start(name, &config).await;
     assert_eq!(client.config(name).await, Ok(Some(config)));
@@ -71,15 +59,11 @@ async fn manages_a_connector_and_reads_its_topic() {
     assert_eq!(error, Err(TopicReadError::Missing(absent)));
 
     client.apply(name, ConnectorAction::Stop).await.unwrap();
-    within(
-        CONNECT_LIMIT,
-        "stopped with a committed offset",
-        async || {
-            let stopped = client.status(name).await.ok()??.is_stopped();
-            let offsets = client.offsets(name).await.ok()?;
-            (stopped && offsets.first()?.offset.contains_key("lsn")).then_some(())
-        },
-    )
+    within(CONNECT_LIMIT, "stopped with a committed offset", async || {
+        let stopped = client.status(name).await.ok()??.is_stopped();
+        let offsets = client.offsets(name).await.ok()?;
+        (stopped && offsets.first()?.offset.contains_key("lsn")).then_some(())
+    })
     .await;
 }
 
@@ -109,9 +93,7 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
             head
         })
     });
-    let client = ConnectClient::new(&url)
-        .unwrap()
-        .with_basic_auth(&"ada:pw".into());
+    let client = ConnectClient::new(&url).unwrap().with_basic_auth(&"ada:pw".into());
     let error = async || client.config("a/b").await.unwrap_err();
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("credentials")));
     assert!(matches!(error().await, ConnectError::Unavailable(_)));
@@ -119,9 +101,6 @@ async fn sends_basic_auth_and_distinguishes_rejections_from_outages() {
     assert!(matches!(error().await, ConnectError::Rejected(why) if why.contains("check the URL")));
     let [head, ..] = server.join().unwrap();
     assert_eq!(head[0], "GET /connect/connectors/a%2Fb/config HTTP/1.1");
-    assert!(
-        head.contains(&"authorization: Basic YWRhOnB3".to_owned()),
-        "{head:?}"
-    );
+    assert!(head.contains(&"authorization: Basic YWRhOnB3".to_owned()), "{head:?}");
     assert!(ConnectClient::new("http://ada:pw@localhost/").is_err());
 }

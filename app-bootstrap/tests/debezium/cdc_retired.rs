@@ -30,10 +30,7 @@ async fn a_removed_destination_does_not_block_cdc_and_cannot_return_under_it() {
     outbox.run_expecting_exit(0, RETIRE);
     outbox.run_expecting_exit(0, "cdc verify");
     let store = PostgresStore::at(&outbox.app.url, false, 1).unwrap();
-    assert_eq!(
-        store.outbox_facts().await.unwrap().topics,
-        [outbox.app.topic.as_str()]
-    );
+    assert_eq!(store.outbox_facts().await.unwrap().topics, [outbox.app.topic.as_str()]);
 
     outbox.switch_to_cdc().await;
     let unretire = "contracts unretire shop.old.v1 --reference CHG-2 --reason needed";

@@ -22,13 +22,8 @@ async fn validated_events_are_published_and_others_block_the_cutover() {
     outbox.sql(&schedule_sql("plain", "NULL")).await;
     // The command `cdc verify` lists everything that would block a cutover.
     let report = outbox.run_expecting_exit(EXIT_PROBLEM_FOUND, "cdc verify");
-    assert!(
-        report.contains("scheduled events of shop.order.placed"),
-        "{report}"
-    );
-    outbox
-        .sql("SELECT countersign.cancel_scheduled('plain')")
-        .await;
+    assert!(report.contains("scheduled events of shop.order.placed"), "{report}");
+    outbox.sql("SELECT countersign.cancel_scheduled('plain')").await;
 
     // Makes the connector the outbox's publisher.
     outbox.switch_to_cdc().await;

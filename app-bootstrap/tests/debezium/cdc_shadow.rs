@@ -14,9 +14,7 @@ use serde_json::json;
 
 /// A record without its offset and timestamp. Debezium sends an absent trace context as null headers.
 fn content(mut record: TopicRecord) -> impl PartialEq + std::fmt::Debug {
-    record
-        .headers
-        .retain(|(name, value)| value.is_some() || !name.starts_with("trace"));
+    record.headers.retain(|(name, value)| value.is_some() || !name.starts_with("trace"));
     record.headers.sort();
     (record.partition, record.key, record.headers, record.value)
 }
@@ -34,10 +32,7 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // The shadow copies every event after its slot is created, including `early`, which precedes the connector's start.
     outbox.cdc.prepare(Shadow).await.unwrap();
     outbox.append(&["early"]).await;
-    let name = outbox.json(0, "cdc shadow start")["connector"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let name = outbox.json(0, "cdc shadow start")["connector"].as_str().unwrap().to_owned();
     app.append(0..20).await;
     // Incompressible text, so that the envelope is stored out of line.
     outbox
@@ -52,38 +47,22 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
         )
         .await;
     let report = outbox.json(0, "cdc shadow compare");
-    assert_eq!(
-        report["events"],
-        json!({"matched": 22, "mismatched": 0, "missing": 0})
-    );
+    assert_eq!(report["events"], json!({"matched": 22, "mismatched": 0, "missing": 0}));
 
     let relay = app.serve();
     let mut relayed = records(app, &app.topic, 23).await;
     relay.stop().await;
     relayed.retain(|record| record.header("id") != Some("history"));
     let shadowed = read(app, &topic, ReadFrom::Beginning).await;
-    let dated = shadowed
-        .iter()
-        .find(|record| record.header("id") == Some("007"))
-        .unwrap();
+    let dated = shadowed.iter().find(|record| record.header("id") == Some("007")).unwrap();
     let appended = "SELECT floor(extract(epoch FROM created_at) * 1000) FROM countersign.outbox_event WHERE event_id = '007'";
-    assert_eq!(
-        dated.timestamp.unwrap().to_string(),
-        outbox.value(appended).await
-    );
+    assert_eq!(dated.timestamp.unwrap().to_string(), outbox.value(appended).await);
     // A value that is larger than a page after compression can only be stored out of line.
     let toasted = "SELECT pg_column_size(envelope_bytes) > 8192 FROM countersign.outbox_event WHERE event_id = '007'";
     assert_eq!(outbox.value(toasted).await, "true");
-    for record in shadowed
-        .iter()
-        .filter(|record| record.header("id") != Some("007"))
-    {
+    for record in shadowed.iter().filter(|record| record.header("id") != Some("007")) {
         for name in ["traceparent", "tracestate"] {
-            assert!(
-                record.headers.contains(&(name.to_owned(), None)),
-                "{:?}",
-                record.headers
-            );
+            assert!(record.headers.contains(&(name.to_owned(), None)), "{:?}", record.headers);
         }
     }
     assert_eq!(shadowed.len(), relayed.len());
@@ -94,48 +73,27 @@ async fn shadow_records_equal_the_relays_and_differences_are_reported() {
     // A record with the right id but another value or key does not confirm its event.
     outbox.cdc.stop(Shadow).await.unwrap();
     within(CONNECT_LIMIT, "the shadow stops", async || {
-        outbox
-            .cdc
-            .status(Shadow)
-            .await
-            .unwrap()?
-            .is_stopped()
-            .then_some(())
+        outbox.cdc.status(Shadow).await.unwrap()?.is_stopped().then_some(())
     })
     .await;
     outbox.append(&["altered", "rekeyed"]).await;
     let key = outbox
         .value("SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = 'altered'")
         .await;
-    let producer: FutureProducer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
+    let producer: FutureProducer =
+        rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
     let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event WHERE event_id = 'rekeyed'";
     let envelope = outbox.value(envelope).await;
     for (id, value) in [("altered", PAYLOAD), ("rekeyed", &envelope)] {
-        let headers = OwnedHeaders::new().insert(Header {
-            key: "id",
-            value: Some(id),
-        });
-        let record = FutureRecord::to(&topic)
-            .key(&key)
-            .payload(value)
-            .headers(headers);
+        let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(id) });
+        let record = FutureRecord::to(&topic).key(&key).payload(value).headers(headers);
         producer.send(record, CONNECT_LIMIT).await.unwrap();
     }
     let report = outbox.json(EXIT_PROBLEM_FOUND, "cdc shadow compare --wait 0");
-    assert_eq!(
-        report["events"],
-        json!({"matched": 22, "mismatched": 2, "missing": 2})
-    );
+    assert_eq!(report["events"], json!({"matched": 22, "mismatched": 2, "missing": 2}));
     assert_eq!(report["appendedLater"], 0);
 
-    assert!(
-        outbox
-            .run_expecting_exit(0, "cdc remove --shadow")
-            .contains(&name)
-    );
+    assert!(outbox.run_expecting_exit(0, "cdc remove --shadow").contains(&name));
     // Removal leaves no slot, publication, enabled trigger or unconfirmed event.
     let left = format!(
         "SELECT (SELECT count(*) FROM pg_replication_slots WHERE slot_name = '{name}') + (SELECT count(*) FROM pg_publication) \
@@ -191,13 +149,8 @@ async fn maps_a_partitioned_table_through_its_root() {
     outbox.run_expecting_exit(0, "cdc shadow start");
     outbox.app.append(0..10).await;
     assert_eq!(
-        outbox
-            .value("SELECT count(DISTINCT tableoid) FROM countersign.outbox_event")
-            .await,
+        outbox.value("SELECT count(DISTINCT tableoid) FROM countersign.outbox_event").await,
         "2"
     );
-    assert_eq!(
-        outbox.json(0, "cdc shadow compare")["events"]["matched"],
-        10
-    );
+    assert_eq!(outbox.json(0, "cdc shadow compare")["events"]["matched"], 10);
 }

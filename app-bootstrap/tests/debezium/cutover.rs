@@ -37,11 +37,7 @@ async fn abort_after_every_step(outbox: &Outbox, load: &Load, flags: &str) {
         outbox.kill_after(step, "cutover run");
         // An abort can crash too.
         outbox.kill_after(&format!("{step}:undone"), "cutover abort");
-        assert!(
-            outbox
-                .run_expecting_exit(EXIT_REJECTED, "cutover run")
-                .contains("being aborted")
-        );
+        assert!(outbox.run_expecting_exit(EXIT_REJECTED, "cutover run").contains("being aborted"));
         outbox.run_expecting_exit(0, "cutover abort");
         assert_eq!(outbox.status()["state"], "ABORTED");
         let after = (outbox.gate().await, outbox.replication_objects().await);
@@ -86,10 +82,7 @@ async fn round_trip_with_sigkill_after_every_step_loses_nothing() {
     let by_connector: BTreeSet<_> = by_connector.map(id).collect();
     let of_epoch = "SELECT string_agg(event_id, ' ') FROM countersign.outbox_event \
                      WHERE lane IS NULL AND contract_id = 'shop.order.placed'";
-    assert_eq!(
-        by_connector,
-        outbox.value(of_epoch).await.split(' ').collect()
-    );
+    assert_eq!(by_connector, outbox.value(of_epoch).await.split(' ').collect());
     assert_eq!(outbox.replication_objects().await, "");
     outbox
         .until(
@@ -176,14 +169,10 @@ async fn rolls_back_an_unfinished_cutover_past_its_point_of_no_return() {
     stop_connector(&outbox).await;
     assert_eq!(outbox.gate().await, "CDC 2 FROZEN");
     assert!(
-        outbox
-            .run_expecting_exit(EXIT_REJECTED, "cutover abort")
-            .contains("point of no return")
+        outbox.run_expecting_exit(EXIT_REJECTED, "cutover abort").contains("point of no return")
     );
     assert!(
-        outbox
-            .run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling")
-            .contains("--recover")
+        outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling").contains("--recover")
     );
 
     outbox.cut_over("--to polling --recover");
@@ -201,14 +190,10 @@ async fn recovers_from_a_lost_slot_by_backfilling_only_the_gap() {
     let load = start_writers(&outbox).await;
     crate::connect::records(&outbox.app, &outbox.app.topic, 10).await;
     let slot = stop_connector(&outbox).await;
-    outbox
-        .value(&format!("pg_drop_replication_slot('{slot}')"))
-        .await;
+    outbox.value(&format!("pg_drop_replication_slot('{slot}')")).await;
     load.advance().await;
     assert!(
-        outbox
-            .run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling")
-            .contains("--recover")
+        outbox.run_expecting_exit(EXIT_REJECTED, "cutover plan --to polling").contains("--recover")
     );
     // Nothing fails over by itself.
     assert_eq!(outbox.gate().await, "CDC 2 OPEN");

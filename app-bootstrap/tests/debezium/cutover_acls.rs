@@ -77,24 +77,12 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
     let topics = [app.topic.clone(), sentinel_topic(&app)];
     for topic in &topics {
         for user in [RELAY, CONNECTOR] {
-            acls::grant(
-                address,
-                user,
-                topic,
-                &[Describe, DescribeConfigs, Read, Write],
-            );
+            acls::grant(address, user, topic, &[Describe, DescribeConfigs, Read, Write]);
         }
     }
-    let grant = |user| {
-        topics
-            .iter()
-            .for_each(|topic| acls::grant(address, user, topic, &[Write]))
-    };
-    let revoke = |user| {
-        topics
-            .iter()
-            .for_each(|topic| acls::revoke(address, user, topic, &[Write]))
-    };
+    let grant = |user| topics.iter().for_each(|topic| acls::grant(address, user, topic, &[Write]));
+    let revoke =
+        |user| topics.iter().for_each(|topic| acls::revoke(address, user, topic, &[Write]));
     let outbox = Outbox::start(app, connect).await;
     let load = start_writers(&outbox).await;
     let principal = format!("--connector-principal User:{CONNECTOR}");
@@ -109,10 +97,7 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         outbox.approved(&format!("--to {to} {principal}"));
         let log = outbox.app.path().join("cutover.log");
         let mut runner = outbox.command("cutover run");
-        let mut runner = runner
-            .stderr(fs::File::create(&log).unwrap())
-            .spawn()
-            .unwrap();
+        let mut runner = runner.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
         let mut printed = async |instruction: &str| {
             within(CONNECT_LIMIT, instruction, async || {
                 let text = fs::read_to_string(&log).unwrap();
@@ -128,10 +113,8 @@ async fn only_one_principal_may_write_and_acl_changes_do_not_freeze_appends() {
         printed("ACTION REQUIRED: grant Write").await;
         load.advance().await;
         grant(new);
-        let exit = within(CONNECT_LIMIT, "the cutover ends", async || {
-            runner.try_wait().unwrap()
-        })
-        .await;
+        let exit =
+            within(CONNECT_LIMIT, "the cutover ends", async || runner.try_wait().unwrap()).await;
         assert!(exit.success(), "{}", fs::read_to_string(&log).unwrap());
         load.advance().await;
         // A relay without Write is healthy while the connector is the publisher.

@@ -17,18 +17,9 @@ async fn needs_an_approval_and_audits_every_transition() {
     for (line, reason) in [
         ("cutover run", "no unfinished cutover"),
         ("cutover plan --to polling", "the publisher is POLLING_V2"),
-        (
-            "cutover plan --to cdc --recover",
-            "only to a cutover to polling",
-        ),
-        (
-            "cutover plan --to cdc --connector-principal connect",
-            "TYPE:NAME",
-        ),
-        (
-            "cutover plan --to cdc --connector-principal User:connect",
-            "no authorizer",
-        ),
+        ("cutover plan --to cdc --recover", "only to a cutover to polling"),
+        ("cutover plan --to cdc --connector-principal connect", "TYPE:NAME"),
+        ("cutover plan --to cdc --connector-principal User:connect", "no authorizer"),
     ] {
         let output = outbox.run_expecting_exit(EXIT_REJECTED, line);
         assert!(output.contains(reason), "{line}: {output}");
@@ -49,26 +40,15 @@ async fn needs_an_approval_and_audits_every_transition() {
     // An operator's own freeze outlasts the cutover.
     outbox.run_expecting_exit(0, "outbox freeze");
     // The documented privileges are enough.
-    let (user, mut admin) = (
-        format!("{}_cutover", outbox.app.topic),
-        outbox.app.connect().await,
-    );
+    let (user, mut admin) = (format!("{}_cutover", outbox.app.topic), outbox.app.connect().await);
     let create = format!(
         "CREATE ROLE {user} LOGIN REPLICATION PASSWORD 'secret' IN ROLE countersign_operator"
     );
     admin.execute(sqlx::AssertSqlSafe(create)).await.unwrap();
-    let url = format!(
-        "postgres://{user}:secret@{}",
-        outbox.app.url.rsplit_once('@').unwrap().1
-    );
+    let url = format!("postgres://{user}:secret@{}", outbox.app.url.rsplit_once('@').unwrap().1);
     let as_operator = |line| {
-        let output = block_in_place(|| {
-            outbox
-                .command(line)
-                .env("DATABASE_URL", &url)
-                .output()
-                .unwrap()
-        });
+        let output =
+            block_in_place(|| outbox.command(line).env("DATABASE_URL", &url).output().unwrap());
         assert!(output.status.success(), "{line}: {}", text(&output));
     };
     as_operator("cutover run");
@@ -86,10 +66,7 @@ async fn needs_an_approval_and_audits_every_transition() {
     as_operator("cutover approve 2 --approval CAB-2");
     as_operator("cutover run");
     assert_eq!(outbox.gate().await, "POLLING_V2 3 OPEN");
-    admin
-        .execute(sqlx::AssertSqlSafe(format!("DROP ROLE {user}")))
-        .await
-        .unwrap();
+    admin.execute(sqlx::AssertSqlSafe(format!("DROP ROLE {user}"))).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,14 +89,8 @@ async fn releases_the_freeze_at_its_limit_and_on_an_interrupt() {
 
     stall("--to cdc").await;
     let mut runner = outbox.command("cutover run");
-    let runner = runner
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    outbox
-        .until("SELECT admission = 'FROZEN' FROM countersign.outbox_gate")
-        .await;
+    let runner = runner.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    outbox.until("SELECT admission = 'FROZEN' FROM countersign.outbox_gate").await;
     for (line, reason) in [
         ("cutover run", "another process"),
         ("cutover abort", "another process"),
@@ -147,17 +118,10 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.kill_after("drain:recorded", "cutover run");
     outbox.relay.logged("CUTOVER_STALLED").await;
     let status = outbox.app.run(&["outbox", "status"]);
-    for part in [
-        "CUTOVER_STALLED",
-        "it has frozen appends",
-        "runbooks/CUTOVER_STALLED.md",
-    ] {
+    for part in ["CUTOVER_STALLED", "it has frozen appends", "runbooks/CUTOVER_STALLED.md"] {
         assert!(status.contains(part), "{status}");
     }
-    assert_eq!(
-        outbox.app.output(&["cutover", "status"]).status.code(),
-        Some(EXIT_PROBLEM_FOUND)
-    );
+    assert_eq!(outbox.app.output(&["cutover", "status"]).status.code(), Some(EXIT_PROBLEM_FOUND));
     let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 1 CDC");
     assert!(output.contains("cutover 1 is in progress"), "{output}");
 
@@ -165,12 +129,7 @@ async fn reports_a_runner_that_died_while_frozen_and_rejects_a_manual_switch() {
     outbox.run_expecting_exit(0, "outbox unfreeze");
     load.advance().await;
     outbox.run_expecting_exit(0, "cutover run");
-    assert!(
-        !outbox
-            .app
-            .run(&["outbox", "status"])
-            .contains("CUTOVER_STALLED")
-    );
+    assert!(!outbox.app.run(&["outbox", "status"]).contains("CUTOVER_STALLED"));
 
     outbox.run_expecting_exit(0, "outbox freeze");
     let output = outbox.run_expecting_exit(EXIT_REJECTED, "outbox epoch --expected 2 POLLING_V2");
@@ -186,35 +145,21 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     outbox.approved("--to cdc");
     outbox.kill_after("catch-up:recorded", "cutover run");
     let stale_ticket = outbox.status()["run"].clone();
-    let [mut snapshot, mut idle, mut open] = [
-        outbox.app.connect().await,
-        outbox.app.connect().await,
-        outbox.app.connect().await,
-    ];
+    let [mut snapshot, mut idle, mut open] =
+        [outbox.app.connect().await, outbox.app.connect().await, outbox.app.connect().await];
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM countersign.outbox_route";
     snapshot.execute(begin).await.unwrap();
-    idle.execute("BEGIN; SELECT FROM countersign.outbox_route")
-        .await
-        .unwrap();
+    idle.execute("BEGIN; SELECT FROM countersign.outbox_route").await.unwrap();
     open.execute("BEGIN").await.unwrap();
     let before = append(&mut open, "before").await.unwrap();
 
     // The freeze waits for the transaction that has appended, whose event then belongs to the relay.
-    let mut runner = outbox
-        .command("cutover run")
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    outbox
-        .until("SELECT progress LIKE '%still open%' FROM countersign.cutover")
-        .await;
+    let mut runner = outbox.command("cutover run").stderr(Stdio::null()).spawn().unwrap();
+    outbox.until("SELECT progress LIKE '%still open%' FROM countersign.cutover").await;
     // The killed runner's ticket can no longer commit the cutover.
     let commit = format!("SELECT countersign.commit_cutover(1, {stale_ticket})");
     let mut other = outbox.app.connect().await;
-    let error = other
-        .execute(sqlx::AssertSqlSafe(commit))
-        .await
-        .unwrap_err();
+    let error = other.execute(sqlx::AssertSqlSafe(commit)).await.unwrap_err();
     assert_eq!(sqlstate(&error), "CS001");
     open.execute("COMMIT").await.unwrap();
     assert!(block_in_place(|| runner.wait()).unwrap().success());
@@ -225,9 +170,7 @@ async fn fences_writers_and_runners_of_an_earlier_epoch() {
     let after = append(&mut idle, "after").await.unwrap();
     idle.execute("COMMIT").await.unwrap();
     let records = crate::connect::records(&outbox.app, &outbox.app.topic, 2).await;
-    let records = records
-        .iter()
-        .map(|record| (id(record), is_from_connector(record)));
+    let records = records.iter().map(|record| (id(record), is_from_connector(record)));
     assert_eq!(
         records.collect::<std::collections::BTreeSet<_>>(),
         [(before.as_str(), false), (after.as_str(), true)].into()

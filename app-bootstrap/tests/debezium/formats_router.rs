@@ -47,10 +47,7 @@ async fn note(
     mut tx: countersign_consumer::Transaction,
     effect: String,
 ) -> Result<countersign_consumer::Transaction, countersign_consumer::Error> {
-    sqlx::query("INSERT INTO effect VALUES ($1)")
-        .bind(effect)
-        .execute(&mut *tx)
-        .await?;
+    sqlx::query("INSERT INTO effect VALUES ($1)").bind(effect).execute(&mut *tx).await?;
     Ok(tx)
 }
 
@@ -73,24 +70,16 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
             ("table.include.list", table.as_str()),
             ("publication.autocreate.mode", "filtered"),
             ("transforms", "outbox"),
-            (
-                "transforms.outbox.type",
-                "io.debezium.transforms.outbox.EventRouter",
-            ),
+            ("transforms.outbox.type", "io.debezium.transforms.outbox.EventRouter"),
             ("transforms.outbox.route.topic.replacement", &app.topic),
-            (
-                "transforms.outbox.table.fields.additional.placement",
-                "type:header:eventType",
-            ),
+            ("transforms.outbox.table.fields.additional.placement", "type:header:eventType"),
             ("transforms.outbox.table.expand.json.payload", expand),
             ("key.converter", converter),
             ("key.converter.schemas.enable", schemas),
             ("value.converter", converter),
             ("value.converter.schemas.enable", schemas),
         ];
-        config
-            .0
-            .extend(router.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        config.0.extend(router.map(|(key, value)| (key.to_owned(), value.to_owned())));
         connect.start(&name, &config).await;
     }
     for table in ["text", "expanded"] {
@@ -103,36 +92,21 @@ async fn applies_each_routed_event_once_whatever_the_converter() {
     }
     let written = records(&app, &app.topic, 3 * CONNECTORS.len()).await.len();
 
-    let mapping = Mapping::default()
-        .event_type("Booked", "clinic.booked.v2")
-        .tombstones("clinic.erased");
+    let mapping =
+        Mapping::default().event_type("Booked", "clinic.booked.v2").tombstones("clinic.erased");
     let brokers: Vec<_> = app.brokers.split(',').collect();
     let consumer = Consumer::new("clinic", &pool)
         .mapping(mapping)
         .on(|tx, booked: Received<Booked>| {
-            note(
-                tx,
-                format!(
-                    "{} booked {}",
-                    booked.event.aggregate.id(),
-                    booked.payload.patient
-                ),
-            )
+            note(tx, format!("{} booked {}", booked.event.aggregate.id(), booked.payload.patient))
         })
         .on(|tx, erased: Received<Erased>| {
             note(
                 tx,
-                format!(
-                    "{} erased {}",
-                    erased.event.aggregate.id(),
-                    erased.event.is_tombstone()
-                ),
+                format!("{} erased {}", erased.event.aggregate.id(), erased.event.is_tombstone()),
             )
         })
-        .subscribe(Configuration::new(
-            Connection::plaintext(&brokers),
-            &app.topic,
-        ))
+        .subscribe(Configuration::new(Connection::plaintext(&brokers), &app.topic))
         .unwrap();
     let consumed = within(CONNECT_LIMIT, "every record is consumed", async || {
         let query = sqlx::query_scalar(

@@ -28,10 +28,7 @@ pub(crate) struct Record {
 
 /// Returns every violation. Each partition's records must be in offset order.
 pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<String> {
-    let known: HashMap<_, _> = events
-        .iter()
-        .map(|event| (event.id.as_str(), event))
-        .collect();
+    let known: HashMap<_, _> = events.iter().map(|event| (event.id.as_str(), event)).collect();
     let mut violations = Vec::new();
     let mut first = HashMap::new();
     let mut ids_by_location = HashMap::new();
@@ -61,20 +58,13 @@ pub(crate) fn find_violations(events: &[Event], records: &[Record]) -> Vec<Strin
         if !first.contains_key(event.id.as_str()) {
             violations.push(format!("lost: {}", event.id));
         }
-        if !event
-            .document
-            .ends_with(format!("\"payload\":{}}}", event.payload).as_bytes())
-        {
+        if !event.document.ends_with(format!("\"payload\":{}}}", event.payload).as_bytes()) {
             violations.push(format!("not what the business wrote: {}", event.id));
         }
-        let there = event
-            .recorded
-            .and_then(|location| ids_by_location.get(&location));
+        let there = event.recorded.and_then(|location| ids_by_location.get(&location));
         if there != Some(&event.id.as_str()) {
-            violations.push(format!(
-                "not where it was recorded: {} at {:?}",
-                event.id, event.recorded
-            ));
+            violations
+                .push(format!("not where it was recorded: {} at {:?}", event.id, event.recorded));
         }
     }
     violations
@@ -96,10 +86,8 @@ fn correct_run() -> (Vec<Event>, Vec<Record>) {
         location: (0, offset),
         value: event.document.clone(),
     };
-    let mut records: Vec<_> = (0..)
-        .zip(&events)
-        .map(|(offset, event)| record(offset, event))
-        .collect();
+    let mut records: Vec<_> =
+        (0..).zip(&events).map(|(offset, event)| record(offset, event)).collect();
     records.push(record(6, &events[3]));
     (events, records)
 }
@@ -127,15 +115,9 @@ fn detects_each_kind_of_violation() {
             records[5].location.0 = 1;
             events[5].recorded = Some((1, 5));
         }),
-        ("changed: event-1 ", |_, records| {
-            records[1].value.push(b' ')
-        }),
-        ("not what the business wrote: event-0", |events, _| {
-            events[0].payload = "{}".to_owned()
-        }),
-        ("not where it was recorded: event-4 ", |events, _| {
-            events[4].recorded = Some((0, 5))
-        }),
+        ("changed: event-1 ", |_, records| records[1].value.push(b' ')),
+        ("not what the business wrote: event-0", |events, _| events[0].payload = "{}".to_owned()),
+        ("not where it was recorded: event-4 ", |events, _| events[4].recorded = Some((0, 5))),
     ];
     for (expected, corrupt) in corruptions {
         let (mut events, mut records) = correct_run();

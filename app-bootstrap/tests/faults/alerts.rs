@@ -37,11 +37,7 @@ const FASTER_RULES: [(&str, &str); 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     let mut kafka = Server::start("kafka", &[]);
-    let app = TestApp::on(
-        environment("COUNTERSIGN_TEST_POSTGRES_URL"),
-        kafka.url().await,
-    )
-    .await;
+    let app = TestApp::on(environment("COUNTERSIGN_TEST_POSTGRES_URL"), kafka.url().await).await;
     app.prepare();
     let (relay_address, prometheus_address) = (free_address(), free_address());
     let listen = format!(
@@ -57,32 +53,21 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
     prometheus.wait_for_no_alerts().await;
 
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}', event_id => 'bad')";
-    sqlx::query(append)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
-    prometheus
-        .wait_for_alert("CountersignTrouble", "TROUBLE")
-        .await;
+    sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
+    prometheus.wait_for_alert("CountersignTrouble", "TROUBLE").await;
     run_operator_command(&app, &["events", "skip", "bad", "--approval", "CHG-1"]);
     prometheus.wait_for_no_alerts().await;
 
     run_operator_command(&app, &["outbox", "fence", "--everything"]);
-    prometheus
-        .wait_for_alert("CountersignHeldBack", "FENCED")
-        .await;
+    prometheus.wait_for_alert("CountersignHeldBack", "FENCED").await;
     app.append(0..1).await;
-    prometheus
-        .wait_for_alert("CountersignBacklog", "BACKLOG_AGE")
-        .await;
+    prometheus.wait_for_alert("CountersignBacklog", "BACKLOG_AGE").await;
     run_operator_command(&app, &["outbox", "lift", "--everything"]);
     prometheus.wait_for_no_alerts().await;
 
     // A relay that was suspended for longer than its lease has its next write rejected.
     let other = suspend_past_the_lease(&app, &relay, &kafka).await;
-    prometheus
-        .wait_for_alert("CountersignLeaseLapsed", "LEASE_LAPSED")
-        .await;
+    prometheus.wait_for_alert("CountersignLeaseLapsed", "LEASE_LAPSED").await;
     drop(other);
     prometheus.wait_for_no_alerts().await;
 
@@ -97,14 +82,10 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
         resume(kafka.id());
         await_drained(&mut session).await;
     }
-    prometheus
-        .wait_for_alert("CountersignIndeterminate", "INDETERMINATE")
-        .await;
+    prometheus.wait_for_alert("CountersignIndeterminate", "INDETERMINATE").await;
     kafka.kill().await;
     app.append(0..10).await;
-    prometheus
-        .wait_for_alert("CountersignStandsStill", "BROKER_UNAVAILABLE")
-        .await;
+    prometheus.wait_for_alert("CountersignStandsStill", "BROKER_UNAVAILABLE").await;
     kafka.start_again().await;
     prometheus.wait_for_no_alerts().await;
 
@@ -116,14 +97,8 @@ async fn each_alert_fires_on_its_fault_and_is_silent_without_it() {
 /// The relay's count of events with an indeterminate outcome.
 fn indeterminate_count(relay: &str) -> Option<u32> {
     let page = get(relay, "/metrics")?;
-    let counts = page
-        .lines()
-        .filter(|line| line.contains("outcome=\"INDETERMINATE\""));
-    Some(
-        counts
-            .filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok())
-            .sum(),
-    )
+    let counts = page.lines().filter(|line| line.contains("outcome=\"INDETERMINATE\""));
+    Some(counts.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok()).sum())
 }
 
 /// Runs an operator command with the audit flags.
@@ -139,11 +114,7 @@ async fn suspend_past_the_lease(app: &TestApp, relay: &Serving, kafka: &Server) 
     let profile = std::fs::read_to_string(app.path().join("countersign.toml")).unwrap();
     let (quiet, _) = profile.split_once("[metrics]").unwrap();
     let (_, kafka) = profile.split_once("[relay]").unwrap();
-    std::fs::write(
-        app.path().join("other.toml"),
-        format!("{quiet}[relay]{kafka}"),
-    )
-    .unwrap();
+    std::fs::write(app.path().join("other.toml"), format!("{quiet}[relay]{kafka}")).unwrap();
     let other = app.serve_profile("other.toml");
     // It takes over the suspended relay's lanes, and redelivers the unsettled batch.
     await_drained(&mut session).await;
@@ -159,10 +130,7 @@ async fn send_to_hung_broker(app: &TestApp, kafka: &Server) -> PgConnection {
     let open = "SELECT count(*) FROM countersign.outbox_window o WHERE phase = 'OPENED'
         AND NOT EXISTS (SELECT FROM countersign.outbox_window s WHERE s.phase = 'SETTLED' AND s.window_id = o.window_id)";
     eventually("a batch is in flight", async || {
-        let open: i64 = sqlx::query_scalar(open)
-            .fetch_one(&mut session)
-            .await
-            .unwrap();
+        let open: i64 = sqlx::query_scalar(open).fetch_one(&mut session).await.unwrap();
         (open > 0).then_some(())
     })
     .await;
@@ -191,12 +159,10 @@ struct Prometheus {
 
 impl Prometheus {
     fn start(app: &TestApp, relay: &str, address: &str) -> Self {
-        let rules = FASTER_RULES
-            .iter()
-            .fold(RULES.to_owned(), |rules, (slow, quick)| {
-                assert!(rules.contains(slow), "{slow}");
-                rules.replace(slow, quick)
-            });
+        let rules = FASTER_RULES.iter().fold(RULES.to_owned(), |rules, (slow, quick)| {
+            assert!(rules.contains(slow), "{slow}");
+            rules.replace(slow, quick)
+        });
         let config = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [alerts.yml]\n\
              scrape_configs: [{{job_name: countersign, static_configs: [{{targets: ['{relay}']}}]}}]\n"
@@ -206,19 +172,13 @@ impl Prometheus {
         let log = File::create(app.path().join("prometheus.log")).unwrap();
         let child = Command::new("prometheus")
             .current_dir(app.path())
-            .args([
-                "--config.file=prometheus.yml",
-                "--storage.tsdb.path=metrics",
-            ])
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=metrics"])
             .arg(format!("--web.listen-address={address}"))
             .stdout(Stdio::null())
             .stderr(log)
             .spawn()
             .expect("prometheus is installed");
-        Self {
-            child,
-            address: address.to_owned(),
-        }
+        Self { child, address: address.to_owned() }
     }
 
     /// The alerts that fire, each with its code.
@@ -227,12 +187,10 @@ impl Prometheus {
         let response: serde_json::Value =
             serde_json::from_str(response.split_once("\r\n\r\n")?.1).ok()?;
         let alerts = response["data"]["alerts"].as_array()?.iter();
-        let alerts = alerts
-            .filter(|alert| alert["state"] == "firing")
-            .map(|alert| {
-                let label = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
-                (label("alertname"), label("code"))
-            });
+        let alerts = alerts.filter(|alert| alert["state"] == "firing").map(|alert| {
+            let label = |name: &str| alert["labels"][name].as_str().unwrap().to_owned();
+            (label("alertname"), label("code"))
+        });
         Some(alerts.collect())
     }
 
@@ -240,9 +198,7 @@ impl Prometheus {
         let dashboard: serde_json::Value = serde_json::from_str(DASHBOARD).unwrap();
         let panels = dashboard["panels"].as_array().unwrap().iter();
         let targets = panels.filter_map(|panel| panel["targets"].as_array());
-        let shown = targets
-            .flatten()
-            .map(|target| target["expr"].as_str().unwrap());
+        let shown = targets.flatten().map(|target| target["expr"].as_str().unwrap());
         let empty: Vec<_> = shown
             .filter(|shown| !EMPTY.iter().any(|name| shown.contains(name)))
             .filter(|shown| !self.has_seen(shown))
@@ -258,24 +214,16 @@ impl Prometheus {
         let response = response.split_once("\r\n\r\n").unwrap().1;
         let response: serde_json::Value = serde_json::from_str(response).unwrap();
         let values = response["data"]["result"].as_array();
-        !values
-            .unwrap_or_else(|| panic!("{expression}: {response}"))
-            .is_empty()
+        !values.unwrap_or_else(|| panic!("{expression}: {response}")).is_empty()
     }
 
     async fn wait_for_alert(&self, alert: &str, code: &str) {
         let wanted = (alert.to_owned(), code.to_owned());
-        within(TIMEOUT, alert, async || {
-            self.alerts()?.contains(&wanted).then_some(())
-        })
-        .await;
+        within(TIMEOUT, alert, async || self.alerts()?.contains(&wanted).then_some(())).await;
     }
 
     async fn wait_for_no_alerts(&self) {
-        within(TIMEOUT, "no alert fires", async || {
-            self.alerts()?.is_empty().then_some(())
-        })
-        .await;
+        within(TIMEOUT, "no alert fires", async || self.alerts()?.is_empty().then_some(())).await;
     }
 }
 

@@ -68,11 +68,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     app.prepare();
     prepare(&app).await;
     app.connect().await.execute(KEEP_HISTORY).await.unwrap();
-    app.connect()
-        .await
-        .execute(KEEP_DISCREPANCIES)
-        .await
-        .unwrap();
+    app.connect().await.execute(KEEP_DISCREPANCIES).await.unwrap();
     let audit_rows = query_number(&app, AUDIT_ROWS).await;
 
     let mut relays = [(); 3].map(|()| app.serve());
@@ -82,13 +78,7 @@ async fn every_event_is_accounted_for_whatever_fails() {
     let (relay_faults, consumers_killed, server_faults) = tokio::join!(
         fail_relays(&app, &mut relays, random.branch(), until),
         consumers.fail(random.branch(), until),
-        fail_servers(
-            &app,
-            &mut database,
-            &mut broker,
-            random.branch(),
-            run_settings.faults
-        ),
+        fail_servers(&app, &mut database, &mut broker, random.branch(), run_settings.faults),
     );
     let writes = writers.stop().await;
     within(TIMEOUT, "the outbox is drained", async || {
@@ -108,34 +98,18 @@ async fn every_event_is_accounted_for_whatever_fails() {
         records.len(),
         violations.len()
     );
-    assert!(
-        violations.is_empty(),
-        "{:#?}",
-        &violations[..violations.len().min(20)]
-    );
+    assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
     assert_eq!(query_number(&app, FAILED_EVENTS).await, 0, "failed events");
-    assert_eq!(
-        query_number(&app, NOT_RECORDED).await,
-        0,
-        "events in another state"
-    );
-    assert_eq!(
-        query_number(&app, AUDIT_ROWS).await,
-        audit_rows,
-        "unexpected operator actions"
-    );
+    assert_eq!(query_number(&app, NOT_RECORDED).await, 0, "events in another state");
+    assert_eq!(query_number(&app, AUDIT_ROWS).await, audit_rows, "unexpected operator actions");
     // The events that retention deleted are among those that were found in the topic above.
     let deleted = query_number(&app, DELETED).await;
     assert!(
         (1..=deleted).contains(&server_faults.removed),
         "{deleted} events are gone; {server_faults:?}"
     );
-    let kinds = [
-        writes.committed,
-        writes.rolled_back,
-        writes.savepoint_rollbacks,
-        writes.interrupted,
-    ];
+    let kinds =
+        [writes.committed, writes.rolled_back, writes.savepoint_rollbacks, writes.interrupted];
     assert!(!kinds.contains(&0), "{writes:?}");
     consumers.finish().await;
     assert_no_discrepancy(&app).await;
@@ -187,17 +161,10 @@ async fn stop_past_the_lease(app: &TestApp, relay: &Serving) {
     })
     .await;
     stop(relay.id()).await;
-    within(
-        TIMEOUT,
-        "others take over from a stopped relay",
-        async || {
-            assert!(
-                is_stopped(relay.id()),
-                "the process was resumed unexpectedly"
-            );
-            (query_number_with(app, LANES_OF, &pid).await == 0).then_some(())
-        },
-    )
+    within(TIMEOUT, "others take over from a stopped relay", async || {
+        assert!(is_stopped(relay.id()), "the process was resumed unexpectedly");
+        (query_number_with(app, LANES_OF, &pid).await == 0).then_some(())
+    })
     .await;
     resume(relay.id());
 }
@@ -268,9 +235,7 @@ async fn fail_servers(
                 }
                 ServerFault::BrokerStopped => {
                     let time = 1_000 + random.below(7_000);
-                    broker
-                        .hang(Duration::from_millis(u64::try_from(time).unwrap()))
-                        .await;
+                    broker.hang(Duration::from_millis(u64::try_from(time).unwrap())).await;
                     done.broker_stopped += 1;
                 }
                 ServerFault::BrokerKilled => {
@@ -322,18 +287,11 @@ impl OldSnapshot {
 
     /// Asserts that the snapshot is unchanged while other sessions see newer rows.
     async fn assert_held(&mut self, app: &TestApp) {
-        let events: i64 = self
-            .connection
-            .fetch_one(Self::EVENTS)
-            .await
-            .unwrap()
-            .get(0);
+        let events: i64 = self.connection.fetch_one(Self::EVENTS).await.unwrap().get(0);
         assert_eq!(events, self.events, "the snapshot moved");
-        within(
-            TIMEOUT,
-            "services write beside an old snapshot",
-            async || (query_number(app, Self::EVENTS).await > events).then_some(()),
-        )
+        within(TIMEOUT, "services write beside an old snapshot", async || {
+            (query_number(app, Self::EVENTS).await > events).then_some(())
+        })
         .await;
     }
 }

@@ -125,17 +125,8 @@ impl<'s> Consumers<'s> {
         let blocked = "SELECT count(*) FROM written w JOIN refused r USING (aggregate) WHERE w.sequence >= r.sequence";
         let blocked = query_number(app, blocked).await;
         assert!(blocked > 0, "nothing was refused");
-        wait(
-            "only the rejected event and its successors are missing",
-            MISSING,
-            blocked,
-        )
-        .await;
-        app.connect()
-            .await
-            .execute("TRUNCATE refused")
-            .await
-            .unwrap();
+        wait("only the rejected event and its successors are missing", MISSING, blocked).await;
+        app.connect().await.execute("TRUNCATE refused").await.unwrap();
         let held = app.run(&["inbox", "list"]);
         let record = held.split_whitespace().next().unwrap();
         app.run(&[
@@ -149,20 +140,10 @@ impl<'s> Consumers<'s> {
         ]);
         wait("every event is applied", MISSING, 0).await;
         wait("nothing is held", HELD, 0).await;
-        assert_eq!(
-            query_number(app, INVENTED).await,
-            0,
-            "effects without an event"
-        );
-        assert_eq!(
-            query_number(app, OUT_OF_ORDER).await,
-            0,
-            "effects out of order"
-        );
-        within(TIMEOUT, "no partition has a record left", async || {
-            (lag(app) == 0).then_some(())
-        })
-        .await;
+        assert_eq!(query_number(app, INVENTED).await, 0, "effects without an event");
+        assert_eq!(query_number(app, OUT_OF_ORDER).await, 0, "effects out of order");
+        within(TIMEOUT, "no partition has a record left", async || (lag(app) == 0).then_some(()))
+            .await;
         for member in &mut self.members {
             assert_eq!(member.try_wait().unwrap(), None, "a consumer exited");
             member.kill().unwrap();
@@ -184,17 +165,14 @@ fn member(app: &TestApp, test: &str) -> Child {
 /// Records that the group has not committed.
 fn lag(app: &TestApp) -> i64 {
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &app.brokers)
-        .set("group.id", GROUP);
+    config.set("bootstrap.servers", &app.brokers).set("group.id", GROUP);
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
     all.add_partition_range(&app.topic, 0, PARTITIONS - 1);
     let committed = consumer.committed_offsets(all, TIMEOUT).unwrap();
     let left = committed.elements().into_iter().map(|found| {
-        let (first, end) = consumer
-            .fetch_watermarks(&app.topic, found.partition(), TIMEOUT)
-            .unwrap();
+        let (first, end) =
+            consumer.fetch_watermarks(&app.topic, found.partition(), TIMEOUT).unwrap();
         match found.offset() {
             Offset::Offset(next) => end - next,
             _ => end - first,

@@ -47,11 +47,7 @@ pub(crate) async fn query_number_with(app: &TestApp, query: &'static str, name: 
     let attempt = async || {
         let mut connection = <PgConnection as sqlx::Connection>::connect(&app.url).await?;
         let query = sqlx::query(query);
-        let query = if name.is_empty() {
-            query
-        } else {
-            query.bind(name)
-        };
+        let query = if name.is_empty() { query } else { query.bind(name) };
         query.fetch_one(&mut connection).await?.try_get(0)
     };
     within(TIMEOUT, query, async || match attempt().await {
@@ -77,10 +73,7 @@ pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
         SELECT event_id, coalesce(w.aggregate, ''), coalesce(w.sequence, 0), coalesce(w.payload, 'no row'),
                coalesce(a.envelope_bytes, ''), r.partition, r.place
           FROM written w FULL JOIN appended a USING (event_id) LEFT JOIN recorded r USING (position)";
-    let rows = sqlx::query(all)
-        .fetch_all(&mut app.connect().await)
-        .await
-        .unwrap();
+    let rows = sqlx::query(all).fetch_all(&mut app.connect().await).await.unwrap();
     let event = |row: &sqlx::postgres::PgRow| {
         let location: (Option<i32>, Option<i64>) = (row.get(5), row.get(6));
         Event {
@@ -98,9 +91,7 @@ pub(crate) async fn committed_events(app: &TestApp) -> Vec<Event> {
 /// All records of the topic.
 pub(crate) async fn topic_records(app: &TestApp) -> Vec<Record> {
     let (brokers, topic) = (app.brokers.clone(), app.topic.clone());
-    tokio::task::spawn_blocking(move || read(&brokers, &topic))
-        .await
-        .unwrap()
+    tokio::task::spawn_blocking(move || read(&brokers, &topic)).await.unwrap()
 }
 
 fn read(brokers: &str, topic: &str) -> Vec<Record> {
@@ -110,18 +101,13 @@ fn read(brokers: &str, topic: &str) -> Vec<Record> {
         event_id: String,
     }
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", brokers)
-        .set("group.id", "accountant");
+    config.set("bootstrap.servers", brokers).set("group.id", "accountant");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
     let mut left = Vec::new();
     for partition in 0..PARTITIONS {
-        all.add_partition_offset(topic, partition, Offset::Beginning)
-            .unwrap();
-        let (first, end) = consumer
-            .fetch_watermarks(topic, partition, TIMEOUT)
-            .unwrap();
+        all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
+        let (first, end) = consumer.fetch_watermarks(topic, partition, TIMEOUT).unwrap();
         assert_eq!(first, 0, "the topic's first records were deleted");
         left.push(end);
     }

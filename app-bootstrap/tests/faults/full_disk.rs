@@ -44,9 +44,6 @@ async fn reports_full_broker_and_recovers() {
     ready(true).await;
     let events = committed_events(&app).await;
     assert_eq!(events.len(), 6_000);
-    assert_eq!(
-        find_violations(&events, &topic_records(&app).await),
-        [""; 0]
-    );
+    assert_eq!(find_violations(&events, &topic_records(&app).await), [""; 0]);
     assert_eq!(query_number(&app, FAILED_EVENTS).await, 0);
 }

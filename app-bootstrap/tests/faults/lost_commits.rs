@@ -45,18 +45,12 @@ async fn a_standby_that_lacks_the_last_commits_takes_over() {
     deployment.await_events(STEP_EVENTS).await;
 
     let mut standby = PgConnection::connect(&url).await.unwrap();
-    for stop in [
-        "ALTER SYSTEM SET primary_conninfo = ''",
-        "SELECT pg_reload_conf()",
-    ] {
+    for stop in ["ALTER SYSTEM SET primary_conninfo = ''", "SELECT pg_reload_conf()"] {
         standby.execute(stop).await.unwrap();
     }
     let receivers = "SELECT count(*) FROM pg_stat_wal_receiver";
     within(TIMEOUT, "replication has stopped", async || {
-        let receivers: i64 = sqlx::query_scalar(receivers)
-            .fetch_one(&mut standby)
-            .await
-            .ok()?;
+        let receivers: i64 = sqlx::query_scalar(receivers).fetch_one(&mut standby).await.ok()?;
         (receivers == 0).then_some(())
     })
     .await;
@@ -100,9 +94,7 @@ async fn a_dump_is_restored_into_a_new_server() {
     let mut session = PgConnection::connect(&url).await.unwrap();
     let name = deployment.app.url.rsplit_once('/').unwrap().1;
     // A dump has no roles: they belong to the server.
-    for role in [
-        "business", "relay", "operator", "reader", "consumer", "session", "executor",
-    ] {
+    for role in ["business", "relay", "operator", "reader", "consumer", "session", "executor"] {
         let create = AssertSqlSafe(format!("CREATE ROLE countersign_{role}"));
         session.execute(create).await.unwrap();
     }
@@ -111,18 +103,13 @@ async fn a_dump_is_restored_into_a_new_server() {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/restore.sh");
     let (server, _) = url.rsplit_once('/').unwrap();
     let to = format!("{server}/{name}");
-    let restored = Command::new(program)
-        .args([&deployment.app.url, &to])
-        .status();
+    let restored = Command::new(program).args([&deployment.app.url, &to]).status();
     assert!(restored.unwrap().success());
     // The clients keep their credentials, so the new server needs the same password.
     let password = format!("ALTER ROLE postgres PASSWORD '{}'", deployment.password());
     session.execute(AssertSqlSafe(password)).await.unwrap();
-    std::fs::copy(
-        deployment.primary.folder().join("password"),
-        second.folder().join("password"),
-    )
-    .unwrap();
+    std::fs::copy(deployment.primary.folder().join("password"), second.folder().join("password"))
+        .unwrap();
     deployment.await_events(STEP_EVENTS).await;
     deployment.primary.kill().await;
     deployment.fail_over_and_verify(second).await;
@@ -132,10 +119,8 @@ async fn a_dump_is_restored_into_a_new_server() {
 fn configure_recovery(copy: &Path, signal: &str, settings: &str) {
     use std::io::Write as _;
     let data = copy.join("data");
-    let made = Command::new("cp")
-        .arg("-a")
-        .args([data.join("PG_VERSION"), data.join(signal)])
-        .status();
+    let made =
+        Command::new("cp").arg("-a").args([data.join("PG_VERSION"), data.join(signal)]).status();
     assert!(made.unwrap().success());
     let file = data.join("postgresql.auto.conf");
     let mut file = std::fs::File::options().append(true).open(file).unwrap();
@@ -211,10 +196,8 @@ impl Deployment {
         }
         let events = committed_events(app).await;
         let known: HashSet<_> = events.iter().map(|event| event.id.clone()).collect();
-        let (kept, lost): (Vec<_>, Vec<_>) = topic_records(app)
-            .await
-            .into_iter()
-            .partition(|record| known.contains(&record.id));
+        let (kept, lost): (Vec<_>, Vec<_>) =
+            topic_records(app).await.into_iter().partition(|record| known.contains(&record.id));
         println!(
             "{} events, {} records of them, {} of lost events; {writes:?}",
             events.len(),
@@ -223,11 +206,7 @@ impl Deployment {
         );
         assert!(!lost.is_empty(), "the database lost no commit");
         let violations = find_violations(&events, &kept);
-        assert!(
-            violations.is_empty(),
-            "{:#?}",
-            &violations[..violations.len().min(20)]
-        );
+        assert!(violations.is_empty(), "{:#?}", &violations[..violations.len().min(20)]);
         assert_eq!(query_number(app, FAILED_EVENTS).await, 0, "failed events");
     }
 }

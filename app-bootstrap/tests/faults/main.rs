@@ -41,8 +41,7 @@ impl RunSettings {
     fn from_environment() -> Self {
         let number = |name, otherwise| {
             std::env::var(name).map_or(otherwise, |text| {
-                text.parse()
-                    .unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
+                text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"))
             })
         };
         Self {

@@ -26,20 +26,10 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
         }
     });
     let until = async |query, number_is: fn(i64) -> bool| {
-        eventually(query, async || {
-            number_is(query_number(&app, query).await).then_some(())
-        })
-        .await;
+        eventually(query, async || number_is(query_number(&app, query).await).then_some(())).await;
     };
-    let operate = |action| {
-        app.run(&[
-            "scopes",
-            action,
-            &key,
-            "--reference=INC-1",
-            "--reason=a test",
-        ])
-    };
+    let operate =
+        |action| app.run(&["scopes", action, &key, "--reference=INC-1", "--reason=a test"]);
     for _ in 0..2 {
         operate("hold");
         // More parked events than one release batch.
@@ -50,8 +40,5 @@ async fn resuming_an_aggregate_under_load_keeps_its_order() {
     stop.send(()).unwrap();
     writer.await.unwrap();
     until(UNSENT, |unsent| unsent == 0).await;
-    assert_eq!(
-        find_violations(&committed_events(&app).await, &topic_records(&app).await),
-        [""; 0]
-    );
+    assert_eq!(find_violations(&committed_events(&app).await, &topic_records(&app).await), [""; 0]);
 }

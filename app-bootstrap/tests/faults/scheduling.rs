@@ -63,19 +63,14 @@ async fn run(seed: u64, transactions: usize) {
     await_row_count(&app, "outbox_worker", 2).await;
 
     let mut random = Random(seed);
-    let progress = Progress {
-        begun: AtomicUsize::new(0),
-        total: transactions,
-    };
+    let progress = Progress { begun: AtomicUsize::new(0), total: transactions };
     let kill_at = transactions / 3 + random.below(transactions / 3);
     let writers =
         (0..WRITERS).map(|number| write(&app, LEVELS[number % 3], random.branch(), &progress));
     let writers = futures_util::future::join_all(writers.collect::<Vec<_>>());
     let kill = async {
-        eventually("the time of the kill", async || {
-            (progress.begun() >= kill_at).then_some(())
-        })
-        .await;
+        eventually("the time of the kill", async || (progress.begun() >= kill_at).then_some(()))
+            .await;
         killed.kill();
     };
     let (duplicates, (), ()) = tokio::join!(writers, kill, move_often(&app, random, &progress));
@@ -94,12 +89,7 @@ async fn run(seed: u64, transactions: usize) {
     check_topic(&app, &model.sent).await;
     println!("{:?}", model.outcomes);
     // Scheduled, replaced, cancelled, nothing to cancel, and sent.
-    assert_eq!(
-        model.outcomes.len(),
-        5,
-        "the run lacks an outcome: {:?}",
-        model.outcomes
-    );
+    assert_eq!(model.outcomes.len(), 5, "the run lacks an outcome: {:?}", model.outcomes);
 }
 
 struct Progress {
@@ -138,11 +128,7 @@ async fn write(app: &TestApp, level: &str, mut random: Random, progress: &Progre
         match transact(&mut connection, level, &calls, &mut random).await {
             Ok(()) => commits += 1,
             Err(error) => {
-                match error
-                    .as_database_error()
-                    .and_then(|error| error.code())
-                    .as_deref()
-                {
+                match error.as_database_error().and_then(|error| error.code()).as_deref() {
                     Some("40001") if level != LEVELS[0] => {}
                     Some("23505") if calls.concat().contains(&id) => duplicates.push(id),
                     _ => panic!("{level}: {calls:#?}: {error}"),
@@ -163,16 +149,10 @@ async fn transact(
 ) -> sqlx::Result<()> {
     let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT 1");
     for statement in std::iter::once(&begin).chain(calls) {
-        connection
-            .execute(AssertSqlSafe(statement.as_str()))
-            .await?;
+        connection.execute(AssertSqlSafe(statement.as_str())).await?;
         random.pause(0, 4).await;
     }
-    let end = if random.one_in(8) {
-        "ROLLBACK"
-    } else {
-        "COMMIT"
-    };
+    let end = if random.one_in(8) { "ROLLBACK" } else { "COMMIT" };
     connection.execute(end).await.map(drop)
 }
 
@@ -192,24 +172,13 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     if random.one_in(3) {
         calls.push(format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{id}', countersign.cancel_scheduled('{id}')"));
         if !random.one_in(3) {
-            calls.push(schedule(
-                random,
-                id,
-                "schedule(",
-                &format!("event_id => '{id}'"),
-            ));
+            calls.push(schedule(random, id, "schedule(", &format!("event_id => '{id}'")));
         }
         return calls;
     }
-    let keys = [
-        ("k1", "NULL"),
-        ("k1", "'acme'"),
-        ("k2", "NULL"),
-        ("k3", "NULL"),
-    ];
-    let mut chosen: Vec<_> = (0..=random.below(2))
-        .map(|_| keys[random.below(keys.len())])
-        .collect();
+    let keys = [("k1", "NULL"), ("k1", "'acme'"), ("k2", "NULL"), ("k3", "NULL")];
+    let mut chosen: Vec<_> =
+        (0..=random.below(2)).map(|_| keys[random.below(keys.len())]).collect();
     chosen.sort_unstable();
     for (key, tenant) in chosen {
         let name = format!("{key} of {}", tenant.trim_matches('\''));
@@ -253,18 +222,12 @@ impl Model {
                         content: row.get("content"),
                         due: row.get("micros"),
                     };
-                    assert!(
-                        !model.sent.contains_key(&event.id),
-                        "a sent id was scheduled: {step}"
-                    );
+                    assert!(!model.sent.contains_key(&event.id), "a sent id was scheduled: {step}");
                     assert!(
                         name == event.id || keyed_ids.insert(event.id.clone()),
                         "an id has two contents: {step}"
                     );
-                    model
-                        .pending
-                        .insert(name, event)
-                        .map_or("scheduled", |_| "replaced")
+                    model.pending.insert(name, event).map_or("scheduled", |_| "replaced")
                 }
                 "cancel" => {
                     let removed = model.pending.remove(row.get::<&str, _>("name"));
@@ -277,17 +240,11 @@ impl Model {
                 }
                 _ => {
                     let id: &str = row.get("event_id");
-                    let moved = model
-                        .pending
-                        .extract_if(.., |_, event| event.id == id)
-                        .next();
+                    let moved = model.pending.extract_if(.., |_, event| event.id == id).next();
                     let (_, event) = moved.unwrap_or_else(|| {
                         panic!("sent although cancelled, replaced or sent: {step}")
                     });
-                    assert!(
-                        row.get::<i64, _>("micros") >= event.due,
-                        "sent early: {step}"
-                    );
+                    assert!(row.get::<i64, _>("micros") >= event.due, "sent early: {step}");
                     model.sent.insert(event.id, event.content);
                     "sent"
                 }
@@ -305,12 +262,7 @@ async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
                             WHERE phase = 'OPENED' GROUP BY 1 HAVING count(*) > 1)";
     let interrupted = query_column(app, interrupted).await;
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
-    let end = |partition| {
-        consumer
-            .fetch_watermarks(&app.topic, partition, LIMIT)
-            .unwrap()
-            .1
-    };
+    let end = |partition| consumer.fetch_watermarks(&app.topic, partition, LIMIT).unwrap().1;
     let mut left: i64 = (0..PARTITIONS).map(end).sum();
     let (mut found, deadline) = (BTreeMap::new(), Instant::now() + LIMIT);
     while left > 0 {
@@ -320,14 +272,7 @@ async fn check_topic(app: &TestApp, sent: &BTreeMap<String, String>) {
         };
         left -= 1;
         let envelope: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
-        let text = |pointer| {
-            envelope
-                .pointer(pointer)
-                .unwrap()
-                .as_str()
-                .unwrap()
-                .to_owned()
-        };
+        let text = |pointer| envelope.pointer(pointer).unwrap().as_str().unwrap().to_owned();
         let (id, content) = (text("/eventId"), text("/payload/customer"));
         assert_eq!(sent.get(&id), Some(&content), "{envelope}");
         let is_first = found.insert(id.clone(), content).is_none();

@@ -31,12 +31,8 @@ async fn resource_usage_does_not_grow_over_time() {
     let mut brokers = vec![first.url().await];
     let controller = (first.address().port() + 1).to_string();
     // These brokers are restarted in turn. The first is the controller and stays up.
-    let mut others = [2, 3].map(|id| {
-        (
-            id,
-            Server::start("kafka", &["", &id.to_string(), &controller]),
-        )
-    });
+    let mut others =
+        [2, 3].map(|id| (id, Server::start("kafka", &["", &id.to_string(), &controller])));
     for (_, other) in &mut others {
         brokers.push(other.url().await);
     }
@@ -77,10 +73,7 @@ async fn resource_usage_does_not_grow_over_time() {
     assert_eq!(relay.stop().await, Some(0));
 
     let quarter = samples.len() / 4;
-    let (early, late) = (
-        medians(&samples[quarter..quarter * 2]),
-        medians(&samples[quarter * 3..]),
-    );
+    let (early, late) = (medians(&samples[quarter..quarter * 2]), medians(&samples[quarter * 3..]));
     println!(
         "{} s: {early:?} early, {late:?} late; {writes:?}; {moved} leaders moved",
         begun.elapsed().as_secs()
@@ -108,13 +101,8 @@ struct Sample {
 impl Sample {
     async fn of(app: &TestApp, pid: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let memory = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:"))
-            .unwrap();
-        let files = std::fs::read_dir(format!("/proc/{pid}/fd"))
-            .unwrap()
-            .count();
+        let memory = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
         Self {
             memory: memory.trim_end_matches("kB").trim().parse().unwrap(),
             files: files.try_into().unwrap(),

@@ -32,11 +32,8 @@ unions = "unwrap"
 retry-schedule = ["10ms"]"#;
 const CONTRACTS: &str = r#"contracts = ["payment.paid", "payment.other"]"#;
 /// Keys as text, in binary, and as Kafka Connect's `JsonConverter` writes them.
-const KEYS: [&[u8]; 3] = [
-    b"k#",
-    b"\0\xff#",
-    br#"{"schema": {"type": "string", "optional": false}, "payload": "w#"}"#,
-];
+const KEYS: [&[u8]; 3] =
+    [b"k#", b"\0\xff#", br#"{"schema": {"type": "string", "optional": false}, "payload": "w#"}"#];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Setup {
@@ -94,11 +91,7 @@ async fn run(seed: u64, setup: Setup) {
     println!("COUNTERSIGN_FAULT_SEED={seed}");
     let mut fault_run = SubscriptionFaultRun::with_late_topic(seed, setup).await;
     // With a dead-letter topic, no record is held that could be erased.
-    let last = if setup == Setup::Default {
-        "erase"
-    } else {
-        "stall"
-    };
+    let last = if setup == Setup::Default { "erase" } else { "stall" };
     for action in fault_run.random.shuffled(["kill", "truncate", last]) {
         fault_run.write(15, None).await;
         match action {
@@ -127,10 +120,7 @@ impl SubscriptionFaultRun {
         app.create_topic(&dead_letters, 1).await;
         if setup == Setup::SmallBudget {
             app.edit("[kafka]", "[kafka]\nconsumer-memory = 1024");
-            app.edit(
-                SETTINGS,
-                &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"),
-            );
+            app.edit(SETTINGS, &format!("{SETTINGS}\ndead-letter-topic = '{dead_letters}'"));
         }
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
         let requests = Arc::<Mutex<Vec<Value>>>::default();
@@ -171,23 +161,15 @@ impl SubscriptionFaultRun {
 
     fn serve(&mut self) {
         let log = ("RUST_LOG", "info,inbound_messaging_kafka::memory=debug");
-        self.serving = Some(
-            self.app
-                .serve_with("countersign.toml", &[TestApp::SHORT_INTERVALS, log]),
-        );
+        self.serving =
+            Some(self.app.serve_with("countersign.toml", &[TestApp::SHORT_INTERVALS, log]));
     }
 
     /// Withholds the responses until one partition has had to give its buffer to another.
     async fn stall(&mut self) {
         self.settle().await;
         let rewinds = |fault_run: &Self| {
-            fault_run
-                .serving
-                .as_ref()
-                .unwrap()
-                .log()
-                .matches("rewinding")
-                .count()
+            fault_run.serving.as_ref().unwrap().log().matches("rewinding").count()
         };
         let before = rewinds(self);
         self.billing.stall(true);
@@ -195,10 +177,7 @@ impl SubscriptionFaultRun {
         // The first partition fills its buffer meanwhile.
         crate::pass(std::time::Duration::from_secs(3)).await;
         self.write(10, Some(1)).await;
-        eventually("a partition is rewound", async || {
-            (rewinds(self) > before).then_some(())
-        })
-        .await;
+        eventually("a partition is rewound", async || (rewinds(self) > before).then_some(())).await;
         self.billing.stall(false);
     }
 
@@ -234,17 +213,9 @@ impl SubscriptionFaultRun {
             let shape = SHAPES[self.random.below(SHAPES.len())];
             let any = self.random.below(self.partitions.try_into().unwrap());
             let mut record = self.draw(shape, only.unwrap_or(any.try_into().unwrap()));
-            let previous = self
-                .written
-                .last()
-                .filter(|it| it.shape == Plain && only.is_none());
+            let previous = self.written.last().filter(|it| it.shape == Plain && only.is_none());
             match (shape, previous) {
-                (Duplicate, Some(previous)) => {
-                    record = Written {
-                        shape,
-                        ..previous.clone()
-                    }
-                }
+                (Duplicate, Some(previous)) => record = Written { shape, ..previous.clone() },
                 (Collision, Some(previous)) => record.id = previous.id,
                 (Twin, _) => {
                     let original = self.draw(Plain, record.partition);
@@ -279,15 +250,9 @@ impl SubscriptionFaultRun {
 
     async fn send(&mut self, producer: &FutureProducer, mut written: Written) {
         let value = written.value();
-        let headers = written
-            .headers()
-            .iter()
-            .fold(OwnedHeaders::new(), |all, (key, value)| {
-                all.insert(Header {
-                    key,
-                    value: Some(value),
-                })
-            });
+        let headers = written.headers().iter().fold(OwnedHeaders::new(), |all, (key, value)| {
+            all.insert(Header { key, value: Some(value) })
+        });
         let record = FutureRecord::to(&self.app.topic).partition(written.partition);
         let mut record = record.key(&written.key).headers(headers);
         record.payload = value.as_ref();
@@ -306,10 +271,7 @@ impl SubscriptionFaultRun {
         query_column(&self.app, age).await;
         let status = self.app.output(&["status"]);
         let report = String::from_utf8_lossy(&status.stdout);
-        assert!(
-            report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(),
-            "{report}"
-        );
+        assert!(report.contains("SUBSCRIPTION_UNSERVED") && !status.status.success(), "{report}");
         self.serve();
     }
 
@@ -319,10 +281,7 @@ impl SubscriptionFaultRun {
         assert_eq!(self.serving.take().unwrap().stop().await, Some(0));
         let partition = self.partitions;
         self.partitions += 1;
-        self.app
-            .kafka()
-            .grow(self.partitions.try_into().unwrap())
-            .await;
+        self.app.kafka().grow(self.partitions.try_into().unwrap()).await;
         self.write(5, Some(partition)).await;
         let first = 1 + i64::try_from(self.random.below(4)).unwrap();
         self.app.kafka().delete_before(partition, first).await;
@@ -344,10 +303,7 @@ impl SubscriptionFaultRun {
     async fn erase(&mut self) {
         let record = self.draw(Shape::Rejected, 0);
         let mut config = rdkafka::ClientConfig::new();
-        let producer = config
-            .set("bootstrap.servers", &self.app.brokers)
-            .create()
-            .unwrap();
+        let producer = config.set("bootstrap.servers", &self.app.brokers).create().unwrap();
         self.send(&producer, record).await;
         let Written { number, offset, .. } = *self.written.last().unwrap();
         let stored = format!("inbox_hold WHERE (partition, record_offset) = (0, {offset})");
@@ -356,20 +312,14 @@ impl SubscriptionFaultRun {
         let shown = requests.iter().find(|body| body["payload"]["n"] == number);
         let aggregate = shown.unwrap()["aggregate"]["id"].as_str().unwrap();
         let kind = ["", " --aggregate-type external"][self.random.below(2)];
-        let preview = run_audited(
-            &self.app,
-            &format!("--json events erase --aggregate {aggregate}{kind}"),
-        );
+        let preview =
+            run_audited(&self.app, &format!("--json events erase --aggregate {aggregate}{kind}"));
         let preview: Value = preview.lines().last().unwrap().parse().unwrap();
         let id = preview["erasureId"].as_str().unwrap();
         approve_erasure(&self.app, id).await;
         run_audited(&self.app, &format!("erasures apply {id}"));
         let left = format!("SELECT topic FROM countersign.{stored}");
-        assert_eq!(
-            query_column(&self.app, &left).await,
-            [""; 0],
-            "record {number} was not erased"
-        );
+        assert_eq!(query_column(&self.app, &left).await, [""; 0], "record {number} was not erased");
     }
 
     /// Waits until the subscription has passed every record, and each stored one is held or behind a held one.
@@ -397,26 +347,17 @@ impl SubscriptionFaultRun {
     ) -> BTreeSet<T> {
         let consumer = consumer(&self.app.brokers, topic, partitions);
         let watermarks = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap();
-        let count: i64 = (0..partitions)
-            .map(watermarks)
-            .map(|(start, end)| end - start)
-            .sum();
-        (0..count)
-            .map(|_| fact(&consumer.poll(LIMIT).expect("a record").unwrap()))
-            .collect()
+        let count: i64 = (0..partitions).map(watermarks).map(|(start, end)| end - start).sum();
+        (0..count).map(|_| fact(&consumer.poll(LIMIT).expect("a record").unwrap())).collect()
     }
 
     async fn check(&self, seed: u64) {
         let topic = &self.app.topic;
-        let surviving = self.read(topic, self.partitions, |record| {
-            (record.partition(), record.offset())
-        });
+        let surviving =
+            self.read(topic, self.partitions, |record| (record.partition(), record.offset()));
         let dead_letters = self.read(&format!("{topic}.dead"), 1, |letter| {
-            let source = letter
-                .headers()
-                .unwrap()
-                .iter()
-                .find(|header| header.key == "dead-letter-source");
+            let source =
+                letter.headers().unwrap().iter().find(|header| header.key == "dead-letter-source");
             source.unwrap().value.unwrap().to_vec()
         });
         let position = "SELECT partition || '/' || record_offset FROM countersign";
@@ -440,10 +381,8 @@ impl SubscriptionFaultRun {
                 assert_eq!(request["metadata"], record.metadata(), "{about}");
             }
             let request = requests.iter().position(is_its);
-            let id_is_shared = self
-                .written
-                .iter()
-                .any(|it| it.id == record.id && it.key != record.key);
+            let id_is_shared =
+                self.written.iter().any(|it| it.id == record.id && it.key != record.key);
             if !surviving.contains(&(record.partition, record.offset)) {
                 assert!(
                     self.truncated.contains(&record.partition),
@@ -453,10 +392,9 @@ impl SubscriptionFaultRun {
                 || erased.contains(&location)
                 || dead_letters.contains(format!("{topic}/{location}").as_bytes())
             {
-                let may_be_held = matches!(
-                    record.shape,
-                    Shape::NotJson | Shape::Apicurio | Shape::Rejected
-                ) || id_is_shared;
+                let may_be_held =
+                    matches!(record.shape, Shape::NotJson | Shape::Apicurio | Shape::Rejected)
+                        || id_is_shared;
                 assert!(
                     may_be_held || blocked_keys.contains(&record.key),
                     "held without a cause: {about}"
@@ -464,11 +402,8 @@ impl SubscriptionFaultRun {
                 blocked_keys.insert(&record.key);
             } else if record.shape != Shape::Unlisted {
                 let request = request.unwrap_or_else(|| panic!("lost: {about}"));
-                let contract = if record.is_cloud_event() {
-                    "payment.paid"
-                } else {
-                    "payment.other"
-                };
+                let contract =
+                    if record.is_cloud_event() { "payment.paid" } else { "payment.other" };
                 assert_eq!(requests[request]["contractId"], contract, "{about}");
                 let id = requests[request]["eventId"].as_str().unwrap();
                 assert_eq!(

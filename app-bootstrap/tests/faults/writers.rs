@@ -134,10 +134,7 @@ impl Writer {
             match self.transaction(&mut open).await {
                 Ok(()) => connection = Some(open),
                 Err(error) => {
-                    assert!(
-                        is_injected_fault(&error),
-                        "not caused by an injected fault: {error}"
-                    );
+                    assert!(is_injected_fault(&error), "not caused by an injected fault: {error}");
                     self.counts.interrupted += 1;
                 }
             }
@@ -146,16 +143,11 @@ impl Writer {
     }
 
     async fn transaction(&mut self, connection: &mut PgConnection) -> Result<(), sqlx::Error> {
-        let per_statement = if self.slow {
-            1
-        } else {
-            1 + self.random.below(8)
-        };
+        let per_statement = if self.slow { 1 } else { 1 + self.random.below(8) };
         let events = per_statement * (1 + self.random.below(4));
         // A consistent lock order prevents deadlocks.
-        let mut aggregates: Vec<_> = (0..events)
-            .map(|_| name(self.random.below(AGGREGATES)))
-            .collect();
+        let mut aggregates: Vec<_> =
+            (0..events).map(|_| name(self.random.below(AGGREGATES))).collect();
         aggregates.sort_unstable();
         let mut savepoint_rollbacks = 0;
         connection.execute("BEGIN").await?;
@@ -199,8 +191,6 @@ impl Writer {
 
 /// Whether an injected fault explains the error: a lost connection, or a server that is stopping, starting or read-only.
 pub(crate) fn is_injected_fault(error: &sqlx::Error) -> bool {
-    let code = error
-        .as_database_error()
-        .map(|refused| refused.code().unwrap_or_default());
+    let code = error.as_database_error().map(|refused| refused.code().unwrap_or_default());
     code.is_none_or(|code| code.starts_with("57P") || code == "25006")
 }

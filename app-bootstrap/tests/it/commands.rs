@@ -31,10 +31,7 @@ async fn production_refuses_plaintext() {
     let output = app.output(&["serve"]);
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(!output.status.success());
-    assert!(
-        error.contains("production requires TLS and a login"),
-        "{error}"
-    );
+    assert!(error.contains("production requires TLS and a login"), "{error}");
 }
 
 /// A card is a capability with its required tests, and its evidence is the record that they passed.
@@ -65,10 +62,7 @@ async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
     let refused = |part: &str| {
         let output = app.output(&["contracts", "publish"]);
         let printed = String::from_utf8(output.stderr).unwrap();
-        assert!(
-            !output.status.success() && printed.contains(part),
-            "{printed}"
-        );
+        assert!(!output.status.success() && printed.contains(part), "{printed}");
     };
     let topic = format!("topic = \"{}\"", app.topic);
     app.edit(&topic, "topic = \"not.there\"");
@@ -78,10 +72,8 @@ async fn publish_fails_if_the_topic_is_missing_or_unreachable() {
     refused("BROKER_UNAVAILABLE");
 
     let published = "SELECT count(*) FROM countersign.outbox_contract";
-    let published: i64 = sqlx::query_scalar(published)
-        .fetch_one(&mut app.connect().await)
-        .await
-        .unwrap();
+    let published: i64 =
+        sqlx::query_scalar(published).fetch_one(&mut app.connect().await).await.unwrap();
     assert_eq!(published, 0);
 }
 
@@ -94,10 +86,7 @@ async fn preflight_reports_every_setup_problem() {
     let output = app.output(&["preflight"]);
     let printed = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_UNHEALTHY), "{printed}");
-    for part in [
-        "! schema: ".to_owned(),
-        format!("! topic {missing}: DESTINATION_MISSING"),
-    ] {
+    for part in ["! schema: ".to_owned(), format!("! topic {missing}: DESTINATION_MISSING")] {
         assert!(printed.contains(&part), "{part}\n{printed}");
     }
 
@@ -107,9 +96,7 @@ async fn preflight_reports_every_setup_problem() {
     assert!(!printed.contains('!'), "{printed}");
 
     // Preflight compares the schema files and the profile with the published catalog.
-    let schema = app
-        .path()
-        .join("messaging/contracts/shop.order.placed.v1.schema.json");
+    let schema = app.path().join("messaging/contracts/shop.order.placed.v1.schema.json");
     let published = std::fs::read_to_string(&schema).unwrap();
     testkit::replace_file(&schema, format!("{published}\n"));
     let misspelt = "[subscriptions.mail]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.plced\"]\n\
@@ -137,9 +124,7 @@ async fn preflight_reports_every_setup_problem() {
     let printed = app.run(&["preflight"]);
     assert!(!printed.contains('!'), "{printed}");
     let without_tenant = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
-    let refused = sqlx::query(without_tenant)
-        .execute(&mut app.connect().await)
-        .await;
+    let refused = sqlx::query(without_tenant).execute(&mut app.connect().await).await;
     let refused = refused.unwrap_err().into_database_error().unwrap();
     let refused = refused.downcast::<sqlx::postgres::PgDatabaseError>();
     let detail = refused.detail().unwrap();
@@ -151,17 +136,11 @@ async fn preflight_reports_every_setup_problem() {
     let grant = sqlx::raw_sql(sqlx::AssertSqlSafe(grant));
     grant.execute(&mut app.connect().await).await.unwrap();
     let (_, host_and_database) = app.url.split_once('@').unwrap();
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &format!("postgres://{user}:x@{host_and_database}"),
-    );
+    app.edit("secret://env/DATABASE_URL", &format!("postgres://{user}:x@{host_and_database}"));
     let output = app.output(&["events", "show", "e-1"]);
     let printed = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(EXIT_REJECTED), "{printed}");
-    assert!(
-        printed.contains("NOT_SET_UP") && printed.contains("operators.database"),
-        "{printed}"
-    );
+    assert!(printed.contains("NOT_SET_UP") && printed.contains("operators.database"), "{printed}");
     let others = "[operators]\ndatabase = \"secret://env/NOT_SET\"\n\n[subscriptions.mail]\n\
                   destination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
                   url = \"http://localhost/events\"\nsecret = \"secret://env/NOT_SET_EITHER\"\n\
@@ -201,29 +180,13 @@ async fn generates_shell_completions_and_man_pages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_stdout_pipe_is_not_an_error() {
     let app = TestApp::new().await;
-    for arguments in [
-        ["cards"].as_slice(),
-        &["config", "show"],
-        &["cards", "--json"],
-    ] {
+    for arguments in [["cards"].as_slice(), &["config", "show"], &["cards", "--json"]] {
         let mut command = app.command(arguments);
-        let mut child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
         let mut printed = String::new();
-        child
-            .stderr
-            .take()
-            .unwrap()
-            .read_to_string(&mut printed)
-            .unwrap();
-        assert_eq!(
-            (child.wait().unwrap().code(), printed.as_str()),
-            (Some(0), "")
-        );
+        child.stderr.take().unwrap().read_to_string(&mut printed).unwrap();
+        assert_eq!((child.wait().unwrap().code(), printed.as_str()), (Some(0), ""));
     }
 }
 
@@ -233,14 +196,8 @@ async fn init_writes_a_valid_project_and_never_overwrites() {
     let again = app.output(&["init"]);
     let printed = String::from_utf8(again.stderr).unwrap();
     assert_eq!(again.status.code(), Some(1));
-    assert!(
-        printed.contains("countersign.toml, append.sql"),
-        "{printed}"
-    );
-    assert!(
-        app.run(&["config", "check"])
-            .contains("shop.order.placed.v1")
-    );
+    assert!(printed.contains("countersign.toml, append.sql"), "{printed}");
+    assert!(app.run(&["config", "check"]).contains("shop.order.placed.v1"));
     let no_process = app.output(&["describe"]);
     assert_eq!(no_process.status.code(), Some(EXIT_NO_PROCESS));
 }
@@ -252,10 +209,7 @@ async fn migrate_names_an_ignored_url_parameter() {
     app.url = format!("{}{separator}passfile=/nowhere", app.url);
     let output = app.output(&["migrate"]);
     assert!(output.status.success(), "{output:?}");
-    assert!(
-        String::from_utf8_lossy(&output.stderr).contains("passfile"),
-        "{output:?}"
-    );
+    assert!(String::from_utf8_lossy(&output.stderr).contains("passfile"), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -263,14 +217,10 @@ async fn dropping_a_test_app_removes_its_database_and_topic() {
     let app = TestApp::new().await;
     let (admin, topic, url) = (app.admin(), app.topic.clone(), app.url.clone());
     drop(app);
-    let refusal = <sqlx::PgConnection as sqlx::Connection>::connect(&url)
-        .await
-        .unwrap_err();
+    let refusal = <sqlx::PgConnection as sqlx::Connection>::connect(&url).await.unwrap_err();
     assert!(refusal.to_string().contains("does not exist"), "{refusal}");
     crate::app::eventually("the topic is gone", async || {
-        crate::app::leaders(&admin, &topic)?
-            .is_empty()
-            .then_some(())
+        crate::app::leaders(&admin, &topic)?.is_empty().then_some(())
     })
     .await;
 }
@@ -293,9 +243,7 @@ async fn migrate_names_a_long_transaction_and_waits_without_queuing() {
     let output = std::fs::File::create(&log).unwrap();
     let mut migrate = app.command(&["migrate"]).stdout(output).spawn().unwrap();
     testkit::wait::until("it names the transaction", || {
-        std::fs::read_to_string(&log)
-            .unwrap()
-            .find("application 'report'")
+        std::fs::read_to_string(&log).unwrap().find("application 'report'")
     });
     // NOWAIT fails if another request is queued.
     let mut writer = app.connect().await;

@@ -35,10 +35,7 @@ fn lines_are_wrapped_and_long_option_lists_are_grouped() {
                 options_under_heading = 0;
             }
             options_under_heading += usize::from(line.starts_with("      --"));
-            assert!(
-                options_under_heading <= 10,
-                "{path} needs headings:\n{page}"
-            );
+            assert!(options_under_heading <= 10, "{path} needs headings:\n{page}");
         }
     }
 }

@@ -32,11 +32,7 @@ fn journal(command: &str, file: &Path, more: &[&str]) -> CommandOutput {
         .output()
         .expect("the binary starts");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
-    CommandOutput {
-        code: output.status.code(),
-        out: text(output.stdout),
-        err: text(output.stderr),
-    }
+    CommandOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }
 
 /// Appends `count` envelopes to a broker journal, and returns each record's end offset.
@@ -94,10 +90,7 @@ fn exit_codes_distinguish_valid_locked_missing_and_mismatched_journals() {
     let facts = journal("verify", &path, &["--registry", "facts", "--json"]);
     assert_eq!(facts.code, Some(3));
     assert_eq!(facts.json()["layer"], "schema");
-    assert_eq!(
-        journal("verify", &path, &["--registry", "none"]).code,
-        Some(0)
-    );
+    assert_eq!(journal("verify", &path, &["--registry", "none"]).code, Some(0));
 }
 
 #[test]
@@ -147,15 +140,8 @@ fn locates_a_torn_record_and_exports_the_valid_prefix() {
     let exported = journal("export-valid", &path, &[to, "--json"]);
     assert_eq!(exported.code, Some(6), "{}", exported.err);
     assert_eq!(exported.json()["records"], 2);
-    assert_eq!(
-        fs::read(&new).expect("readable"),
-        whole[..ends[1] as usize].to_vec()
-    );
-    assert_eq!(
-        fs::read(&path).expect("readable"),
-        torn,
-        "not repaired in place"
-    );
+    assert_eq!(fs::read(&new).expect("readable"), whole[..ends[1] as usize].to_vec());
+    assert_eq!(fs::read(&path).expect("readable"), torn, "not repaired in place");
     assert_eq!(journal("verify", &new, &[]).code, Some(0));
     assert_eq!(append(&new, 1).len(), 1, "the export accepts appends");
 

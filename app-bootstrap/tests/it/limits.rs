@@ -12,33 +12,22 @@ pub(crate) fn run(folder: &Path, line: &str) -> (Option<i32>, String) {
     let mut shell = Command::new("bash");
     shell.args(["-c", &script, env!("CARGO_BIN_EXE_countersign")]);
     let output = shell.current_dir(folder).output().unwrap();
-    (
-        output.status.code(),
-        String::from_utf8(output.stdout).unwrap(),
-    )
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
 pub(crate) fn project() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(run(folder.path(), "cs init").0, Some(0));
     let profile = folder.path().join("countersign.toml");
-    let text = fs::read_to_string(&profile)
-        .unwrap()
-        .replace("localhost:9092", "127.0.0.1:1");
-    fs::write(
-        profile,
-        text.replace("secret://env/DATABASE_URL", "postgres://127.0.0.1:1/none"),
-    )
-    .unwrap();
+    let text = fs::read_to_string(&profile).unwrap().replace("localhost:9092", "127.0.0.1:1");
+    fs::write(profile, text.replace("secret://env/DATABASE_URL", "postgres://127.0.0.1:1/none"))
+        .unwrap();
     folder
 }
 
 pub(crate) fn assert_fails(folder: &Path, line: &str, expected: &str) {
     let (code, output) = run(folder, line);
-    assert!(
-        code == Some(1) && output.contains(expected),
-        "{line}: {code:?} {output}"
-    );
+    assert!(code == Some(1) && output.contains(expected), "{line}: {code:?} {output}");
 }
 
 #[test]
@@ -52,54 +41,21 @@ fn refuses_every_endless_file_at_its_limit() {
         ),
         ("cs contracts lock --profile <(yes)", "2 MiB for a profile"),
         ("cs config convert /dev/zero", "2 MiB for a profile"),
-        (
-            "cs migrate --database secret://file/dev/zero",
-            "larger than 1048576 bytes",
-        ),
-        (
-            "cs contracts add --name a.b.c --sample /dev/zero",
-            "8 MiB for the samples",
-        ),
-        (
-            "cs contracts add --name a.b.c --schema /dev/zero",
-            "8 MiB for a schema",
-        ),
-        (
-            "cs contracts add --name a.b.c --proto /dev/zero",
-            "1 MiB for a registry schema",
-        ),
-        (
-            "cs contracts add --name a.b.c --avro /dev/zero",
-            "1 MiB for a registry schema",
-        ),
-        (
-            "cs contracts add /dev/zero Placed",
-            "4 MiB for a Rust source file",
-        ),
-        (
-            "cs adopt plan outbox --connector /dev/zero",
-            "1 MiB for a connector file",
-        ),
-        (
-            "cs audit verify /dev/zero /dev/zero",
-            "/dev/zero:1: exceeds the limit of 16 MiB",
-        ),
-        (
-            "cs demo --input /dev/zero",
-            "64 MiB for the input of the demo",
-        ),
+        ("cs migrate --database secret://file/dev/zero", "larger than 1048576 bytes"),
+        ("cs contracts add --name a.b.c --sample /dev/zero", "8 MiB for the samples"),
+        ("cs contracts add --name a.b.c --schema /dev/zero", "8 MiB for a schema"),
+        ("cs contracts add --name a.b.c --proto /dev/zero", "1 MiB for a registry schema"),
+        ("cs contracts add --name a.b.c --avro /dev/zero", "1 MiB for a registry schema"),
+        ("cs contracts add /dev/zero Placed", "4 MiB for a Rust source file"),
+        ("cs adopt plan outbox --connector /dev/zero", "1 MiB for a connector file"),
+        ("cs audit verify /dev/zero /dev/zero", "/dev/zero:1: exceeds the limit of 16 MiB"),
+        ("cs demo --input /dev/zero", "64 MiB for the input of the demo"),
         (
             "SSL_CERT_FILE=/dev/zero cs config check",
             "SSL_CERT_FILE: /dev/zero: is a pipe or a device",
         ),
-        (
-            "PGPASSFILE=/dev/zero cs config check",
-            "PGPASSFILE: /dev/zero: is a pipe or a device",
-        ),
-        (
-            "mkfifo idle; cs config check --profile idle",
-            "idle: the pipe had no writer for 5s",
-        ),
+        ("PGPASSFILE=/dev/zero cs config check", "PGPASSFILE: /dev/zero: is a pipe or a device"),
+        ("mkfifo idle; cs config check --profile idle", "idle: the pipe had no writer for 5s"),
     ] {
         assert_fails(folder, line, expected);
     }
@@ -119,11 +75,7 @@ fn refuses_every_endless_file_at_its_limit() {
     }
     let padded = "<(echo {}; yes '' | head -c 5000000)";
     let twice = format!("cs contracts add --name a.b.c --sample {padded} --sample {padded}");
-    assert_fails(
-        folder,
-        &twice,
-        "the total of all files exceeds the limit of 8 MiB",
-    );
+    assert_fails(folder, &twice, "the total of all files exceeds the limit of 8 MiB");
 }
 
 /// Version 2 accepts any payload. It can therefore read version 1's events (backward compatible), but version 1 cannot

@@ -25,17 +25,10 @@ impl Deployment {
         let binary = std::env::var("COUNTERSIGN_TEST_DEPLOYABLE").expect(
             "this test needs the deployable binary; run it with `cargo xtask test --test production`",
         );
-        let this = Self {
-            name,
-            binary,
-            https: Https::start(),
-            folder: tempfile::tempdir().unwrap(),
-        };
+        let this =
+            Self { name, binary, https: Https::start(), folder: tempfile::tempdir().unwrap() };
         BROKER.create_topic(name, "delete");
-        execute(
-            &POSTGRES.superuser_url,
-            &format!("CREATE DATABASE {name} OWNER owner"),
-        );
+        execute(&POSTGRES.superuser_url, &format!("CREATE DATABASE {name} OWNER owner"));
         this.run("init .");
         this.run("contracts lock");
         this.secret("system-cas", &this.https.ca);
@@ -47,10 +40,7 @@ impl Deployment {
     pub(crate) fn new(name: &'static str) -> Self {
         let this = Self::empty(name);
         let owner = POSTGRES.url("owner", name);
-        this.run(&format!(
-            "migrate --database {}",
-            this.secret("owner", &owner)
-        ));
+        this.run(&format!("migrate --database {}", this.secret("owner", &owner)));
         for (user, roles) in [
             ("app", "countersign_business"),
             ("relay", "countersign_relay, countersign_consumer"),
@@ -104,10 +94,7 @@ impl Deployment {
 
     /// The keys that reach and verify one of the broker's listeners.
     pub(crate) fn listener(&self, port: u16) -> String {
-        format!(
-            "brokers = ['localhost:{port}']\nca = '{}'\n",
-            self.secret("ca", &BROKER.ca.pem)
-        )
+        format!("brokers = ['localhost:{port}']\nca = '{}'\n", self.secret("ca", &BROKER.ca.pem))
     }
 
     pub(crate) fn user(&self, name: &str) -> String {
@@ -140,10 +127,8 @@ impl Deployment {
 
     pub(crate) fn mutual_tls(&self, issuer: &Authority) -> String {
         let (certificate, key) = issuer.issue("relay", ClientAuth);
-        let (certificate, key) = (
-            self.secret("certificate", &certificate),
-            self.secret("key", &key),
-        );
+        let (certificate, key) =
+            (self.secret("certificate", &certificate), self.secret("key", &key));
         format!(
             "{}certificate = '{certificate}'\nkey = '{key}'\n",
             self.listener(BROKER.mutual_tls_port)
@@ -188,10 +173,7 @@ impl Deployment {
         let found = text
             .lines()
             .any(|line| line.starts_with('!') && parts.iter().all(|part| line.contains(part)));
-        assert!(
-            found && code == Some(7),
-            "expected {parts:?}, got {code:?}:\n{text}"
-        );
+        assert!(found && code == Some(7), "expected {parts:?}, got {code:?}:\n{text}");
     }
 
     /// Publishes the contracts, passes preflight and starts `serve`.
@@ -224,25 +206,14 @@ impl Deployment {
                 r#"SELECT countersign.append('shop.order.placed', '{prefix}-{n}', '{{"customer": "{prefix}-{n}", "total": "1", "lines": []}}');"#
             )
         };
-        execute(
-            &self.database_url("app"),
-            &(1..=count).map(append).collect::<String>(),
-        );
+        execute(&self.database_url("app"), &(1..=count).map(append).collect::<String>());
     }
 
     #[track_caller]
     pub(crate) fn await_received(&self, prefix: &str, count: u32) {
-        wait_until(
-            &format!("the service received every {prefix} event"),
-            || {
-                (1..=count).all(|n| {
-                    self.https
-                        .state()
-                        .received
-                        .contains(&format!("{prefix}-{n}"))
-                })
-            },
-        );
+        wait_until(&format!("the service received every {prefix} event"), || {
+            (1..=count).all(|n| self.https.state().received.contains(&format!("{prefix}-{n}")))
+        });
     }
 
     #[track_caller]
@@ -266,9 +237,7 @@ impl Relay {
     #[track_caller]
     pub(crate) fn await_log(&self, parts: &[&str]) {
         wait_until(&format!("a log line contains {parts:?}"), || {
-            self.log()
-                .lines()
-                .any(|line| parts.iter().all(|part| line.contains(part)))
+            self.log().lines().any(|line| parts.iter().all(|part| line.contains(part)))
         });
     }
 
@@ -279,9 +248,7 @@ impl Relay {
     /// Asserts a clean shutdown and a log without secrets.
     pub(crate) fn stop(mut self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
-        wait_until("the relay exits", || {
-            self.child.try_wait().unwrap().is_some()
-        });
+        wait_until("the relay exits", || self.child.try_wait().unwrap().is_some());
         assert!(self.child.wait().unwrap().success());
         assert_no_secret(&self.log());
     }

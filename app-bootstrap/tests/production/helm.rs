@@ -15,21 +15,16 @@ fn run_hook(deployment: &Deployment, owner: &str) -> Result<(), String> {
             .split(' '),
     );
     let rendered = String::from_utf8(helm.output().unwrap().stdout).unwrap();
-    let job = rendered
-        .split("\n---")
-        .find(|one| one.contains("kind: Job"));
+    let job = rendered.split("\n---").find(|one| one.contains("kind: Job"));
     let job: Value = serde_saphyr::from_str(job.unwrap()).unwrap();
     let pod = &job["spec"]["template"]["spec"];
     let secret = deployment.secret("owner", owner);
-    for container in ["initContainers", "containers"]
-        .iter()
-        .filter_map(|kind| pod[kind].as_array())
-        .flatten()
+    for container in
+        ["initContainers", "containers"].iter().filter_map(|kind| pod[kind].as_array()).flatten()
     {
         let arguments: Vec<String> = serde_json::from_value(container["args"].clone()).unwrap();
-        let arguments = arguments
-            .join(" ")
-            .replace("secret://file/run/secrets/owner/postgres.url", &secret);
+        let arguments =
+            arguments.join(" ").replace("secret://file/run/secrets/owner/postgres.url", &secret);
         let (code, output) = deployment.output(&arguments);
         if code != Some(0) {
             return Err(output);
@@ -43,10 +38,7 @@ fn the_hook_installs_and_upgrades_and_a_failed_upgrade_publishes_nothing() {
     let deployment = Deployment::empty("helm");
     let owner = POSTGRES.url("owner", "helm");
     for user in ["app", "relay", "operator"] {
-        execute(
-            &owner,
-            &format!("CREATE ROLE helm_{user} LOGIN PASSWORD '{SECRET}'"),
-        );
+        execute(&owner, &format!("CREATE ROLE helm_{user} LOGIN PASSWORD '{SECRET}'"));
     }
     run_hook(&deployment, &owner).unwrap();
     execute(&owner, "GRANT countersign_business TO helm_app");
@@ -57,11 +49,7 @@ fn the_hook_installs_and_upgrades_and_a_failed_upgrade_publishes_nothing() {
     deployment.edit_profile("topic = 'helm'", "topic = 'helm'\nformat = 'cloudevents'");
     for (right, wrong, expected) in [
         ("/signing'", "/absent'", "nothing was changed"),
-        (
-            "['shop.order.placed']",
-            "['shop.order.typo']",
-            "nothing was published",
-        ),
+        ("['shop.order.placed']", "['shop.order.typo']", "nothing was published"),
     ] {
         deployment.edit_profile(right, wrong);
         let output = run_hook(&deployment, &owner).unwrap_err();

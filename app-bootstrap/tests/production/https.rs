@@ -35,10 +35,7 @@ pub(crate) struct State {
 }
 
 impl Https {
-    #[expect(
-        deprecated,
-        reason = "the alternative would link a third cryptography library"
-    )]
+    #[expect(deprecated, reason = "the alternative would link a third cryptography library")]
     pub(crate) fn start() -> Self {
         let ca = Authority::create("web CA");
         let (certificate, key) = ca.issue("localhost", ServerAuth);
@@ -53,10 +50,7 @@ impl Https {
                 );
         let config = Arc::new(config.unwrap());
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!(
-            "https://localhost:{}",
-            listener.local_addr().unwrap().port()
-        );
+        let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
         let state = Arc::new(Mutex::new(State {
             client_secret: SECRET.to_owned(),
             token_seconds: 3_600,
@@ -65,18 +59,12 @@ impl Https {
         let shared = Arc::clone(&state);
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
-                let (tls, state) = (
-                    ServerConnection::new(Arc::clone(&config)).unwrap(),
-                    Arc::clone(&shared),
-                );
+                let (tls, state) =
+                    (ServerConnection::new(Arc::clone(&config)).unwrap(), Arc::clone(&shared));
                 std::thread::spawn(move || respond(StreamOwned::new(tls, socket), &state));
             }
         });
-        Self {
-            url,
-            ca: ca.pem,
-            state,
-        }
+        Self { url, ca: ca.pem, state }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -88,20 +76,14 @@ fn respond(stream: impl Read + Write, state: &Mutex<State>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
     while stream.read_line(&mut head)? > 2 {}
-    let headers: BTreeMap<_, _> = head
-        .lines()
-        .filter_map(|line| line.split_once(": "))
-        .collect();
+    let headers: BTreeMap<_, _> = head.lines().filter_map(|line| line.split_once(": ")).collect();
     let Some(length) = headers.get("content-length") else {
         return Ok(());
     };
     let mut body = vec![0; length.parse().unwrap()];
     stream.read_exact(&mut body)?;
     let (status, body) = if head.starts_with("POST /token ") {
-        state
-            .lock()
-            .unwrap()
-            .issue_token(headers["authorization"], &body)
+        state.lock().unwrap().issue_token(headers["authorization"], &body)
     } else {
         (state.lock().unwrap().receive(&body), json!({}))
     };
@@ -126,16 +108,11 @@ impl State {
 
     /// Issues an unsigned JWT. The broker's default validator checks its subject, scope and expiry.
     fn issue_token(&mut self, authorization: &str, form: &[u8]) -> (u16, Value) {
-        let basic = STANDARD
-            .decode(authorization.strip_prefix("Basic ").unwrap())
-            .unwrap();
+        let basic = STANDARD.decode(authorization.strip_prefix("Basic ").unwrap()).unwrap();
         let (client, secret) = str::from_utf8(&basic).unwrap().split_once(':').unwrap();
         let form: BTreeMap<_, _> = url::form_urlencoded::parse(form).collect();
         if secret != self.client_secret || form["grant_type"] != "client_credentials" {
-            return (
-                401,
-                json!({ "error": "invalid_client", "error_description": secret }),
-            );
+            return (401, json!({ "error": "invalid_client", "error_description": secret }));
         }
         self.last_expiry = UNIX_EPOCH.elapsed().unwrap().as_secs() + 1 + self.token_seconds;
         let claims = json!({ "sub": client, "scope": form["scope"], "exp": self.last_expiry });

@@ -15,11 +15,7 @@ use testkit::stream::Stream;
 fn delivers_over_tls_and_reloads_its_password() {
     let (deployment, ca) = (Deployment::new("jetstream"), Authority::create("nats"));
     let (certificate, key) = ca.issue("localhost", ServerAuth);
-    for (name, pem) in [
-        ("nats.pem", &certificate),
-        ("nats.key", &key),
-        ("nats-ca.pem", &ca.pem),
-    ] {
+    for (name, pem) in [("nats.pem", &certificate), ("nats.key", &key), ("nats-ca.pem", &ca.pem)] {
         fs::write(deployment.path(name), pem).unwrap();
     }
     // The permissions that the guide lists. The test itself connects as `admin`, without TLS.

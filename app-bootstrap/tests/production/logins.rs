@@ -12,9 +12,7 @@ fn assert_end_to_end(deployment: &Deployment, kafka: &str) {
     let relay = deployment.start();
     deployment.assert_delivers("order");
     // A build with the `qualification` feature reports QUALIFICATION_ONLY instead.
-    wait_until("the relay is ready", || {
-        deployment.describe()["runtimeState"] == "ACTIVE_READY"
-    });
+    wait_until("the relay is ready", || deployment.describe()["runtimeState"] == "ACTIVE_READY");
     relay.stop();
 }
 
@@ -23,10 +21,8 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
     let mut profiles = Vec::new();
     for login in logins {
         for (from, to) in [("\nca =", "\n# ca ="), ("['localhost", "['127.0.0.1")] {
-            let (name, kafka) = (
-                format!("unverified-{}.toml", profiles.len()),
-                login.replace(from, to),
-            );
+            let (name, kafka) =
+                (format!("unverified-{}.toml", profiles.len()), login.replace(from, to));
             deployment.configure(&kafka, "");
             std::fs::copy(deployment.path("countersign.toml"), deployment.path(&name)).unwrap();
             profiles.push((name, kafka));
@@ -40,10 +36,7 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
                 let reported = |line: &str| {
                     line.starts_with("! topic rejected") && line.contains("TLS_FAILED")
                 };
-                assert!(
-                    code == Some(7) && text.lines().any(reported),
-                    "{kafka}\n{text}"
-                );
+                assert!(code == Some(7) && text.lines().any(reported), "{kafka}\n{text}");
             });
         }
     });
@@ -52,10 +45,7 @@ fn assert_broker_is_verified(deployment: &Deployment, logins: &[String]) {
 #[test]
 fn delivers_over_plain() {
     let deployment = Deployment::new("plain");
-    deployment.secret(
-        "system-cas",
-        &format!("{}{}", deployment.https.ca, BROKER.ca.pem),
-    );
+    deployment.secret("system-cas", &format!("{}{}", deployment.https.ca, BROKER.ca.pem));
     let with_system_cas = deployment.plain("plain").replace("\nca =", "\n# ca =");
     assert_end_to_end(&deployment, &with_system_cas);
 }
@@ -101,19 +91,13 @@ fn preflight_names_each_rejected_login() {
     let iam = format!("{sasl}mechanism = 'AWS_MSK_IAM'\naws.region = 'eu-west-1'");
     let logins = [
         deployment.plain("plain"),
-        format!(
-            "{sasl}mechanism = 'SCRAM-SHA-256'\n{}",
-            deployment.user("scram256")
-        ),
+        format!("{sasl}mechanism = 'SCRAM-SHA-256'\n{}", deployment.user("scram256")),
         deployment.oauth(),
         iam.clone(),
         deployment.mutual_tls(&BROKER.ca),
     ];
     assert_broker_is_verified(&deployment, &logins);
-    check(
-        &deployment.mutual_tls(&Authority::create("unknown CA")),
-        &["TLS_FAILED"],
-    );
+    check(&deployment.mutual_tls(&Authority::create("unknown CA")), &["TLS_FAILED"]);
 
     let oauth = deployment.oauth();
     deployment.secret("relay.secret", &format!("wrong-{SECRET}"));

@@ -14,12 +14,7 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     grant(BROKER.admin, "relay", deployment.name, &PRODUCER);
     grant(BROKER.admin, "dead-letters", DEAD_LETTERS, &PRODUCER);
     for topic in [deployment.name, DEAD_LETTERS] {
-        grant(
-            BROKER.admin,
-            "reader",
-            topic,
-            &[Describe, DescribeConfigs, Read],
-        );
+        grant(BROKER.admin, "reader", topic, &[Describe, DescribeConfigs, Read]);
     }
     // Metadata is applied in order, so the ACLs are in force once the topic exists.
     BROKER.create_topic(DEAD_LETTERS, "delete");
@@ -28,10 +23,8 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     let mut subscription = format!("dead-letter-topic = '{DEAD_LETTERS}'\n");
     deployment.configure(&kafka, &subscription);
     deployment.assert_preflight_reports(&["reading topic principals", "lacks the Read ACL"]);
-    subscription += &format!(
-        "[subscriptions.billing.kafka]\n{}",
-        deployment.oauth_client("reader")
-    );
+    subscription +=
+        &format!("[subscriptions.billing.kafka]\n{}", deployment.oauth_client("reader"));
     deployment.configure(&kafka, &subscription);
     deployment.assert_preflight_reports(&[
         "dead-letter topic",
@@ -63,17 +56,13 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
     deployment.https.state().rejected = None;
     let why = "--reference INC-1 --reason fixed";
     let id = "replay-0001";
-    deployment.run(&format!(
-        "replay count billing --topic {DEAD_LETTERS} {why} --key {id}"
-    ));
+    deployment.run(&format!("replay count billing --topic {DEAD_LETTERS} {why} --key {id}"));
     wait_until("the replay is counted", || {
         deployment.output(&format!("replay begin {id} {why}")).0 == Some(0)
     });
     deployment.await_received("poison", 1);
     wait_until("the replay is done", || {
-        deployment
-            .run(&format!("replay show {id}"))
-            .contains("DONE")
+        deployment.run(&format!("replay show {id}")).contains("DONE")
     });
     relay.stop();
 }
@@ -82,24 +71,13 @@ fn relay_consumer_and_dead_letters_use_separate_principals() {
 fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     let deployment = Deployment::new("unreadable");
     grant(BROKER.admin, "relay", deployment.name, &PRODUCER);
-    grant(
-        BROKER.admin,
-        "reader",
-        deployment.name,
-        &[Describe, DescribeConfigs, Read],
-    );
+    grant(BROKER.admin, "reader", deployment.name, &[Describe, DescribeConfigs, Read]);
     BROKER.create_topic("unreadable.barrier", "delete");
-    let reader = format!(
-        "[subscriptions.billing.kafka]\n{}",
-        deployment.oauth_client("reader")
-    );
+    let reader = format!("[subscriptions.billing.kafka]\n{}", deployment.oauth_client("reader"));
     deployment.configure(&deployment.oauth(), &reader);
     let relay = deployment.start();
     let preflight = deployment.run("preflight");
-    assert!(
-        preflight.contains("verification of topic unreadable"),
-        "{preflight}"
-    );
+    assert!(preflight.contains("verification of topic unreadable"), "{preflight}");
     deployment.assert_delivers("order");
     relay.stop();
 
@@ -111,10 +89,7 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     execute(&POSTGRES.url("owner", deployment.name), restart);
     let relay = deployment.serve();
     wait_until("the verification has failed", || {
-        deployment
-            .output("status")
-            .1
-            .contains("reconciliation acknowledge")
+        deployment.output("status").1.contains("reconciliation acknowledge")
     });
     relay.stop();
     let relay = deployment.serve();
@@ -122,13 +97,8 @@ fn reports_a_verification_without_the_read_acl_until_it_is_acknowledged() {
     let acknowledged = deployment.run(
         "reconciliation acknowledge --destination shop-events --reference INC-1 --reason restart",
     );
-    assert!(
-        acknowledged.contains("verification given up"),
-        "{acknowledged}"
-    );
-    wait_until("the deployment is healthy", || {
-        deployment.output("status").0 == Some(0)
-    });
+    assert!(acknowledged.contains("verification given up"), "{acknowledged}");
+    wait_until("the deployment is healthy", || deployment.output("status").0 == Some(0));
     relay.stop();
 }
 

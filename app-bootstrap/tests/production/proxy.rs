@@ -24,9 +24,7 @@ fn forward(mut client: TcpStream, mut broker: TcpStream) -> io::Result<()> {
     broker.read_exact(&mut length)?;
     let mut response = vec![0; u32::from_be_bytes(length) as usize];
     broker.read_exact(&mut response)?;
-    let api = response[7..]
-        .chunks_mut(7)
-        .find(|api| api.starts_with(&DESCRIBE_CONFIGS));
+    let api = response[7..].chunks_mut(7).find(|api| api.starts_with(&DESCRIBE_CONFIGS));
     api.unwrap()[..2].copy_from_slice(&UNASSIGNED_API);
     client.write_all(&[&length[..], &response].concat())?;
     pipe(broker, client)

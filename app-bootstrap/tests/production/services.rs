@@ -97,10 +97,8 @@ group.initial.rebalance.delay.ms=0
     }
 
     pub(crate) fn create_topic(&self, name: &str, cleanup_policy: &str) {
-        let admin: AdminClient<_> = ClientConfig::new()
-            .set("bootstrap.servers", self.admin.to_string())
-            .create()
-            .unwrap();
+        let admin: AdminClient<_> =
+            ClientConfig::new().set("bootstrap.servers", self.admin.to_string()).create().unwrap();
         let topic = NewTopic::new(name, 1, TopicReplication::Fixed(1))
             .set("cleanup.policy", cleanup_policy);
         let options = AdminOptions::new().request_timeout(Some(DEADLINE));
@@ -115,11 +113,8 @@ group.initial.rebalance.delay.ms=0
 
     /// The codec number of each record batch in a topic, read from the broker's log segment.
     pub(crate) fn batch_codecs(&self, topic: &str) -> Vec<u8> {
-        let segment = fs::read(
-            self.shared
-                .path(&format!("kafka/data/{topic}-0/{:020}.log", 0)),
-        )
-        .unwrap();
+        let segment =
+            fs::read(self.shared.path(&format!("kafka/data/{topic}-0/{:020}.log", 0))).unwrap();
         let (mut codecs, mut start) = (Vec::new(), 0);
         // Offset (8 bytes), length (4), leader epoch (4), magic (1), CRC (4), attributes (2).
         while let Some(header) = segment.get(start..start + 23) {
@@ -148,10 +143,7 @@ impl Postgres {
     fn open() -> Self {
         let shared = Shared::open("postgres-tls", Self::start);
         let superuser_url = shared.url("postgres");
-        let server = Self {
-            superuser_url,
-            shared,
-        };
+        let server = Self { superuser_url, shared };
         wait_until("PostgreSQL accepts TLS", || {
             block_on(PgConnection::connect(&server.url("owner", "postgres"))).is_ok()
         });

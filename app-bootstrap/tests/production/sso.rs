@@ -5,10 +5,8 @@ use crate::deployment::Deployment;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use std::process::Command;
 
-const SCRIPT: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../adapters/inbound/operator-http/browser/test.sh"
-);
+const SCRIPT: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../adapters/inbound/operator-http/browser/test.sh");
 
 #[test]
 fn operators_sign_in_through_a_provider_or_a_proxy() {

@@ -10,10 +10,7 @@ fn compresses_with_each_codec() {
     let deployment = Deployment::new("codecs");
     deployment.run("contracts publish");
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
-        deployment.configure(
-            &format!("{}compression = '{codec}'", deployment.plain("plain")),
-            "",
-        );
+        deployment.configure(&format!("{}compression = '{codec}'", deployment.plain("plain")), "");
         let relay = deployment.serve();
         deployment.assert_delivers(codec);
         relay.stop();
@@ -76,8 +73,6 @@ fn reports_quota_as_throttled() {
     BROKER.set_quota("limited", u32::MAX >> 1);
     deployment.await_received("burst", 100);
     deployment.await_received("delayed", 1);
-    wait_until("the relay is ready", || {
-        deployment.describe()["ready"] == true
-    });
+    wait_until("the relay is ready", || deployment.describe()["ready"] == true);
     relay.stop();
 }

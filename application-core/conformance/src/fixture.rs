@@ -63,9 +63,7 @@ pub const CONTRACTS: [Contract; 3] = [
 
 /// The contract of a name and version, if it is published here.
 pub fn contract(id: &str, version: u32) -> Option<&'static Contract> {
-    CONTRACTS
-        .iter()
-        .find(|contract| (contract.id, contract.version) == (id, version))
+    CONTRACTS.iter().find(|contract| (contract.id, contract.version) == (id, version))
 }
 
 /// The relay's view of [`CONTRACTS`]. Payloads are not validated.

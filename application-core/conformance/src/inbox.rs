@@ -158,16 +158,11 @@ impl FakeInbox {
     ) -> HoldOutcome {
         let key = (self.consumer.clone(), record.partition, record.offset);
         // A recreated topic reuses offsets. The old record moves to a unique negative offset, so that both are kept.
-        if tables
-            .stored
-            .get(&key)
-            .is_some_and(|stored| stored.record.value != record.value)
+        if tables.stored.get(&key).is_some_and(|stored| stored.record.value != record.value)
             && let Some(mut old) = tables.stored.remove(&key)
         {
             old.record.offset = -(old.arrival as i64);
-            tables
-                .stored
-                .insert((key.0.clone(), key.1, old.record.offset), old);
+            tables.stored.insert((key.0.clone(), key.1, old.record.offset), old);
         }
         let of_partition = |(owner, partition, _): &&(Consumer, i32, i64)| {
             *owner == self.consumer && *partition == record.partition
@@ -210,11 +205,7 @@ impl FakeInbox {
             };
         }
         let id = event.event_id.to_string();
-        let key = (
-            self.consumer.clone(),
-            event.tenant_scope().to_owned(),
-            id.clone(),
-        );
+        let key = (self.consumer.clone(), event.tenant_scope().to_owned(), id.clone());
         let answer = match tables.applied.get(&key) {
             Some((sha256, _)) if *sha256 == event.envelope_sha256 => Answer::Duplicate,
             Some(_) => {
@@ -288,10 +279,8 @@ impl Inbox for FakeInbox {
             *before
         });
         // A stored record has no timestamp, so an operator's retry is not rejected by the purge horizon again.
-        let released = free.into_iter().map(|stored| Record {
-            timestamp: None,
-            ..stored.record.clone()
-        });
+        let released =
+            free.into_iter().map(|stored| Record { timestamp: None, ..stored.record.clone() });
         Ok(released.collect())
     }
 
@@ -339,8 +328,7 @@ impl FakeInboxes {
                 behind: u64::try_from(behind.count()).expect("a count"),
             })
         });
-        held.filter(|hold| only.is_none_or(|only| hold.record == *only))
-            .collect()
+        held.filter(|hold| only.is_none_or(|only| hold.record == *only)).collect()
     }
 
     /// Retries or skips a held record.
@@ -348,16 +336,9 @@ impl FakeInboxes {
     /// # Errors
     /// [`Refusal`].
     pub fn resume(&self, request: &ResumeRequest, approved: bool) -> Result<Value, Refusal> {
-        let HeldRecord {
-            consumer,
-            partition,
-            offset,
-            ..
-        } = &request.record;
+        let HeldRecord { consumer, partition, offset, .. } = &request.record;
         let mut tables = self.tables();
-        let stored = tables
-            .stored
-            .get_mut(&(consumer.clone(), *partition, *offset));
+        let stored = tables.stored.get_mut(&(consumer.clone(), *partition, *offset));
         let skips = request.how == Resume::Skip;
         // Releasing raises the version. A second retry with the old version must get `NotHeld`, because a version
         // mismatch (`HeldAnew`) would tell the operator that the record has failed again.
@@ -381,11 +362,7 @@ impl FakeInboxes {
                 owner != consumer || other.scope() != record.scope() || other.value != record.value
             });
             if let Some(id) = &record.headers.id {
-                let key = (
-                    consumer.clone(),
-                    Record::tenant_of(&record.value),
-                    id.clone(),
-                );
+                let key = (consumer.clone(), Record::tenant_of(&record.value), id.clone());
                 let known = (*Record::sha256_of(&record.value).as_bytes(), self.now());
                 tables.applied.entry(key).or_insert(known);
             }

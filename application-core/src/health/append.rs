@@ -32,11 +32,6 @@ impl AppendObstacle {
                     .to_owned(),
             ),
         };
-        Finding {
-            code,
-            about: About::Whole(about),
-            stops: &[Role::Append],
-            text,
-        }
+        Finding { code, about: About::Whole(about), stops: &[Role::Append], text }
     }
 }

@@ -53,11 +53,7 @@ pub struct FailureReporter<'a> {
 impl<'a> FailureReporter<'a> {
     /// A reporter for the named job.
     pub fn new(job: &'static str, observer: &'a dyn Observer) -> Self {
-        Self {
-            job,
-            observer,
-            reported: false,
-        }
+        Self { job, observer, reported: false }
     }
 
     /// Returns the value of a successful result.

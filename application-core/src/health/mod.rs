@@ -64,12 +64,7 @@ impl HealthMonitor {
     /// Creates a monitor that is not ready until [`start`](Self::start) is called.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let state = Mutex::default();
-        Self {
-            clock,
-            state,
-            watchdog: Watchdog::default(),
-            only_consumes: AtomicBool::new(false),
-        }
+        Self { clock, state, watchdog: Watchdog::default(), only_consumes: AtomicBool::new(false) }
     }
 
     /// Records that the process has no destinations, and so needs no published contracts.
@@ -116,13 +111,7 @@ impl HealthMonitor {
         observer: Option<&'a dyn jobs::Observer>,
     ) -> Job<'a> {
         let id = self.state().progress.start_job(name, self.clock.now());
-        Job {
-            id,
-            name,
-            health: self,
-            liveness: self.watchdog.watch(name),
-            observer,
-        }
+        Job { id, name, health: self, liveness: self.watchdog.watch(name), observer }
     }
 
     /// Records the first pending event of each lane that may send.
@@ -148,8 +137,7 @@ impl HealthMonitor {
     /// Probes the broker, so that an outage is detected even when there is nothing to send.
     pub fn probe(&self, broker: &dyn Broker) {
         let now = self.clock.now();
-        self.state()
-            .probe(now, broker.reachable(), |lane| broker.ready(lane));
+        self.state().probe(now, broker.reachable(), |lane| broker.ready(lane));
     }
 
     /// Selects the broker whose tools the findings name.
@@ -171,8 +159,7 @@ impl HealthMonitor {
 
     /// Replaces the findings of one source.
     pub fn set_findings(&self, source: &'static str, findings: Vec<Finding>) {
-        self.state()
-            .set_findings(self.clock.now(), source, findings);
+        self.state().set_findings(self.clock.now(), source, findings);
     }
 
     /// Records whether a managed connector is the publication authority. The relay then needs no Write ACL.
@@ -238,9 +225,7 @@ impl Job<'_> {
         self.stamp();
 
         let (now, mut state) = (self.health.clock.now(), self.health.state());
-        state
-            .progress
-            .job_failed(self.id, crate::error_chain(error), now);
+        state.progress.job_failed(self.id, crate::error_chain(error), now);
         if let (StoreError::Refused { what: reason, .. }, Some(observer)) = (error, self.observer)
             && state.progress.claim_log_line(self.id)
         {

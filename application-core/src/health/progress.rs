@@ -72,15 +72,7 @@ impl Attempts {
             None => format!("{fact}. No error was reported, so a request may be hanging"),
         };
         let stops = &[];
-        (
-            self.since,
-            Finding {
-                code,
-                about,
-                stops,
-                text,
-            },
-        )
+        (self.since, Finding { code, about, stops, text })
     }
 }
 
@@ -92,12 +84,8 @@ impl Progress {
     /// Returns the job's id.
     pub(super) fn start_job(&mut self, name: &'static str, now: MonotonicInstant) -> u64 {
         self.started_jobs += 1;
-        let job = JobProgress {
-            name,
-            attempts: Attempts::since(now),
-            logged: false,
-            unlogged: None,
-        };
+        let job =
+            JobProgress { name, attempts: Attempts::since(now), logged: false, unlogged: None };
         self.jobs.insert(self.started_jobs, job);
         self.started_jobs
     }
@@ -164,9 +152,7 @@ impl Progress {
         let mut before = std::mem::take(&mut self.lanes);
         let sampled = self.sampled.replace(now).unwrap_or(now);
         for head in heads {
-            let known = before
-                .remove(&head.lane.number)
-                .filter(|(known, _)| *known == head);
+            let known = before.remove(&head.lane.number).filter(|(known, _)| *known == head);
             let mut attempts = known.map_or(Attempts::since(now), |(_, attempts)| attempts);
             if is_explained(&head.lane.destination, others) {
                 attempts.excuse(sampled, now);
@@ -196,17 +182,10 @@ impl Progress {
         }
         let mut found = BTreeMap::new();
         let limit = self.limit.unwrap_or(JOB_LIMIT);
-        for job in self
-            .jobs
-            .values()
-            .filter(|job| job.attempts.since.until(now) > limit)
-        {
+        for job in self.jobs.values().filter(|job| job.attempts.since.until(now) > limit) {
             let fact = format!("this background job has not succeeded for over {limit:?}");
             let about = About::Whole(job.name);
-            found.insert(
-                about.clone(),
-                job.attempts.finding("JOB_STALLED", about, &fact),
-            );
+            found.insert(about.clone(), job.attempts.finding("JOB_STALLED", about, &fact));
         }
         let (limit, sampled) = (self.delivery_limit(), self.sampled.unwrap_or(now));
         let mut stalled: Vec<_> = self.lanes.values().collect();

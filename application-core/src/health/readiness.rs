@@ -77,10 +77,7 @@ impl Readiness {
             Some(_) => {
                 let since = *self.differs_since.get_or_insert(now);
                 if since.until(now) >= debounce.0 {
-                    *self = Self {
-                        ready: Some(healthy),
-                        differs_since: None,
-                    };
+                    *self = Self { ready: Some(healthy), differs_since: None };
                 }
             }
         }
@@ -98,31 +95,15 @@ mod tests {
         let table = [
             ("it starts, and is ready at once", "...###", "...###"),
             ("one late probe is no outage", "##.####", "#######"),
-            (
-                "nor are several with a good one between",
-                "#....#....#",
-                "###########",
-            ),
-            (
-                "an outage is one after five seconds",
-                "#.......",
-                "######..",
-            ),
-            (
-                "its end has to last too",
-                "#......#.#.######.",
-                "######..........##",
-            ),
+            ("nor are several with a good one between", "#....#....#", "###########"),
+            ("an outage is one after five seconds", "#.......", "######.."),
+            ("its end has to last too", "#......#.#.######.", "######..........##"),
         ];
         for (case, seen, expected) in table {
             let mut readiness = Readiness::default();
             let judged = (0..).zip(seen.chars()).map(|(second, sign)| {
                 let now = MonotonicInstant::since_origin(Duration::from_secs(second));
-                if readiness.update(sign == '#', now, Debounce::default()) {
-                    '#'
-                } else {
-                    '.'
-                }
+                if readiness.update(sign == '#', now, Debounce::default()) { '#' } else { '.' }
             });
             assert_eq!(judged.collect::<String>(), expected, "{case}");
         }

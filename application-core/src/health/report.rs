@@ -94,20 +94,13 @@ pub struct LogEntry {
 
 impl From<Line> for LogEntry {
     fn from(line: Line) -> Self {
-        Self {
-            line,
-            about: None,
-            event_id: None,
-        }
+        Self { line, about: None, event_id: None }
     }
 }
 
 impl LogEntry {
     pub(super) fn new(level: Level, code: &'static str, about: &About, text: &str) -> Self {
         let text = format!("{about}: {text}");
-        Self {
-            about: Some(about.clone()),
-            ..Line { level, code, text }.into()
-        }
+        Self { about: Some(about.clone()), ..Line { level, code, text }.into() }
     }
 }

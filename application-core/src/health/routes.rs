@@ -49,10 +49,5 @@ pub(crate) fn finding(problem: &RouteProblem) -> Finding {
             ),
         ),
     };
-    Finding {
-        code,
-        about: About::Destination(destination.clone()),
-        stops,
-        text,
-    }
+    Finding { code, about: About::Destination(destination.clone()), stops, text }
 }

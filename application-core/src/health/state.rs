@@ -31,13 +31,8 @@ const LOGGED_SINGLY: usize = 3;
 const LOGGED_CAUSES: usize = 8;
 const STORE_UNAVAILABLE: &str = "STORE_AWAY";
 /// The codes that their sources log, with more detail than the finding has.
-const LOGGED_AT_SOURCE: [&str; 5] = [
-    "DEAD_LETTER",
-    "INBOX_KEEPS_ALL",
-    "NO_SOCKET",
-    "SECRETS_REFUSED",
-    "TOKEN_KEYS_AWAY",
-];
+const LOGGED_AT_SOURCE: [&str; 5] =
+    ["DEAD_LETTER", "INBOX_KEEPS_ALL", "NO_SOCKET", "SECRETS_REFUSED", "TOKEN_KEYS_AWAY"];
 
 /// The health of one process.
 #[derive(Debug, Default)]
@@ -108,12 +103,8 @@ impl HealthState {
                     .into_iter()
                     .map(|lane| {
                         let held = before.remove(&lane.number);
-                        let new = |lane| LaneHealth {
-                            lane,
-                            recorded: 0,
-                            waits: None,
-                            refused: None,
-                        };
+                        let new =
+                            |lane| LaneHealth { lane, recorded: 0, waits: None, refused: None };
                         (lane.number, held.unwrap_or_else(|| new(lane)))
                     })
                     .collect();
@@ -141,12 +132,7 @@ impl HealthState {
                     held.waits = None;
                 }
             }
-            Observation::Trouble {
-                lane,
-                event_id,
-                state,
-                failure,
-            } => {
+            Observation::Trouble { lane, event_id, state, failure } => {
                 self.failed_here.insert(event_id.clone());
                 self.failed_since.get_or_insert(now);
                 let kind = (lane.destination, state, failure.class);
@@ -323,33 +309,29 @@ impl HealthState {
                 waiting.entry(cause).or_default().push((*since, failure));
             }
         }
-        waiting
-            .into_iter()
-            .map(move |((destination, code), lanes)| {
-                let (since, failure) = lanes
-                    .iter()
-                    .min_by_key(|(since, _)| *since)
-                    .expect("one at least");
-                let (all, working) = held[destination];
-                let finding = Finding {
-                    code,
-                    about: About::Destination(destination.clone()),
-                    stops: match working {
-                        0 => &[Role::Producer, Role::Relay],
-                        _ => &[],
+        waiting.into_iter().map(move |((destination, code), lanes)| {
+            let (since, failure) =
+                lanes.iter().min_by_key(|(since, _)| *since).expect("one at least");
+            let (all, working) = held[destination];
+            let finding = Finding {
+                code,
+                about: About::Destination(destination.clone()),
+                stops: match working {
+                    0 => &[Role::Producer, Role::Relay],
+                    _ => &[],
+                },
+                text: format!(
+                    "{} stalled: {}. {}",
+                    match all {
+                        1 => "delivery is".to_owned(),
+                        _ => format!("{} of {all} partitions are", lanes.len()),
                     },
-                    text: format!(
-                        "{} stalled: {}. {}",
-                        match all {
-                            1 => "delivery is".to_owned(),
-                            _ => format!("{} of {all} partitions are", lanes.len()),
-                        },
-                        failure.reason,
-                        self.broker.advice(failure)
-                    ),
-                };
-                (*since, finding)
-            })
+                    failure.reason,
+                    self.broker.advice(failure)
+                ),
+            };
+            (*since, finding)
+        })
     }
 
     fn update_readiness(
@@ -360,20 +342,14 @@ impl HealthState {
         let update = |role: Role| {
             let stopped = reasons.iter().any(|one| one.finding.stops.contains(&role));
             let readiness = self.readiness.entry(role).or_default();
-            (
-                role,
-                readiness.update(self.started && !stopped, now, self.debounce),
-            )
+            (role, readiness.update(self.started && !stopped, now, self.debounce))
         };
         Role::ALL.into_iter().map(update).collect()
     }
 
     /// The changes since the last call.
     pub fn take_log_lines(&mut self, now: MonotonicInstant) -> Vec<Line> {
-        self.take_log_entries(now)
-            .into_iter()
-            .map(|entry| entry.line)
-            .collect()
+        self.take_log_entries(now).into_iter().map(|entry| entry.line).collect()
     }
 
     pub(super) fn take_log_entries(&mut self, now: MonotonicInstant) -> Vec<LogEntry> {
@@ -381,16 +357,8 @@ impl HealthState {
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
-        if reasons
-            .iter()
-            .all(|one| one.finding.code != STORE_UNAVAILABLE)
-        {
-            lines.extend(
-                self.progress
-                    .take_log_lines()
-                    .into_iter()
-                    .map(LogEntry::from),
-            );
+        if reasons.iter().all(|one| one.finding.code != STORE_UNAVAILABLE) {
+            lines.extend(self.progress.take_log_lines().into_iter().map(LogEntry::from));
         }
         for Reason { finding, since, .. } in reasons {
             let key = (finding.code, finding.about.clone());
@@ -420,10 +388,8 @@ impl HealthState {
                 if code == STORE_UNAVAILABLE {
                     self.logged_causes.clear();
                 }
-                let text = format!(
-                    "warning cleared after {} s ({code})",
-                    since.until(now).as_secs()
-                );
+                let text =
+                    format!("warning cleared after {} s ({code})", since.until(now).as_secs());
                 lines.push(LogEntry::new(Level::Info, code, &about, &text));
             }
         }

@@ -13,11 +13,7 @@ fn at(seconds: u64) -> MonotonicInstant {
 
 fn lane(number: i32) -> Lane {
     let destination = LogicalDestinationId::parse("shop-events").unwrap();
-    Lane {
-        number,
-        destination,
-        partition: number,
-    }
+    Lane { number, destination, partition: number }
 }
 
 fn failure(class: FailureClass, reason: &str) -> Failure {
@@ -34,10 +30,7 @@ fn with_lanes(count: i32) -> HealthState {
 
 fn logged(state: &mut HealthState, second: u64) -> Vec<(Level, &'static str)> {
     let lines = state.take_log_lines(at(second));
-    lines
-        .into_iter()
-        .map(|line| (line.level, line.code))
-        .collect()
+    lines.into_iter().map(|line| (line.level, line.code)).collect()
 }
 
 #[test]
@@ -47,13 +40,7 @@ fn logs_an_outage_of_all_partitions_once_and_its_recovery_once() {
     assert_eq!(logged(&mut state, 1), []);
     for number in 0..12 {
         let failure = failure(FailureClass::BrokerUnavailable, "all brokers are down");
-        state.observe(
-            Observation::LaneWaits {
-                lane: lane(number),
-                failure,
-            },
-            at(2),
-        );
+        state.observe(Observation::LaneWaits { lane: lane(number), failure }, at(2));
     }
     let report = state.report(at(5));
     assert_eq!(report.reasons.len(), 1);
@@ -93,33 +80,19 @@ fn a_start_is_a_warning_only_if_it_is_slow() {
 #[test]
 fn logs_a_broker_outage_once_across_lane_changes() {
     let mut state = with_lanes(2);
-    let unavailable = || {
-        Err(failure(
-            FailureClass::BrokerUnavailable,
-            "no broker answers",
-        ))
-    };
+    let unavailable = || Err(failure(FailureClass::BrokerUnavailable, "no broker answers"));
     state.probe(at(1), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 1), [], "it may be over in a moment");
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "BROKER_UNAVAILABLE")]);
     state.probe(at(2), unavailable(), |_| unavailable());
     // The relay reports the same failure later and releases a lane. Neither is logged.
     let failure = failure(FailureClass::BrokerUnavailable, "time ran out");
-    state.observe(
-        Observation::LaneWaits {
-            lane: lane(0),
-            failure,
-        },
-        at(20),
-    );
+    state.observe(Observation::LaneWaits { lane: lane(0), failure }, at(20));
     state.observe(Observation::Lanes(vec![lane(0)]), at(21));
     state.probe(at(29), unavailable(), |_| unavailable());
     assert_eq!(logged(&mut state, 29), []);
     state.probe(at(30), Ok(()), |_| Ok(()));
-    assert_eq!(
-        logged(&mut state, 30),
-        [(Level::Info, "BROKER_UNAVAILABLE")]
-    );
+    assert_eq!(logged(&mut state, 30), [(Level::Info, "BROKER_UNAVAILABLE")]);
     state.observe(Observation::LaneGoes(lane(0)), at(31));
     assert_eq!(logged(&mut state, 31), []);
 }
@@ -153,16 +126,8 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
             &[Append, Consumer],
         ),
         ("one partition of many waits", |one| wait(one, 0..1), &ALL),
-        (
-            "every partition waits",
-            |one| wait(one, 0..12),
-            &[Append, Consumer],
-        ),
-        (
-            "an event has failed",
-            |one| one.set_failed_events(at(1), 1),
-            &ALL,
-        ),
+        ("every partition waits", |one| wait(one, 0..12), &[Append, Consumer]),
+        ("an event has failed", |one| one.set_failed_events(at(1), 1), &ALL),
         (
             "appends are frozen",
             |one| {
@@ -182,15 +147,8 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
         assert!(state.report(at(0)).ready);
         cause(&mut state);
         let named = state.report(at(1));
-        assert_eq!(
-            named.reasons.is_empty(),
-            what == "nothing",
-            "{what} is named at once"
-        );
-        assert!(
-            named.roles.values().all(|ready| *ready),
-            "{what}: too early"
-        );
+        assert_eq!(named.reasons.is_empty(), what == "nothing", "{what} is named at once");
+        assert!(named.roles.values().all(|ready| *ready), "{what}: too early");
         let roles = state.report(at(6)).roles;
         let ready: Vec<_> = ALL.into_iter().filter(|role| roles[role]).collect();
         assert_eq!(ready, expected, "{what}");
@@ -200,10 +158,7 @@ fn a_finding_affects_only_the_roles_that_depend_on_it() {
 #[test]
 fn reports_a_database_outage_and_a_silent_relay() {
     let mut state = with_lanes(1);
-    state.observe(
-        Observation::StoreAway("connection refused".to_owned()),
-        at(1),
-    );
+    state.observe(Observation::StoreAway("connection refused".to_owned()), at(1));
     assert_eq!(logged(&mut state, 2), [(Level::Warn, "STORE_AWAY")]);
     state.observe(Observation::StoreBack, at(3));
     assert!(state.report(at(13)).reasons.is_empty());
@@ -237,20 +192,16 @@ fn logs_few_failed_events_singly_and_many_together() {
         lane: lane(0),
         event_id: format!("event-{event}"),
         state: State::Exhausted,
-        failure: failure(
-            FailureClass::RecordTooLarge,
-            &format!("{event} bytes too many"),
-        ),
+        failure: failure(FailureClass::RecordTooLarge, &format!("{event} bytes too many")),
     };
     state.observe(failed_event(1), at(1));
     state.observe(failed_event(2), at(1));
     let lines = state.take_log_lines(at(1));
     assert_eq!(lines.len(), 2);
     for (line, event) in lines.iter().zip(1..) {
-        for part in [
-            format!("{event} bytes too many"),
-            format!("countersign events show event-{event}`"),
-        ] {
+        for part in
+            [format!("{event} bytes too many"), format!("countersign events show event-{event}`")]
+        {
             assert!(line.text.contains(&part), "{part}: {lines:?}");
         }
     }
@@ -298,18 +249,13 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     let [failing, working] =
         ["retention", "erasure"].map(|name| state.progress.start_job(name, at(0)));
     let codes = |state: &mut HealthState, second| {
-        let heads = vec![super::LaneHead {
-            lane: lane(0),
-            position: 7,
-        }];
+        let heads = vec![super::LaneHead { lane: lane(0), position: 7 }];
         state.set_lane_heads(at(second), heads);
         state.progress.job_succeeded(working, at(second));
         Vec::from_iter(state.reasons(at(second)).iter().map(|one| one.finding.code))
     };
     assert!(codes(&mut state, 0).is_empty());
-    state
-        .progress
-        .job_failed(failing, "closed".to_owned(), at(10));
+    state.progress.job_failed(failing, "closed".to_owned(), at(10));
     state.observe(Observation::StoreAway("closed".to_owned()), at(10));
     assert_eq!(logged(&mut state, 1_000), [(Level::Warn, "STORE_AWAY")]);
     state.observe(Observation::StoreBack, at(1_010));
@@ -322,10 +268,7 @@ fn an_outage_is_one_finding_and_its_time_is_no_stall() {
     state.probe(at(1_400), Ok(()), |_| Ok(()));
     assert!(codes(&mut state, 1_415).is_empty());
     assert_eq!(codes(&mut state, 1_430), ["DELIVERY_STALLED"]);
-    assert_eq!(
-        codes(&mut state, 1_601),
-        ["JOB_STALLED", "DELIVERY_STALLED"]
-    );
+    assert_eq!(codes(&mut state, 1_601), ["JOB_STALLED", "DELIVERY_STALLED"]);
     assert!(state.report(at(1_700)).roles.values().all(|ready| *ready));
 }
 
@@ -334,16 +277,9 @@ fn a_quota_does_not_hide_stalled_delivery() {
     let mut state = HealthState::default();
     state.start();
     let timeout = failure(FailureClass::DeadlineExceeded, "timed out");
-    state.probe(
-        at(0),
-        Err(timeout.throttled(Duration::from_secs(40))),
-        |_| Ok(()),
-    );
+    state.probe(at(0), Err(timeout.throttled(Duration::from_secs(40))), |_| Ok(()));
     for second in (0..=150).step_by(15) {
-        let head = super::LaneHead {
-            lane: lane(0),
-            position: 7,
-        };
+        let head = super::LaneHead { lane: lane(0), position: 7 };
         state.set_lane_heads(at(second), vec![head]);
     }
     let codes = Vec::from_iter(state.reasons(at(150)).iter().map(|one| one.finding.code));

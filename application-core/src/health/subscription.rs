@@ -66,10 +66,7 @@ impl SubscriptionHealth {
     }
 
     fn pause(&self) -> (&'static str, String) {
-        let is_confirmed = self
-            .reports
-            .iter()
-            .all(|one| one.as_deref() == Some(PAUSED));
+        let is_confirmed = self.reports.iter().all(|one| one.as_deref() == Some(PAUSED));
         let fact = match is_confirmed {
             true => "an operator has paused this subscription",
             false => {
@@ -98,15 +95,9 @@ impl SubscriptionHealth {
             ("SUBSCRIPTION_FAILING", fact)
         } else if self.keys_failing_5m >= MANY_KEYS {
             let keys = self.keys_failing_5m;
-            (
-                "DELIVERY_RETRIED",
-                format!("{keys} keys have been failing for over 5 minutes"),
-            )
+            ("DELIVERY_RETRIED", format!("{keys} keys have been failing for over 5 minutes"))
         } else if self.longest_retry_seconds >= LONG_RETRY_SECONDS {
-            (
-                "DELIVERY_RETRIED",
-                "a record has been retried for over an hour".to_owned(),
-            )
+            ("DELIVERY_RETRIED", "a record has been retried for over an hour".to_owned())
         } else {
             return None;
         };
@@ -119,11 +110,7 @@ impl SubscriptionHealth {
     }
 
     fn incident(&self, incident: &Incident) -> Option<(&'static str, String)> {
-        let Incident {
-            code,
-            detail,
-            occurrences,
-        } = incident;
+        let Incident { code, detail, occurrences } = incident;
         Some(match code.as_str() {
             "DEAD_LETTER" => (
                 "DEAD_LETTER",
@@ -132,10 +119,9 @@ impl SubscriptionHealth {
                      that topic. This is reported until an hour after the last one"
                 ),
             ),
-            "INBOX_KEEPS_ALL" => (
-                "INBOX_KEEPS_ALL",
-                format!("inbox cleanup fails, so the table grows: {detail}"),
-            ),
+            "INBOX_KEEPS_ALL" => {
+                ("INBOX_KEEPS_ALL", format!("inbox cleanup fails, so the table grows: {detail}"))
+            }
             "PAUSE_NEARS_RETENTION" if self.paused_seconds.is_some() => (
                 "PAUSE_NEARS_RETENTION",
                 format!("{detail}. Unpause the subscription, or raise the topic's retention"),

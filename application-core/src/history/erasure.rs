@@ -29,9 +29,7 @@ impl Operators {
         why: Justification,
         subject: &ErasureSubject,
     ) -> Result<ActionOutcome, Denial> {
-        Ok(self
-            .submit(who, id, without_approval(why), subject)
-            .await??)
+        Ok(self.submit(who, id, without_approval(why), subject).await??)
     }
 
     /// Approves, applies or cancels an erasure. A denial is audited.

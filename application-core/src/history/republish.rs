@@ -54,10 +54,7 @@ impl Action for RepublishSelection {
     }
 
     async fn requirements(&self, _: &Operators, _: &Principal) -> Result<Requirements, Denial> {
-        Ok(Requirements::new(
-            &[Permission::Read, Permission::Dispose],
-            true,
-        ))
+        Ok(Requirements::new(&[Permission::Read, Permission::Dispose], true))
     }
 
     async fn call(

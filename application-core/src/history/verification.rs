@@ -87,10 +87,7 @@ impl Action for VerificationRequest {
 
     async fn requirements(&self, _: &Operators, who: &Principal) -> Result<Requirements, Denial> {
         let in_reach = covers_destination(who, &self.destination);
-        Ok(Requirements::new(
-            &[Permission::Read, Permission::Dispose],
-            in_reach,
-        ))
+        Ok(Requirements::new(&[Permission::Read, Permission::Dispose], in_reach))
     }
 
     async fn call(

@@ -36,10 +36,7 @@ impl Received {
 
     /// The attributes of a `CloudEvent` by name, such as `source`, including its extensions. Any other record has none.
     pub fn cloud_event_attributes(&self) -> BTreeMap<String, String> {
-        self.record
-            .captured()
-            .map(|captured| captured.cloud_event_attributes())
-            .unwrap_or_default()
+        self.record.captured().map(|captured| captured.cloud_event_attributes()).unwrap_or_default()
     }
 
     /// The full name of the payload's Avro record or Protobuf message, or the title of its registered JSON Schema.
@@ -49,12 +46,10 @@ impl Received {
 
     /// Whether the record had a null value. Its payload is then `{}`.
     pub fn is_tombstone(&self) -> bool {
-        self.record
-            .captured()
-            .is_some_and(|captured| match captured.content {
-                Content::Foreign(payload) => payload.is_empty(),
-                _ => captured.value.is_none(),
-            })
+        self.record.captured().is_some_and(|captured| match captured.content {
+            Content::Foreign(payload) => payload.is_empty(),
+            _ => captured.value.is_none(),
+        })
     }
 
     /// Whether the event's id stands for its position in this topic, so that no record at another offset has it.
@@ -117,14 +112,8 @@ impl Received {
 fn timestamp(epoch_millis: i64) -> String {
     const DAY: i64 = 86_400_000;
     const DAYS_IN_400_YEARS: i64 = 146_097;
-    let (days, millis) = (
-        epoch_millis.div_euclid(DAY) + 719_468,
-        epoch_millis.rem_euclid(DAY),
-    );
-    let (era, day) = (
-        days.div_euclid(DAYS_IN_400_YEARS),
-        days.rem_euclid(DAYS_IN_400_YEARS),
-    );
+    let (days, millis) = (epoch_millis.div_euclid(DAY) + 719_468, epoch_millis.rem_euclid(DAY));
+    let (era, day) = (days.div_euclid(DAYS_IN_400_YEARS), days.rem_euclid(DAYS_IN_400_YEARS));
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

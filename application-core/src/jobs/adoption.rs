@@ -32,11 +32,7 @@ impl BackgroundJobs {
                 }
                 Some(rows) => {
                     polls.record_event(started);
-                    if rows < RELEASE_BATCH {
-                        BUSY_INTERVAL
-                    } else {
-                        Duration::ZERO
-                    }
+                    if rows < RELEASE_BATCH { BUSY_INTERVAL } else { Duration::ZERO }
                 }
                 None => {
                     polls.record_failure();
@@ -84,9 +80,7 @@ async fn inspect(
     let statuses = job.call(queue.statuses()).await?;
     let mut findings = adoption_findings(&statuses);
     if !statuses.is_empty() {
-        findings.extend(missed_rows(
-            &job.call(queue.tables_with_missed_rows()).await?,
-        ));
+        findings.extend(missed_rows(&job.call(queue.tables_with_missed_rows()).await?));
         findings.extend(unadopted(&job.call(queue.unadopted_tables()).await?));
     }
     Ok((statuses, findings))
@@ -151,11 +145,7 @@ fn trigger(status: &Status) -> Option<String> {
 }
 
 fn quarantine(status: &Status) -> Option<String> {
-    let Status {
-        quarantined,
-        blocked,
-        ..
-    } = status;
+    let Status { quarantined, blocked, .. } = status;
     (*quarantined > 0).then(|| {
         format!(
             "{quarantined} rows are quarantined and block {blocked} later rows with the \

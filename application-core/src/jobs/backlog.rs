@@ -16,9 +16,7 @@ impl BackgroundJobs {
         let mut previous = None;
         loop {
             // Counting one event past the limit shows whether it is exceeded.
-            let outbox = job
-                .call(self.view.outbox(limits.unresolved.saturating_add(1)))
-                .await;
+            let outbox = job.call(self.view.outbox(limits.unresolved.saturating_add(1))).await;
             let mut round = Ok(());
             let outbox = outbox.map_err(|error| round = Err(error)).ok();
             let cutover = job.call(self.view.cutover()).await;
@@ -46,8 +44,7 @@ impl BackgroundJobs {
                 None => None,
             };
             if let Some(depth) = &depth {
-                self.health
-                    .set_findings("unverified", unverified(depth).into_iter().collect());
+                self.health.set_findings("unverified", unverified(depth).into_iter().collect());
             }
             self.observer.observe(Observation::Backlog {
                 depth: depth.as_ref(),
@@ -107,10 +104,7 @@ fn limit_exceeded(breach: CapacityBreach, limits: &BacklogQuota, now: &BacklogSa
 
 pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
     let state = State::LegacyRecordedUnverified.as_str();
-    let groups = depth
-        .troubles
-        .iter()
-        .filter(|(_, other, ..)| other == state);
+    let groups = depth.troubles.iter().filter(|(_, other, ..)| other == state);
     let events: u64 = groups.map(|(.., events)| events).sum();
     (events > 0).then(|| Finding {
         code: "UNVERIFIED_EVENTS",
@@ -144,10 +138,9 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
 pub(crate) fn paused(pause: &Fence) -> Option<Finding> {
     let (about, flag) = match pause {
         Fence::Everything => (About::Whole("outbox"), "--all".to_owned()),
-        Fence::Destination(destination) => (
-            About::Destination(destination.clone()),
-            format!("--destination {destination}"),
-        ),
+        Fence::Destination(destination) => {
+            (About::Destination(destination.clone()), format!("--destination {destination}"))
+        }
         // A paused aggregate affects no other.
         Fence::Scope(_) => return None,
     };

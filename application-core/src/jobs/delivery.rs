@@ -15,8 +15,7 @@ impl BackgroundJobs {
                 if let Some(watch) = &self.topics {
                     let own = watch.inspector.topics();
                     heads.retain(|head| {
-                        own.iter()
-                            .any(|(name, _)| name == head.lane.destination.as_str())
+                        own.iter().any(|(name, _)| name == head.lane.destination.as_str())
                     });
                 }
                 self.health.set_lane_heads(heads);

@@ -21,30 +21,23 @@ pub(crate) async fn findings(
             failing.failed, failing.events
         );
         if class == FailureClass::InvalidPayload
-            && let Some(field) = job
-                .call(view.failing_fields(destination, contract, None))
-                .await?
-                .first()
+            && let Some(field) =
+                job.call(view.failing_fields(destination, contract, None)).await?.first()
         {
             text += &format!(" ({field})");
         }
-        destinations
-            .entry(failing.destination)
-            .or_default()
-            .push(text);
+        destinations.entry(failing.destination).or_default().push(text);
     }
-    let findings = destinations
-        .into_iter()
-        .map(|(destination, contracts)| Finding {
-            code: "CONTRACT_FAILING",
-            about: About::Destination(destination),
-            stops: &[],
-            text: format!(
-                "{}. They are kept, and block their aggregates. \
+    let findings = destinations.into_iter().map(|(destination, contracts)| Finding {
+        code: "CONTRACT_FAILING",
+        about: About::Destination(destination),
+        stops: &[],
+        text: format!(
+            "{}. They are kept, and block their aggregates. \
              Stop any deploy that caused this, then run \
              `countersign events causes`",
-                contracts.join("; ")
-            ),
-        });
+            contracts.join("; ")
+        ),
+    });
     Ok(findings.collect())
 }

@@ -82,13 +82,11 @@ impl TopicWatch {
         let mut behind = Vec::new();
         for group in handover.groups.clone() {
             let read =
-                self.inspector
-                    .group_offsets(&handover.topic, &group, handover.old_partitions);
-            let (identity, offsets) =
-                job.call(read).await.map_err(|reason| Incomplete::Offsets {
-                    group: group.clone(),
-                    reason,
-                })?;
+                self.inspector.group_offsets(&handover.topic, &group, handover.old_partitions);
+            let (identity, offsets) = job
+                .call(read)
+                .await
+                .map_err(|reason| Incomplete::Offsets { group: group.clone(), reason })?;
             if handover.end_offsets.is_none() || handover.identity.change_to(&identity).is_some() {
                 handover.end_offsets =
                     Some(offsets.iter().map(|partition| partition.end).collect());
@@ -112,19 +110,14 @@ impl TopicWatch {
 
 /// The records below `target` that are still in the log and that the group has not committed.
 fn remaining(offsets: &PartitionOffsets, target: i64, identity: &TopicIdentity) -> i64 {
-    let committed = offsets
-        .commit
-        .as_ref()
-        .and_then(|commit| commit.offset_in(identity, 0));
+    let committed = offsets.commit.as_ref().and_then(|commit| commit.offset_in(identity, 0));
     (target.min(offsets.end) - committed.unwrap_or(0).max(offsets.start)).max(0)
 }
 
 fn waiting(destination: &str, reason: &Incomplete) -> Finding {
     Finding {
         code: "HANDOVER_WAITS",
-        about: destination
-            .parse()
-            .map_or(About::Whole("outbox"), About::Destination),
+        about: destination.parse().map_or(About::Whole("outbox"), About::Destination),
         stops: &[],
         text: format!(
             "new events wait until consumers finish the old partitions: {reason}. \

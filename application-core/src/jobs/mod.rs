@@ -108,12 +108,8 @@ impl BackgroundJobs {
         }
         if let Some(topics) = &self.topics {
             jobs.extend([
-                self.start("recording topic ids", |job| {
-                    self.record_topic_ids(job, topics)
-                }),
-                self.start("partition handovers", |job| {
-                    self.complete_handovers(job, topics)
-                }),
+                self.start("recording topic ids", |job| self.record_topic_ids(job, topics)),
+                self.start("partition handovers", |job| self.complete_handovers(job, topics)),
             ]);
             if let Some(store) = self.store.reconciliation() {
                 let topics = topics.inspector.as_ref();
@@ -144,10 +140,8 @@ impl BackgroundJobs {
         loop {
             let (mut removed, mut more) = (0, true);
             while more {
-                let retention = Retention {
-                    older_than: self.settings.retention,
-                    limit: size.get(),
-                };
+                let retention =
+                    Retention { older_than: self.settings.retention, limit: size.get() };
                 let step = self.store.retention_step(&retention).await;
                 size.adjust(&step);
                 let step = job.check(step).unwrap_or_default();
@@ -165,13 +159,9 @@ impl BackgroundJobs {
         let mut reported = false;
         loop {
             let pause = match self.operator_store.advance(BULK_STEP_EVENTS).await {
-                Err(StoreError::Refused {
-                    what,
-                    unready: true,
-                }) => {
+                Err(StoreError::Refused { what, unready: true }) => {
                     if !std::mem::replace(&mut reported, true) {
-                        self.observer
-                            .observe(Observation::BulkActionsUnavailable(&what));
+                        self.observer.observe(Observation::BulkActionsUnavailable(&what));
                     }
                     job.succeeded();
                     BULK_REFUSED_INTERVAL

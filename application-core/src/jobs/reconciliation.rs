@@ -46,12 +46,8 @@ impl BackgroundJobs {
                         false => None,
                     },
                 };
-                let size = sizes
-                    .entry(destination.clone())
-                    .or_insert(StepSize::new(STEP_EVENTS));
-                let step = job
-                    .call(store.advance(destination, &topic, size.get()))
-                    .await;
+                let size = sizes.entry(destination.clone()).or_insert(StepSize::new(STEP_EVENTS));
+                let step = job.call(store.advance(destination, &topic, size.get())).await;
                 size.adjust(&step);
                 match step {
                     Ok(Step::Behind) => pause = CATCH_UP_PAUSE,
@@ -68,19 +64,11 @@ impl BackgroundJobs {
                     let own = account.destination.as_ref();
                     own.is_some_and(|own| served.iter().any(|(name, _)| name == own.as_str()))
                 });
-                self.health.set_findings(
-                    "reconciliation",
-                    accounts.iter().flat_map(findings).collect(),
-                );
+                self.health
+                    .set_findings("reconciliation", accounts.iter().flat_map(findings).collect());
             }
-            self.observer.observe(Observation::Reconciled(
-                accounts.as_deref().unwrap_or_default(),
-            ));
-            paused = if paused >= INTERVAL {
-                pause
-            } else {
-                paused + pause
-            };
+            self.observer.observe(Observation::Reconciled(accounts.as_deref().unwrap_or_default()));
+            paused = if paused >= INTERVAL { pause } else { paused + pause };
             self.timer.sleep(pause).await;
         }
     }
@@ -91,14 +79,12 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
         return Vec::new();
     };
     let (about, place) = match &account.subscription {
-        Some(name) => (
-            About::Subscription(name.clone()),
-            "were published but never reached the subscription",
-        ),
-        None => (
-            About::Destination(destination.clone()),
-            "were committed but are not in the topic",
-        ),
+        Some(name) => {
+            (About::Subscription(name.clone()), "were published but never reached the subscription")
+        }
+        None => {
+            (About::Destination(destination.clone()), "were committed but are not in the topic")
+        }
     };
     let missing = format!(
         "missing events: {}. They {place}. List them with `countersign reconciliation list`, and resend them with \
@@ -144,12 +130,7 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     .into_iter()
     .filter_map(|(count, code, text)| (count > 0).then_some((code, text)))
     .chain(stalled.map(|text| ("RECONCILIATION_STALLED", text)))
-    .map(|(code, text)| Finding {
-        code,
-        about: about.clone(),
-        stops: &[],
-        text,
-    })
+    .map(|(code, text)| Finding { code, about: about.clone(), stops: &[], text })
     .chain(unverified)
     .collect()
 }

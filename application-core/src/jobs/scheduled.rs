@@ -19,13 +19,10 @@ impl BackgroundJobs {
             };
             if let Ok(stall) = stall {
                 let finding = stall.as_deref().map(Finding::schedule_stalled);
-                self.health
-                    .set_findings("scheduling", finding.into_iter().collect());
+                self.health.set_findings("scheduling", finding.into_iter().collect());
             }
             let is_busy = matches!(step, Some(Some(1..)));
-            self.timer
-                .sleep(if is_busy { BUSY_PAUSE } else { INTERVAL })
-                .await;
+            self.timer.sleep(if is_busy { BUSY_PAUSE } else { INTERVAL }).await;
         }
     }
 }

@@ -12,10 +12,7 @@ pub(super) struct StepSize {
 
 impl StepSize {
     pub(super) fn new(largest: u32) -> Self {
-        Self {
-            current: largest,
-            largest,
-        }
+        Self { current: largest, largest }
     }
 
     pub(super) fn get(&self) -> u32 {

@@ -205,14 +205,10 @@ impl Adapters {
     /// `directory.v1`, `accept.v1`, `count.v1`, `list.v1`, `least.v1`, `pulling.v1`, `jetstream.v1`
     /// and `sql.v1`.
     pub fn shipped(directory: Arc<Directory>) -> Self {
-        let mut all = Self {
-            directory: Some(directory.clone()),
-            ..Self::default()
-        };
+        let mut all = Self { directory: Some(directory.clone()), ..Self::default() };
         all.audiences.insert(DIRECTORY.into(), directory.clone());
         all.authorizers.insert(DIRECTORY.into(), directory);
-        all.verifiers
-            .insert("accept.v1".into(), Arc::new(|_, _, _, _| Verdict::Accept));
+        all.verifiers.insert("accept.v1".into(), Arc::new(|_, _, _, _| Verdict::Accept));
         all.aggregators.insert(
             "count.v1".into(),
             Arc::new(|_, adapter, results| {

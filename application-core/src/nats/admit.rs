@@ -39,12 +39,7 @@ pub struct Invocation {
 impl Invocation {
     /// An invocation without subject parameters.
     pub fn new(name: impl Into<String>, key: impl Into<String>, input: Value) -> Self {
-        Self {
-            name: name.into(),
-            key: key.into(),
-            input,
-            parameters: BTreeMap::new(),
-        }
+        Self { name: name.into(), key: key.into(), input, parameters: BTreeMap::new() }
     }
 }
 
@@ -91,9 +86,7 @@ impl Executor {
         let _call = self.lifecycle.calls.clone();
         let (contract, name) = (&self.setup.contract, &invocation.name);
         if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
-            return Err(Error::Input(format!(
-                "the key must have 1 to {MAX_KEY_BYTES} bytes"
-            )));
+            return Err(Error::Input(format!("the key must have 1 to {MAX_KEY_BYTES} bytes")));
         }
         if !is_shallow(&invocation.input, MAX_DEPTH)
             || invocation.input.to_string().len() > MAX_INPUT_BYTES
@@ -111,9 +104,7 @@ impl Executor {
                 "`{name}` binds its own subjects; remove the subject parameters"
             )))
         } else if contract.interactions.contains_key(name) {
-            self.start_interaction(draft)
-                .await
-                .inspect(|id| admitted(id))
+            self.start_interaction(draft).await.inspect(|id| admitted(id))
         } else if composed || contract.senders.contains_key(name) {
             self.start_pipeline(draft, waits, admitted).await
         } else if contract.workflows.contains(name) {
@@ -165,11 +156,7 @@ impl Executor {
     /// maps to a different record id, because the operation that published the requests may be in the same store.
     pub(super) fn key_of(&self, name: &str, interaction: &Interaction, wire_id: &str) -> Key {
         let id = match interaction.takes_operation_id() {
-            true => operation_id(
-                "",
-                &self.setup.contract.digest,
-                &format!("{name}.{wire_id}"),
-            ),
+            true => operation_id("", &self.setup.contract.digest, &format!("{name}.{wire_id}")),
             false => wire_id.to_owned(),
         };
         (interaction.home(), id)
@@ -181,10 +168,8 @@ impl Executor {
         interaction: &Interaction,
         draft: &mut Admission,
     ) -> Result<Key, Error> {
-        let expected = interaction
-            .inputs
-            .iter()
-            .filter(|(_, input)| !matches!(input, Input::Generated));
+        let expected =
+            interaction.inputs.iter().filter(|(_, input)| !matches!(input, Input::Generated));
         let expected: BTreeMap<_, _> = expected.collect();
         let invalid = |why: String| {
             let names: Vec<_> = expected.keys().map(|name| name.as_str()).collect();
@@ -194,17 +179,14 @@ impl Executor {
                 names.join(", ")
             ))
         };
-        let given = draft
-            .input
-            .as_object()
-            .ok_or_else(|| invalid("the input is not an object".into()))?;
+        let given =
+            draft.input.as_object().ok_or_else(|| invalid("the input is not an object".into()))?;
         if let Some(name) = given.keys().find(|name| !expected.contains_key(name)) {
             return Err(invalid(format!("unknown argument {name:?}")));
         }
         for (name, input) in &expected {
-            let value = given
-                .get(*name)
-                .ok_or_else(|| invalid(format!("argument `{name}` is missing")))?;
+            let value =
+                given.get(*name).ok_or_else(|| invalid(format!("argument `{name}` is missing")))?;
             let verdict = match input {
                 Input::Token(domain)
                     if !value.as_str().is_some_and(|text| domain.contains(text)) =>
@@ -220,19 +202,17 @@ impl Executor {
             verdict.map_err(|why| Error::Input(format!("argument `{name}` is invalid: {why}")))?;
         }
         let audience = &interaction.audience;
-        self.validate(audience.authorization.input_schema.as_ref(), &draft.input)
-            .map_err(|why| {
+        self.validate(audience.authorization.input_schema.as_ref(), &draft.input).map_err(
+            |why| {
                 Error::Input(format!(
                     "the input does not match the authorization adapter's schema: {why}"
                 ))
-            })?;
+            },
+        )?;
         if interaction.takes_operation_id() {
             draft.operation_id = text_input(draft, "operationId")?;
         }
-        draft.scope = text_input(
-            draft,
-            audience.scope_input.as_ref().unwrap_or(&audience.input),
-        )?;
+        draft.scope = text_input(draft, audience.scope_input.as_ref().unwrap_or(&audience.input))?;
         Ok(self.key_of(&draft.name, interaction, &draft.operation_id))
     }
 
@@ -259,13 +239,11 @@ impl Executor {
                 known.owners.keys().map(String::as_str).chain([PULLING]),
             ));
         }
-        for (adapter, versions) in [
-            (&delivery.adapter, &known.deliveries),
-            (&delivery.state_store, &known.state_stores),
-        ] {
-            if let Some(adapter) = adapter
-                .as_ref()
-                .filter(|adapter| !versions.contains(&adapter.version))
+        for (adapter, versions) in
+            [(&delivery.adapter, &known.deliveries), (&delivery.state_store, &known.state_stores)]
+        {
+            if let Some(adapter) =
+                adapter.as_ref().filter(|adapter| !versions.contains(&adapter.version))
             {
                 return Err(unsupported(adapter, versions.iter().map(String::as_str)));
             }
@@ -282,10 +260,7 @@ impl Executor {
         // A pipeline's step skips the capacity check: the pipeline is already admitted, so it retries instead.
         let action = Action::Interaction(draft.name.clone());
         let actions = Vec::from_iter(draft.parent.is_none().then_some(&action));
-        let mut rejection = self
-            .check_preconditions(&draft.principal, &actions)
-            .await
-            .err();
+        let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
         let mut conflict = None;
         loop {
             let mut transaction = self.begin(&key).await?;
@@ -297,9 +272,7 @@ impl Executor {
                 return Err(key_reused());
             }
             rejection.take().map_or(Ok(()), Err)?;
-            let run = self
-                .plan(interaction, &mut transaction, draft.clone())
-                .await?;
+            let run = self.plan(interaction, &mut transaction, draft.clone()).await?;
             let early = std::mem::take(&mut transaction.record.early);
             self.replay_early(&run, &mut transaction, &early).await?;
             let batch = self.claim(&run, &mut transaction).await?;
@@ -348,10 +321,7 @@ impl Executor {
 
     /// Core NATS drops a result that has no subscriber, so the subscription must come first.
     async fn await_subscriptions(&self, interaction: &Interaction) -> Result<(), Error> {
-        let Some(results) = interaction
-            .results
-            .as_ref()
-            .filter(|_| !interaction.delivery.durable)
+        let Some(results) = interaction.results.as_ref().filter(|_| !interaction.delivery.durable)
         else {
             return Ok(());
         };
@@ -376,9 +346,7 @@ impl Executor {
 
 impl Interaction {
     fn takes_operation_id(&self) -> bool {
-        self.inputs
-            .get("operationId")
-            .is_some_and(|input| !matches!(input, Input::Generated))
+        self.inputs.get("operationId").is_some_and(|input| !matches!(input, Input::Generated))
     }
 }
 

@@ -55,11 +55,8 @@ impl Run<'_> {
     }
 
     pub(super) fn claim_of<'b>(&self, branch: &'b BranchRecord) -> Claim<'b> {
-        let consumer = self
-            .interaction
-            .peer_consumer
-            .as_ref()
-            .filter(|_| !branch.subject.is_empty());
+        let consumer =
+            self.interaction.peer_consumer.as_ref().filter(|_| !branch.subject.is_empty());
         Claim {
             branch_id: &branch.id,
             peer_id: &branch.peer,
@@ -91,14 +88,10 @@ impl Run<'_> {
             return Some(self.context.now_ms);
         }
         let (active, cancelling) = (self.is_active(record), self.is_cancelling(record));
-        let mut due = record.decision().map_or(self.deadline_ms(), |decision| {
-            decision.at_ms + delivery.settlement_grace_ms
-        });
-        for branch in record
-            .branches()
-            .iter()
-            .filter(|branch| branch.at.state.is_open())
-        {
+        let mut due = record
+            .decision()
+            .map_or(self.deadline_ms(), |decision| decision.at_ms + delivery.settlement_grace_ms);
+        for branch in record.branches().iter().filter(|branch| branch.at.state.is_open()) {
             let state = branch.at.state;
             let times = [
                 (state == BranchState::Waiting)
@@ -131,9 +124,7 @@ impl Executor {
             self.check_adapters(self.interaction(&admission.name)?)?;
             let run = self.resume(admission, &mut transaction)?;
             let progress = &mut transaction.record.progress;
-            progress
-                .reread
-                .take_if(|span| self.reread(&run, key, *span) == Reread::Done);
+            progress.reread.take_if(|span| self.reread(&run, key, *span) == Reread::Done);
             self.expire(&run, &mut transaction).await;
             self.reauthorize(&run, &mut transaction).await?;
             if let Some(ownership) = &run.interaction.delivery.ownership {
@@ -156,12 +147,7 @@ impl Executor {
                 return Ok(());
             };
             let run = self.resume(admission, &mut transaction)?;
-            self.decide(
-                &run,
-                &mut transaction.record,
-                Outcome::Cancelled,
-                "cancelled by request",
-            );
+            self.decide(&run, &mut transaction.record, Outcome::Cancelled, "cancelled by request");
             if self.finish(&run, &mut transaction).await? == Committed::Saved {
                 return Ok(());
             }
@@ -176,48 +162,25 @@ impl Executor {
     ) -> Result<Run<'_>, Error> {
         let interaction = self.interaction(&admission.name)?;
         let awaits_result = interaction.results.is_some();
-        let core = interaction
-            .request
-            .as_ref()
-            .is_some_and(|request| request.stream.is_none());
-        let Transaction {
-            record,
-            slot,
-            confirmed,
-            ..
-        } = transaction;
+        let core = interaction.request.as_ref().is_some_and(|request| request.stream.is_none());
+        let Transaction { record, slot, confirmed, .. } = transaction;
         let confirmations = lock(&slot.confirmations);
         *confirmed = confirmations.len();
-        for Confirmation {
-            batch,
-            branch,
-            attempt,
-            cancel,
-            outcome,
-        } in confirmations.iter()
-        {
+        for Confirmation { batch, branch, attempt, cancel, outcome } in confirmations.iter() {
             if !cancel {
                 record.count_publication(*batch, *branch, outcome);
             }
-            let published = BranchEvent::Published {
-                attempt: *attempt,
-                awaits_result,
-            };
+            let published = BranchEvent::Published { attempt: *attempt, awaits_result };
             let event = match outcome {
                 Published::Acknowledged if *cancel => {
-                    record
-                        .edit(*branch)
-                        .cancellation
-                        .get_or_insert_with(|| "requested".into());
+                    record.edit(*branch).cancellation.get_or_insert_with(|| "requested".into());
                     None
                 }
                 Published::Acknowledged => Some(published),
                 // Core NATS does not deduplicate, so a request that may have arrived is not repeated.
-                Published::Unknown(_) if core && !cancel => Some(if awaits_result {
-                    published
-                } else {
-                    BranchEvent::Abandon
-                }),
+                Published::Unknown(_) if core && !cancel => {
+                    Some(if awaits_result { published } else { BranchEvent::Abandon })
+                }
                 Published::Unknown(_) | Published::Refused(_) => None,
             };
             if let Published::Unknown(why) | Published::Refused(why) = outcome {
@@ -226,11 +189,8 @@ impl Executor {
             event.map(|event| record.apply(*branch, event).ok());
         }
         drop(confirmations);
-        let run = Run {
-            interaction,
-            context: self.context(&admission, transaction.now_ms),
-            admission,
-        };
+        let run =
+            Run { interaction, context: self.context(&admission, transaction.now_ms), admission };
         self.conclude(&run, &mut transaction.record);
         Ok(run)
     }
@@ -311,35 +271,26 @@ impl Executor {
         self.validate(adapter.output_schema.as_ref(), &output)?;
         // An aggregation may wrap results that are already at the limit.
         let shallow = is_shallow(&output, MAX_DEPTH + 32);
-        shallow
-            .then_some(Some(output))
-            .ok_or(MessageError::TooDeep("its output"))
+        shallow.then_some(Some(output)).ok_or(MessageError::TooDeep("its output"))
     }
 
     /// Whether a time limit can be enforced: it has passed, and no result stored before it is still
     /// on its way to an executor.
     async fn has_passed(&self, run: &Run<'_>, limit_ms: u64) -> bool {
         let (now, delivery) = (run.context.now_ms, &run.interaction.delivery);
-        let consumer = run
-            .interaction
-            .results
-            .as_ref()
-            .and_then(|results| results.receiver.consumer.as_ref());
+        let consumer =
+            run.interaction.results.as_ref().and_then(|results| results.receiver.consumer.as_ref());
         let Some(consumer) = consumer.filter(|_| {
             delivery.durable && (limit_ms..limit_ms + delivery.recovery_grace_ms).contains(&now)
         }) else {
             return now >= limit_ms;
         };
-        self.setup
-            .transport
-            .is_drained(consumer, limit_ms)
-            .await
-            .unwrap_or_else(|cause| {
-                self.observe(Event::Failed(&Error::Unavailable(format!(
-                    "cannot inspect the result consumer: {cause}"
-                ))));
-                false
-            })
+        self.setup.transport.is_drained(consumer, limit_ms).await.unwrap_or_else(|cause| {
+            self.observe(Event::Failed(&Error::Unavailable(format!(
+                "cannot inspect the result consumer: {cause}"
+            ))));
+            false
+        })
     }
 
     /// Like [`has_passed`](Self::has_passed), for a limit that can change the outcome: the results
@@ -366,31 +317,17 @@ impl Executor {
             return;
         }
         if record.decision().is_none() {
-            if !self
-                .has_expired(run, &transaction.key, run.deadline_ms())
-                .await
-            {
+            if !self.has_expired(run, &transaction.key, run.deadline_ms()).await {
                 return;
             }
             let rule = run.interaction.rule;
-            self.decide(
-                run,
-                record,
-                rule.at_deadline(tally(rule, record)),
-                "the deadline passed",
-            );
+            self.decide(run, record, rule.at_deadline(tally(rule, record)), "the deadline passed");
         }
         if run.context.now_ms >= run.deadline_ms() {
             record.exhaust_unsent();
         }
         let decided_ms = record.decision().map_or(0, |decision| decision.at_ms);
-        if self
-            .has_passed(
-                run,
-                decided_ms + run.interaction.delivery.settlement_grace_ms,
-            )
-            .await
-        {
+        if self.has_passed(run, decided_ms + run.interaction.delivery.settlement_grace_ms).await {
             record.exhaust_unsent();
             record.apply_to_all(BranchEvent::Abandon);
         }
@@ -405,9 +342,7 @@ impl Executor {
             _ => return Ok(()),
         };
         let in_flight = record.select(|branch| branch.at.state.is_in_flight());
-        self.keep_authorized(run, record, action, in_flight)
-            .await
-            .map(drop)
+        self.keep_authorized(run, record, action, in_flight).await.map(drop)
     }
 
     /// Returns the branches whose peers are authorized, and revokes the others.
@@ -421,18 +356,10 @@ impl Executor {
         if branches.is_empty() {
             return Ok(branches);
         }
-        let peers: BTreeSet<_> = branches
-            .iter()
-            .map(|index| record.branches()[*index].peer.as_str())
-            .collect();
+        let peers: BTreeSet<_> =
+            branches.iter().map(|index| record.branches()[*index].peer.as_str()).collect();
         let allowed = self
-            .authorize(
-                run.interaction,
-                &run.context,
-                action,
-                &peers,
-                &run.admission.input,
-            )
+            .authorize(run.interaction, &run.context, action, &peers, &run.admission.input)
             .await?;
         branches.retain(|index| {
             let keep = allowed.peers.contains(&record.branches()[*index].peer);

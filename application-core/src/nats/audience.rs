@@ -23,33 +23,22 @@ impl Executor {
     ) -> Result<Run<'a>, Error> {
         let now = transaction.now_ms;
         let context = self.context(&admission, now);
-        self.snapshot_audience(interaction, &context, &mut admission)
-            .await?;
+        self.snapshot_audience(interaction, &context, &mut admission).await?;
         let branches = self.branches(interaction, &context, &admission)?;
         if let Some(results) = &interaction.results {
             for peer in &admission.peers {
                 let attested =
-                    self.setup
-                        .evidence
-                        .publisher_identity(&results.receiver.channel, peer, now);
+                    self.setup.evidence.publisher_identity(&results.receiver.channel, peer, now);
                 attested.map_err(Error::Evidence)?;
             }
             admission.wait_for_settled = results.wait_for_settled;
         }
         let rule = interaction.rule;
-        let units = rule
-            .tally(
-                branches
-                    .iter()
-                    .map(|branch| (branch.peer.as_str(), branch.at.state)),
-            )
-            .units;
+        let units =
+            rule.tally(branches.iter().map(|branch| (branch.peer.as_str(), branch.at.state))).units;
         admission.needed = rule.threshold(units);
         if admission.needed > units {
-            return Err(Error::Quorum {
-                needed: admission.needed,
-                units,
-            });
+            return Err(Error::Quorum { needed: admission.needed, units });
         }
         admission.votes_by_peer = rule.unit == Unit::Peer;
         admission.created_ms = now;
@@ -57,11 +46,7 @@ impl Executor {
         let admission = Arc::new(admission);
         transaction.record.admit(admission.clone(), branches);
         transaction.record.progress.batches = Some(Batches::default());
-        Ok(Run {
-            interaction,
-            context: self.context(&admission, now),
-            admission,
-        })
+        Ok(Run { interaction, context: self.context(&admission, now), admission })
     }
 
     async fn snapshot_audience(
@@ -73,9 +58,7 @@ impl Executor {
         let audience = &interaction.audience;
         let id = text_input(admission, &audience.input)?;
         let resolver = find(&self.setup.adapters.audiences, &audience.resolver)?;
-        let members = self
-            .call_adapter(resolver.resolve(context, audience.kind, &id))
-            .await;
+        let members = self.call_adapter(resolver.resolve(context, audience.kind, &id)).await;
         let members = members
             .map_err(|cause| Error::Unavailable(format!("cannot resolve the audience: {cause}")))?;
         if members.peers.is_empty() {
@@ -99,21 +82,11 @@ impl Executor {
                 listed.len()
             )));
         }
-        let online = listed
-            .iter()
-            .filter(|(_, online)| **online || audience.include_offline);
-        let online = self
-            .keep_pulling(interaction, online.map(|(peer, _)| peer.as_str()).collect())
-            .await?;
-        let allowed = self
-            .authorize(
-                interaction,
-                context,
-                Access::Admit,
-                &online,
-                &admission.input,
-            )
-            .await?;
+        let online = listed.iter().filter(|(_, online)| **online || audience.include_offline);
+        let online =
+            self.keep_pulling(interaction, online.map(|(peer, _)| peer.as_str()).collect()).await?;
+        let allowed =
+            self.authorize(interaction, context, Access::Admit, &online, &admission.input).await?;
         if allowed.peers.is_empty() {
             return Err(Error::Audience(format!(
                 "audience {id:?} has no eligible peer ({} listed, {} reachable, 0 authorized); check the group's members and the revoked ids",
@@ -140,20 +113,15 @@ impl Executor {
         ) else {
             return Ok(peers);
         };
-        let parameters = request
-            .address
-            .0
-            .iter()
-            .filter(|token| matches!(token, Token::Parameter(..)));
+        let parameters =
+            request.address.0.iter().filter(|token| matches!(token, Token::Parameter(..)));
         if parameters.count() != 1 {
             // Other parameters may select the consumer, and they are bound only after admission.
             return Ok(peers);
         }
         let filter = request.address.filter();
-        let consumers: Vec<_> = peers
-            .iter()
-            .map(|peer| consumer.of(&filter.replace('*', peer)))
-            .collect();
+        let consumers: Vec<_> =
+            peers.iter().map(|peer| consumer.of(&filter.replace('*', peer))).collect();
         let pulling = self.setup.transport.are_pulling(&consumers).await;
         let pulling = pulling.map_err(|cause| {
             Error::Unavailable(format!("cannot tell which peers are online: {cause}"))
@@ -200,9 +168,7 @@ fn manifest(
     admission: &Admission,
     initial: Branch,
 ) -> Result<Vec<BranchRecord>, Error> {
-    let items = admission.input[input]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let items = admission.input[input].as_array().map_or(&[][..], Vec::as_slice);
     if !(1..=MAX_BRANCHES).contains(&items.len()) {
         return Err(Error::Input(format!(
             "`{input}` must list 1 to {MAX_BRANCHES} branches, not {}",

@@ -23,10 +23,7 @@ pub(super) enum MessageError {
     #[error("the payload is invalid: {0}")]
     InvalidPayload(String),
     #[error("at {pointer}: expected the request's {field}")]
-    Correlation {
-        pointer: String,
-        field: &'static str,
-    },
+    Correlation { pointer: String, field: &'static str },
     #[error("{0} is nested too deeply")]
     TooDeep(&'static str),
     /// The message of a schema, an adapter or the transport.
@@ -66,11 +63,7 @@ impl Sources<'_> {
             tokens.push(match token {
                 Token::Literal(text) => text.clone(),
                 Token::Parameter(name, domain) => {
-                    match bindings
-                        .subject
-                        .get(name)
-                        .and_then(|binding| self.value(binding))
-                    {
+                    match bindings.subject.get(name).and_then(|binding| self.value(binding)) {
                         Some(Value::String(value)) if domain.contains(&value) => value,
                         Some(_) => {
                             let (name, example) = (name.clone(), domain.example());
@@ -101,10 +94,9 @@ impl Sources<'_> {
             }
             Binding::Input(name) => self.input.get(name).cloned(),
             Binding::StageInput(pointer) => self.input.pointer(pointer).cloned(),
-            Binding::Context(field) => serde_json::to_value(self.context)
-                .ok()?
-                .get_mut(field)
-                .map(Value::take),
+            Binding::Context(field) => {
+                serde_json::to_value(self.context).ok()?.get_mut(field).map(Value::take)
+            }
             Binding::Branch(field) => {
                 let (branch, input) = self.branch?;
                 match field.as_str() {
@@ -121,18 +113,10 @@ impl Sources<'_> {
 
 /// Follows a JSON Pointer, and creates the objects on the way.
 fn destination<'a>(payload: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
-    pointer
-        .split('/')
-        .skip(1)
-        .try_fold(payload, |parent, name| {
-            let name = name.replace("~1", "/").replace("~0", "~");
-            Some(
-                parent
-                    .as_object_mut()?
-                    .entry(name)
-                    .or_insert_with(|| Value::Object(Map::new())),
-            )
-        })
+    pointer.split('/').skip(1).try_fold(payload, |parent, name| {
+        let name = name.replace("~1", "/").replace("~0", "~");
+        Some(parent.as_object_mut()?.entry(name).or_insert_with(|| Value::Object(Map::new())))
+    })
 }
 
 /// Checks that a value matches one of the schemas, if there are any.

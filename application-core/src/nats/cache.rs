@@ -123,22 +123,14 @@ impl Executor {
             lock(&slot.confirmations).clear();
             loaded = store.load(id, 0).await?;
         }
-        record
-            .replay(loaded.revision, &loaded.entries)
-            .ok_or_else(|| StoreError::Refused {
-                what: format!(
-                    "operation {id} has an unreadable entry; \
+        record.replay(loaded.revision, &loaded.entries).ok_or_else(|| StoreError::Refused {
+            what: format!(
+                "operation {id} has an unreadable entry; \
                            it was edited, or written by a later release"
-                ),
-                unready: false,
-            })?;
-        Ok(Transaction {
-            key: key.clone(),
-            now_ms: loaded.now_ms,
-            record,
-            slot,
-            confirmed: 0,
-        })
+            ),
+            unready: false,
+        })?;
+        Ok(Transaction { key: key.clone(), now_ms: loaded.now_ms, record, slot, confirmed: 0 })
     }
 
     /// Begins a transaction on an admitted operation in either store.
@@ -174,13 +166,7 @@ impl Executor {
         transaction: &mut Transaction,
         due_ms: Option<u64>,
     ) -> Result<Committed, Error> {
-        let Transaction {
-            key: (home, id),
-            now_ms,
-            record,
-            slot,
-            confirmed,
-        } = transaction;
+        let Transaction { key: (home, id), now_ms, record, slot, confirmed } = transaction;
         if record.is_changed() {
             let (entry, snapshot) = record.entry();
             let admission = record.admission.clone();
@@ -188,9 +174,7 @@ impl Executor {
             let commit = Commit {
                 summary: Summary {
                     id: id.clone(),
-                    name: admission
-                        .map(|admission| admission.name.clone())
-                        .unwrap_or_default(),
+                    name: admission.map(|admission| admission.name.clone()).unwrap_or_default(),
                     closure_digest: admission
                         .map_or(&self.setup.contract.closure_digest, |it| &it.closure_digest)
                         .clone(),
@@ -203,9 +187,7 @@ impl Executor {
                     due_ms,
                 },
                 expected: record.revision,
-                invocation: admission
-                    .map_or(&*id, |admission| &admission.invocation)
-                    .clone(),
+                invocation: admission.map_or(&*id, |admission| &admission.invocation).clone(),
                 entry,
                 snapshot,
             };

@@ -355,9 +355,7 @@ impl Address {
         let mut pairs = self.0.iter().zip(subject.split('.'));
         let found =
             pairs.find(|(token, _)| matches!(token, Token::Parameter(name, _) if name == wanted));
-        found
-            .filter(|_| self.contains(subject))
-            .map(|(_, value)| value)
+        found.filter(|_| self.contains(subject)).map(|(_, value)| value)
     }
 }
 
@@ -368,9 +366,6 @@ impl PeerConsumer {
         for (index, token) in subject.split('.').enumerate() {
             name = name.replace(&format!("{{{index}}}"), token);
         }
-        Consumer {
-            stream: self.stream.clone(),
-            name,
-        }
+        Consumer { stream: self.stream.clone(), name }
     }
 }

@@ -40,10 +40,7 @@ impl Directory {
     pub fn peers(&self) -> BTreeSet<String> {
         let contents = self.contents();
         let members = contents.groups.values().flatten();
-        members
-            .filter(|peer| !contents.revoked.contains(*peer))
-            .cloned()
-            .collect()
+        members.filter(|peer| !contents.revoked.contains(*peer)).cloned().collect()
     }
 
     pub(super) fn is_revoked(&self, id: &str) -> bool {
@@ -51,10 +48,7 @@ impl Directory {
     }
 
     fn contents(&self) -> Arc<Contents> {
-        self.0
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -99,9 +93,7 @@ impl Authorizer for Directory {
     ) -> Result<Allowed, Cause> {
         let contents = self.contents();
         let principal = !contents.revoked.contains(&context.principal_id);
-        let allowed = peers
-            .iter()
-            .filter(|peer| principal && !contents.revoked.contains(**peer));
+        let allowed = peers.iter().filter(|peer| principal && !contents.revoked.contains(**peer));
         Ok(Allowed {
             revision: contents.policy_revision.clone(),
             peers: allowed.map(|peer| (*peer).to_owned()).collect(),

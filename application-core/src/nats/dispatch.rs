@@ -33,9 +33,7 @@ impl Executor {
         if batch.messages.is_empty() {
             return;
         }
-        let Transaction {
-            key, slot, record, ..
-        } = transaction;
+        let Transaction { key, slot, record, .. } = transaction;
         let publishing = slot.publishing.clone();
         drop(record);
         let outcomes = self.setup.transport.publish(&batch.messages).await;
@@ -49,14 +47,9 @@ impl Executor {
             ))));
         }
         let confirmations = batch.origins.into_iter().zip(outcomes);
-        let confirmations =
-            confirmations.map(|((branch, attempt, cancel), outcome)| Confirmation {
-                batch: batch.number,
-                branch,
-                attempt,
-                cancel,
-                outcome,
-            });
+        let confirmations = confirmations.map(|((branch, attempt, cancel), outcome)| {
+            Confirmation { batch: batch.number, branch, attempt, cancel, outcome }
+        });
         lock(&slot.confirmations).extend(confirmations);
         drop(publishing);
         // If results are expected, their commit or the next poll records the confirmations.
@@ -73,11 +66,7 @@ impl Executor {
     ) -> Result<Batch, Error> {
         let (record, now) = (&mut *transaction.record, run.context.now_ms);
         let mut batch = Batch::default();
-        let Some(request) = run
-            .interaction
-            .request
-            .as_ref()
-            .filter(|_| run.is_active(record))
+        let Some(request) = run.interaction.request.as_ref().filter(|_| run.is_active(record))
         else {
             return Ok(batch);
         };
@@ -90,10 +79,7 @@ impl Executor {
             state => resend && state == BranchState::Claimed,
         });
         self.reassign(run, record, &due).await?;
-        for index in self
-            .keep_authorized(run, record, Access::Dispatch, due)
-            .await?
-        {
+        for index in self.keep_authorized(run, record, Access::Dispatch, due).await? {
             if record.apply(index, BranchEvent::Claim).is_ok() {
                 self.build_request(run, record, index);
             }
@@ -144,9 +130,7 @@ impl Executor {
         let branch = record.edit(index);
         branch.tried.push(branch.peer.clone());
         let select = find(&self.setup.adapters.selectors, adapter)?;
-        let peer = contain("selector", || {
-            select(&run.context, &allowed.peers, &branch.tried)
-        })?;
+        let peer = contain("selector", || select(&run.context, &allowed.peers, &branch.tried))?;
         if let Some(peer) = peer.filter(|peer| allowed.peers.contains(peer)) {
             branch.peer = peer;
         }
@@ -169,11 +153,8 @@ impl Executor {
             input: &run.admission.input,
             branch: Some((branch, input)),
         };
-        let schema = interaction
-            .delivery
-            .adapter
-            .as_ref()
-            .and_then(|adapter| adapter.input_schema.as_ref());
+        let schema =
+            interaction.delivery.adapter.as_ref().and_then(|adapter| adapter.input_schema.as_ref());
         let schema = schema.filter(|schema| !request.payloads.contains(schema));
         let message = sources.message(request, &interaction.bindings, self.setup.schemas.as_ref());
         let message = message.and_then(|(subject, payload)| {
@@ -193,13 +174,9 @@ impl Executor {
                 }
             }
             Err(why) => {
-                record.progress.last_error = Some(format!(
-                    "cannot build the request for peer {:?}: {why}",
-                    branch.peer
-                ));
-                record
-                    .apply(index, BranchEvent::Retry { max_attempts: 0 })
-                    .ok();
+                record.progress.last_error =
+                    Some(format!("cannot build the request for peer {:?}: {why}", branch.peer));
+                record.apply(index, BranchEvent::Retry { max_attempts: 0 }).ok();
             }
         }
     }

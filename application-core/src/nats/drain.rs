@@ -29,10 +29,7 @@ impl Executor {
     pub fn shutdown_timeout(&self) -> Duration {
         let contract = &self.setup.contract;
         let replies = contract.senders.values().filter_map(|it| it.reply.as_ref());
-        let in_memory = contract
-            .interactions
-            .values()
-            .filter(|it| !it.delivery.durable);
+        let in_memory = contract.interactions.values().filter(|it| !it.delivery.durable);
         let longest = replies
             .map(|reply| reply.timeout_ms)
             .chain(in_memory.map(|it| it.deadline_ms + it.delivery.settlement_grace_ms))
@@ -52,8 +49,7 @@ impl Executor {
     pub(super) fn may_begin(&self, key: &Key, step: &Step) -> bool {
         let (supported, repeatable) = match &step.action {
             Action::Interaction(name) => (
-                self.interaction(name)
-                    .is_ok_and(|it| self.check_adapters(it).is_ok()),
+                self.interaction(name).is_ok_and(|it| self.check_adapters(it).is_ok()),
                 self.is_durable(name),
             ),
             Action::Send(name, _) => (true, self.sender(name).is_ok_and(|it| it.stream.is_some())),
@@ -75,11 +71,7 @@ impl Executor {
     }
 
     async fn has_in_memory_work(&self) -> bool {
-        let filter = ListFilter {
-            unsettled: true,
-            limit: u32::MAX,
-            ..ListFilter::default()
-        };
+        let filter = ListFilter { unsettled: true, limit: u32::MAX, ..ListFilter::default() };
         for row in self.setup.memory.list(&filter).await.unwrap_or_default() {
             let transaction = self.begin(&(Home::Memory, row.id)).await;
             if transaction.is_ok_and(|it| !it.record.is_complete()) {

@@ -166,10 +166,7 @@ impl Executor {
     /// # Errors
     /// [`Error::Store`].
     pub async fn show(&self, id: &str) -> Result<Option<Operation>, Error> {
-        Ok(self
-            .locate(id)
-            .await?
-            .and_then(|transaction| transaction.view()))
+        Ok(self.locate(id).await?.and_then(|transaction| transaction.view()))
     }
 
     /// Waits until an operation is decided, or settled if its contract says `waitFor: settled`.
@@ -238,12 +235,8 @@ impl Executor {
     /// interaction, or a pipeline that contains one.
     pub fn is_durable(&self, name: &str) -> bool {
         let contract = &self.setup.contract;
-        let durable = |name: &str| {
-            contract
-                .interactions
-                .get(name)
-                .is_none_or(|it| it.delivery.durable)
-        };
+        let durable =
+            |name: &str| contract.interactions.get(name).is_none_or(|it| it.delivery.durable);
         let mut steps = contract.pipelines.get(name).into_iter().flatten();
         durable(name)
             && steps
@@ -311,15 +304,9 @@ impl Executor {
         input: &Value,
     ) -> Result<Allowed, Error> {
         let adapter = &interaction.audience.authorization;
-        let input = if adapter.input_schema.is_some() {
-            input
-        } else {
-            &Value::Null
-        };
+        let input = if adapter.input_schema.is_some() { input } else { &Value::Null };
         let authorizer = find(&self.setup.adapters.authorizers, adapter)?;
-        let answer = self
-            .call_adapter(authorizer.authorize(context, action, peers, input))
-            .await;
+        let answer = self.call_adapter(authorizer.authorize(context, action, peers, input)).await;
         let mut allowed =
             answer.map_err(|cause| Error::Unavailable(format!("authorization failed: {cause}")))?;
         allowed.peers.retain(|peer| peers.contains(peer.as_str()));

@@ -31,10 +31,8 @@ impl Executor {
         if leased.is_empty() || !run.is_active(record) {
             return;
         }
-        let claims: Vec<_> = leased
-            .iter()
-            .map(|index| run.claim_of(&record.branches()[*index]))
-            .collect();
+        let claims: Vec<_> =
+            leased.iter().map(|index| run.claim_of(&record.branches()[*index])).collect();
         let recovered_ms = &transaction.slot.recovered_ms;
         let held = match self.are_held(run, ownership, &claims).await {
             Ok(held) => held,
@@ -54,9 +52,8 @@ impl Executor {
             let until_ms = Some(if held { now } else { recovered_ms } + ownership.lease_ms);
             if held || record.branches()[index].until_ms < until_ms {
                 record.edit(index).until_ms = until_ms;
-            } else if let Some(lease) = record.branches()[index]
-                .until_ms
-                .filter(|lease| may_expire && *lease <= now)
+            } else if let Some(lease) =
+                record.branches()[index].until_ms.filter(|lease| may_expire && *lease <= now)
             {
                 expired.push((lease, index));
             }
@@ -64,9 +61,7 @@ impl Executor {
         if let Some((latest, _)) = expired.iter().max()
             && self.has_expired(run, &transaction.key, *latest).await
         {
-            expired
-                .into_iter()
-                .for_each(|(_, index)| run.retry(record, index));
+            expired.into_iter().for_each(|(_, index)| run.retry(record, index));
         }
     }
 
@@ -80,10 +75,7 @@ impl Executor {
         // Loading the empty id reads the store's clock. The transaction's own time may precede the reconnection.
         if let Ok(loaded) = self.store(run.interaction.home()).load("", 0).await {
             let since_ms = contact.map_or(loaded.now_ms, |it| it.since_ms.min(loaded.now_ms));
-            *lock(&self.contact) = Some(Contact {
-                connection,
-                since_ms,
-            });
+            *lock(&self.contact) = Some(Contact { connection, since_ms });
         }
         0
     }
@@ -96,12 +88,9 @@ impl Executor {
     ) -> Result<Vec<bool>, Error> {
         let held = if ownership.adapter.version != PULLING {
             let renewer = find(&self.setup.adapters.owners, &ownership.adapter)?;
-            self.call_adapter(renewer.are_held(&run.context, claims))
-                .await
-        } else if let Some(consumers) = claims
-            .iter()
-            .map(|claim| claim.consumer.clone())
-            .collect::<Option<Vec<_>>>()
+            self.call_adapter(renewer.are_held(&run.context, claims)).await
+        } else if let Some(consumers) =
+            claims.iter().map(|claim| claim.consumer.clone()).collect::<Option<Vec<_>>>()
         {
             self.setup.transport.are_pulling(&consumers).await
         } else {

@@ -41,18 +41,12 @@ impl MemoryStore {
     /// An empty store whose clock reads `epoch_ms` now and then follows `clock`.
     pub fn new(clock: Arc<dyn Clock>, epoch_ms: u64) -> Self {
         let origin = (clock.now(), epoch_ms);
-        Self {
-            clock,
-            origin,
-            tables: Mutex::default(),
-        }
+        Self { clock, origin, tables: Mutex::default() }
     }
 
     fn now_ms(&self) -> u64 {
         let elapsed = self.origin.0.until(self.clock.now()).as_millis();
-        self.origin
-            .1
-            .saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+        self.origin.1.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 }
 
@@ -69,8 +63,7 @@ impl Tables {
     fn insert(&mut self, row: Row) {
         let id = row.summary.id.clone();
         self.invocations.insert(row.invocation.clone(), id.clone());
-        self.due
-            .extend(row.summary.due_ms.map(|due| (due, id.clone())));
+        self.due.extend(row.summary.due_ms.map(|due| (due, id.clone())));
         self.rows.insert(id, row);
     }
 }
@@ -79,27 +72,18 @@ impl Tables {
 impl InteractionStore for MemoryStore {
     async fn load(&self, id: &str, after: u64) -> Result<Loaded, StoreError> {
         let tables = lock(&self.tables);
-        let (revision, entries) = tables
-            .rows
-            .get(id)
-            .map_or((0, &[][..]), |row| (row.revision, &row.entries));
+        let (revision, entries) =
+            tables.rows.get(id).map_or((0, &[][..]), |row| (row.revision, &row.entries));
         let wanted = usize::try_from(revision.saturating_sub(after)).unwrap_or(usize::MAX);
         let entries = entries[entries.len().saturating_sub(wanted)..].to_vec();
-        Ok(Loaded {
-            now_ms: self.now_ms(),
-            revision,
-            entries,
-        })
+        Ok(Loaded { now_ms: self.now_ms(), revision, entries })
     }
 
     async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
         let mut tables = lock(&self.tables);
         let id = &commit.summary.id;
         let revision = tables.rows.get(id).map_or(0, |row| row.revision);
-        let taken = tables
-            .invocations
-            .get(&commit.invocation)
-            .is_some_and(|other| other != id);
+        let taken = tables.invocations.get(&commit.invocation).is_some_and(|other| other != id);
         if revision != commit.expected || taken {
             return Ok(Committed::Conflict);
         }
@@ -122,11 +106,7 @@ impl InteractionStore for MemoryStore {
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
         let (mut tables, now) = (lock(&self.tables), self.now_ms());
-        let due = tables
-            .due
-            .iter()
-            .take_while(|(due, _)| *due <= now)
-            .map(|(_, id)| id);
+        let due = tables.due.iter().take_while(|(due, _)| *due <= now).map(|(_, id)| id);
         let ours = due.filter(|id| tables.rows[*id].summary.closure_digest == closure_digest);
         let ids: Vec<_> = ours.take(limit as usize).cloned().collect();
         for id in &ids {
@@ -142,10 +122,7 @@ impl InteractionStore for MemoryStore {
         let tables = lock(&self.tables);
         let rows = tables.rows.values().map(|row| &row.summary).filter(|row| {
             !row.name.is_empty()
-                && filter
-                    .state
-                    .as_ref()
-                    .is_none_or(|state| *state == row.state)
+                && filter.state.as_ref().is_none_or(|state| *state == row.state)
                 && (!filter.unsettled || row.due_ms.is_some())
                 && filter
                     .after
@@ -154,11 +131,7 @@ impl InteractionStore for MemoryStore {
         });
         let mut rows: Vec<_> = rows.collect();
         rows.sort_by_key(|row| std::cmp::Reverse((row.created_ms, &row.id)));
-        Ok(rows
-            .into_iter()
-            .take(filter.limit as usize)
-            .cloned()
-            .collect())
+        Ok(rows.into_iter().take(filter.limit as usize).cloned().collect())
     }
 
     async fn purge(&self, age_ms: u64, limit: u32) -> Result<u64, StoreError> {

@@ -48,10 +48,7 @@ impl Executor {
         }
         let defers = self.awaits_response(&steps[0]) && (!waits || self.lifecycle.is_draining());
         let actions = Vec::from_iter(steps.iter().map(|step| &step.action));
-        let mut rejection = self
-            .check_preconditions(&draft.principal, &actions)
-            .await
-            .err();
+        let mut rejection = self.check_preconditions(&draft.principal, &actions).await.err();
         let mut conflicts = 0;
         loop {
             let mut transaction = self.begin(&key).await?;
@@ -92,10 +89,7 @@ impl Executor {
     pub(super) async fn cancel_pipeline(&self, key: &Key) -> Result<(), Error> {
         loop {
             let mut transaction = self.begin(key).await?;
-            decide(
-                &mut transaction,
-                End::stopped(Outcome::Cancelled, "cancelled by request"),
-            );
+            decide(&mut transaction, End::stopped(Outcome::Cancelled, "cancelled by request"));
             if self.commit_pipeline(&mut transaction).await? == Committed::Saved {
                 return Ok(());
             }
@@ -188,16 +182,10 @@ impl Executor {
         name: &str,
         input: &Value,
     ) -> Admission {
-        let invocation = Invocation::new(
-            name,
-            format!("{}.{index}", parent.invocation),
-            input.clone(),
-        );
+        let invocation =
+            Invocation::new(name, format!("{}.{index}", parent.invocation), input.clone());
         let draft = self.draft(&invocation, &parent.principal, &parent.sender_peer);
-        Admission {
-            parent: Some(parent.invocation.clone()),
-            ..draft
-        }
+        Admission { parent: Some(parent.invocation.clone()), ..draft }
     }
 
     fn step_context(&self, admission: &Admission, record: &Record, now_ms: u64) -> Context {
@@ -264,19 +252,11 @@ impl Executor {
                 let mut child = self.child(admission, index, name, &input);
                 progress.steps[index].operation =
                     Some(self.check_arguments(interaction, &mut child)?.1);
-                StepAttempt {
-                    until_ms,
-                    input,
-                    message: None,
-                }
+                StepAttempt { until_ms, input, message: None }
             }
             Action::Send(name, bindings) => {
                 let sender = self.sender(name)?;
-                let sources = Sources {
-                    context: &context,
-                    input: &input,
-                    branch: None,
-                };
+                let sources = Sources { context: &context, input: &input, branch: None };
                 let (subject, payload) =
                     sources.message(sender, bindings, self.setup.schemas.as_ref())?;
                 let message = admission.outgoing(sender, index, subject, payload.to_string());
@@ -338,9 +318,7 @@ impl Executor {
         loop {
             let mut transaction = self.begin(key).await?;
             let record = &transaction.record;
-            let unsettled = self
-                .admission(&transaction)?
-                .filter(|_| !record.is_settled());
+            let unsettled = self.admission(&transaction)?.filter(|_| !record.is_settled());
             let Some(admission) = unsettled else {
                 return Ok(());
             };
@@ -371,11 +349,8 @@ impl Executor {
                     self.run_interaction(name, &current, cancelled_ms).await?
                 }
                 Action::Send(..) if cancelled_ms.is_some() => {
-                    let outcome = if current.first {
-                        Outcome::Cancelled
-                    } else {
-                        Outcome::Indeterminate
-                    };
+                    let outcome =
+                        if current.first { Outcome::Cancelled } else { Outcome::Indeterminate };
                     Some(End::stopped(outcome, "cancelled"))
                 }
                 Action::Send(name, _) => self.run_send(name, key, &current).await?,
@@ -388,10 +363,7 @@ impl Executor {
                     Err(Error::Store(_)) if current.first && retries > 0 => retries -= 1,
                     ended => break ended?,
                 }
-                self.setup
-                    .timer
-                    .sleep(Duration::from_millis(CHECK_MS))
-                    .await;
+                self.setup.timer.sleep(Duration::from_millis(CHECK_MS)).await;
             };
         }
     }
@@ -424,9 +396,7 @@ impl Executor {
                 self.begin_next(&current.admission, steps, &mut transaction)
             } else {
                 let name = steps[current.index].name();
-                end.reason = end
-                    .reason
-                    .map(|reason| format!("step {next} ({name}): {reason}"));
+                end.reason = end.reason.map(|reason| format!("step {next} ({name}): {reason}"));
                 decide(&mut transaction, end);
                 None
             };
@@ -438,12 +408,7 @@ impl Executor {
 }
 
 fn decide(transaction: &mut Transaction, end: End) {
-    let End {
-        outcome,
-        reason,
-        output,
-        ..
-    } = end;
+    let End { outcome, reason, output, .. } = end;
     transaction.record.decide(Decision {
         outcome,
         at_ms: transaction.now_ms,

@@ -28,18 +28,9 @@ impl Executor {
         self.check_principal(&self.setup.identity.principal)?;
         let contract = &self.setup.contract;
         let mut streams = BTreeSet::new();
-        streams.extend(
-            contract
-                .senders
-                .keys()
-                .filter_map(|name| self.sender_stream(name)),
-        );
-        streams.extend(
-            contract
-                .interactions
-                .keys()
-                .flat_map(|name| self.interaction_streams(name)),
-        );
+        streams.extend(contract.senders.keys().filter_map(|name| self.sender_stream(name)));
+        streams
+            .extend(contract.interactions.keys().flat_map(|name| self.interaction_streams(name)));
         self.check_capacity(streams).await
     }
 
@@ -89,25 +80,13 @@ impl Executor {
 
     /// The streams that need room. An interaction that only gathers needs none, because its results may be stored already.
     fn interaction_streams(&self, name: &str) -> Vec<&str> {
-        let Some((interaction, request)) = self
-            .interaction(name)
-            .ok()
-            .and_then(|it| Some((it, it.request.as_ref()?)))
+        let Some((interaction, request)) =
+            self.interaction(name).ok().and_then(|it| Some((it, it.request.as_ref()?)))
         else {
             return Vec::new();
         };
-        let results = interaction
-            .results
-            .iter()
-            .filter(|_| interaction.delivery.durable);
-        let results = results
-            .flat_map(|it| &it.receiver.consumer)
-            .map(|it| it.stream.as_str());
-        request
-            .stream
-            .iter()
-            .map(|it| it.name.as_str())
-            .chain(results)
-            .collect()
+        let results = interaction.results.iter().filter(|_| interaction.delivery.durable);
+        let results = results.flat_map(|it| &it.receiver.consumer).map(|it| it.stream.as_str());
+        request.stream.iter().map(|it| it.name.as_str()).chain(results).collect()
     }
 }

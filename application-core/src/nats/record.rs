@@ -268,11 +268,7 @@ impl BranchRecord {
 impl Record {
     pub(super) fn admit(&mut self, admission: Arc<Admission>, branches: Vec<BranchRecord>) {
         self.admission = Some(admission);
-        self.by_id = branches
-            .iter()
-            .map(|branch| branch.id.clone())
-            .zip(0..)
-            .collect();
+        self.by_id = branches.iter().map(|branch| branch.id.clone()).zip(0..).collect();
         self.branches = branches;
     }
 
@@ -299,18 +295,13 @@ impl Record {
     }
 
     pub(super) fn select(&self, wanted: impl Fn(&BranchRecord) -> bool) -> Vec<usize> {
-        (0..self.branches.len())
-            .filter(|index| wanted(&self.branches[*index]))
-            .collect()
+        (0..self.branches.len()).filter(|index| wanted(&self.branches[*index])).collect()
     }
 
     pub(super) fn edit(&mut self, index: usize) -> &mut BranchRecord {
         let branch = &mut self.branches[index];
         if self.saved.admitted {
-            self.saved
-                .branches
-                .entry(index)
-                .or_insert_with(|| branch.clone());
+            self.saved.branches.entry(index).or_insert_with(|| branch.clone());
         }
         branch
     }
@@ -348,24 +339,16 @@ impl Record {
             && batch == batches.recorded + 1
             && !self.is_settled()
         {
-            self.progress.batches = Some(Batches {
-                recorded: batch,
-                ..batches
-            });
+            self.progress.batches = Some(Batches { recorded: batch, ..batches });
         }
     }
 
     /// Ends the branches that no peer can be working on: those between attempts, and those whose every publication was refused.
     pub(super) fn exhaust_unsent(&mut self) {
         self.apply_to_all(BranchEvent::Deadline);
-        if self
-            .progress
-            .batches
-            .is_some_and(|it| it.recorded == it.begun)
-        {
+        if self.progress.batches.is_some_and(|it| it.recorded == it.begun) {
             for index in self.select(|it| it.at.state == BranchState::Claimed && !it.sent) {
-                self.apply(index, BranchEvent::Retry { max_attempts: 0 })
-                    .ok();
+                self.apply(index, BranchEvent::Retry { max_attempts: 0 }).ok();
             }
         }
     }
@@ -378,15 +361,8 @@ impl Record {
 
     /// Whether a caller can stop waiting: the operation is decided or, with `waitFor: settled`, settled.
     pub(super) fn is_complete(&self) -> bool {
-        let settles = self
-            .admission
-            .as_ref()
-            .is_some_and(|admission| admission.wait_for_settled);
-        if settles {
-            self.is_settled()
-        } else {
-            self.decision.is_some()
-        }
+        let settles = self.admission.as_ref().is_some_and(|admission| admission.wait_for_settled);
+        if settles { self.is_settled() } else { self.decision.is_some() }
     }
 
     pub(super) fn is_changed(&self) -> bool {
@@ -408,17 +384,9 @@ impl Record {
         };
         let entry = Entry {
             snapshot,
-            admission: self
-                .admission
-                .as_deref()
-                .filter(|_| snapshot)
+            admission: self.admission.as_deref().filter(|_| snapshot).map(Cow::Borrowed),
+            decision: if snapshot { self.decision() } else { self.new_decision() }
                 .map(Cow::Borrowed),
-            decision: if snapshot {
-                self.decision()
-            } else {
-                self.new_decision()
-            }
-            .map(Cow::Borrowed),
             progress: Cow::Borrowed(&self.progress),
             branches: branches
                 .into_iter()
@@ -426,20 +394,13 @@ impl Record {
                 .collect(),
             early: Cow::Borrowed(&self.early[if snapshot { 0 } else { self.saved.early }..]),
         };
-        (
-            serde_json::to_string(&entry).expect("maps have string keys"),
-            snapshot,
-        )
+        (serde_json::to_string(&entry).expect("maps have string keys"), snapshot)
     }
 
     /// Accepts the uncommitted changes as the next revision.
     pub(super) fn committed(&mut self, snapshot: bool) {
         self.revision += 1;
-        self.logged = if snapshot {
-            0
-        } else {
-            self.logged + 1 + self.saved.branches.len()
-        };
+        self.logged = if snapshot { 0 } else { self.logged + 1 + self.saved.branches.len() };
         self.mark_saved();
     }
 
@@ -458,11 +419,7 @@ impl Record {
 
     /// Applies stored entries. Returns `None`, and forgets everything, if one is unreadable.
     pub(super) fn replay(&mut self, revision: u64, entries: &[String]) -> Option<()> {
-        if entries
-            .iter()
-            .try_for_each(|entry| self.replay_entry(entry))
-            .is_none()
-        {
+        if entries.iter().try_for_each(|entry| self.replay_entry(entry)).is_none() {
             *self = Self::default();
             return None;
         }
@@ -473,10 +430,8 @@ impl Record {
 
     fn replay_entry(&mut self, text: &str) -> Option<()> {
         let entry: Entry<'_> = serde_json::from_str(text).ok()?;
-        let branches = entry
-            .branches
-            .into_iter()
-            .map(|(index, branch)| (index, branch.into_owned()));
+        let branches =
+            entry.branches.into_iter().map(|(index, branch)| (index, branch.into_owned()));
         if entry.snapshot {
             *self = Self::default();
             if let Some(admission) = entry.admission {
@@ -522,10 +477,5 @@ pub(super) fn is_shallow(value: &Value, levels: usize) -> bool {
 }
 
 pub(super) fn tally(rule: Rule, record: &Record) -> Tally {
-    rule.tally(
-        record
-            .branches()
-            .iter()
-            .map(|branch| (branch.peer.as_str(), branch.at.state)),
-    )
+    rule.tally(record.branches().iter().map(|branch| (branch.peer.as_str(), branch.at.state)))
 }

@@ -104,10 +104,7 @@ impl Executor {
                     }
                 };
                 let dispositions = self.admit_batch(&[*route], &page.messages).await;
-                if dispositions
-                    .iter()
-                    .any(|it| *it != Disposition::Acknowledge)
-                {
+                if dispositions.iter().any(|it| *it != Disposition::Acknowledge) {
                     return Some(false);
                 }
                 next = page.next;

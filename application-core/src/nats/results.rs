@@ -73,12 +73,7 @@ impl Route<'_> {
     /// Where the route's messages are read. An in-memory operation is known only to its own process,
     /// so it cannot share a consumer with others.
     pub(super) fn source(&self) -> Source {
-        match self
-            .receiver
-            .consumer
-            .clone()
-            .filter(|_| self.interaction.delivery.durable)
-        {
+        match self.receiver.consumer.clone().filter(|_| self.interaction.delivery.durable) {
             Some(consumer) => Source::Consumer(consumer),
             None => Source::Core(self.receiver.address.filter()),
         }
@@ -132,21 +127,14 @@ impl Executor {
         routes: &[Route<'_>],
         batch: &[Incoming],
     ) -> Vec<Disposition> {
-        let parsed: Vec<_> = batch
-            .iter()
-            .map(|message| parse(&message.payload))
-            .collect();
+        let parsed: Vec<_> = batch.iter().map(|message| parse(&message.payload)).collect();
         let reports = !routes.iter().any(|route| route.reread);
         let mut verdicts = vec![Err("invalid"); batch.len()];
         let mut groups: BTreeMap<(usize, Key), (Vec<usize>, Vec<Candidate<'_>>)> = BTreeMap::new();
         for (position, (message, parsed)) in batch.iter().zip(&parsed).enumerate() {
             let mut violation = None;
             for (number, route) in routes.iter().enumerate() {
-                let Receiver {
-                    address,
-                    peer_parameter,
-                    ..
-                } = route.receiver;
+                let Receiver { address, peer_parameter, .. } = route.receiver;
                 let Some(peer) = address.parameter(&message.subject, peer_parameter) else {
                     continue;
                 };
@@ -159,10 +147,8 @@ impl Executor {
                 };
                 let pointer = route.pointers()[0];
                 let Some(id) = value.pointer(pointer).and_then(Value::as_str) else {
-                    violation = Some((
-                        peer,
-                        format!("at {pointer}: expected the request's operation id"),
-                    ));
+                    violation =
+                        Some((peer, format!("at {pointer}: expected the request's operation id")));
                     continue;
                 };
                 verdicts[position] = Err("unknown-operation");
@@ -188,16 +174,11 @@ impl Executor {
         let mut admissions = Vec::new();
         for ((number, key), (positions, candidates)) in &groups {
             admissions.push(async move {
-                (
-                    positions,
-                    self.admit_group(routes[*number], key, candidates).await,
-                )
+                (positions, self.admit_group(routes[*number], key, candidates).await)
             });
         }
-        let admitted: Vec<_> = futures_util::stream::iter(admissions)
-            .buffer_unordered(CONCURRENCY)
-            .collect()
-            .await;
+        let admitted: Vec<_> =
+            futures_util::stream::iter(admissions).buffer_unordered(CONCURRENCY).collect().await;
         let mut dispositions = vec![Disposition::Acknowledge; batch.len()];
         for (positions, outcome) in admitted {
             match outcome {
@@ -255,13 +236,10 @@ impl Executor {
                 Some(admission) if admission.name != route.name => return Ok(None),
                 Some(admission) => {
                     let run = self.resume(admission, &mut transaction)?;
-                    let verdicts = self
-                        .judge(&run, route, &mut transaction.record, candidates)
-                        .await?;
+                    let verdicts =
+                        self.judge(&run, route, &mut transaction.record, candidates).await?;
                     let committed = self.finish(&run, &mut transaction).await?;
-                    if run
-                        .due_ms(&transaction.record)
-                        .is_some_and(|due| due <= transaction.now_ms)
+                    if run.due_ms(&transaction.record).is_some_and(|due| due <= transaction.now_ms)
                     {
                         self.wake(key.clone());
                     }
@@ -301,14 +279,7 @@ impl Executor {
     ) -> Result<Vec<Result<(), &'static str>>, Error> {
         let (early, now) = (&mut transaction.record.early, transaction.now_ms);
         let mut verdicts = Vec::new();
-        for Candidate {
-            subject,
-            peer,
-            payload,
-            value,
-            stored_ms,
-        } in candidates
-        {
+        for Candidate { subject, peer, payload, value, stored_ms } in candidates {
             self.setup
                 .evidence
                 .publisher_identity(&route.receiver.channel, peer, now)
@@ -360,9 +331,7 @@ impl Executor {
             .filter_map(|result| Some((result, parse(result.payload.as_bytes())?)))
             .collect();
         let candidates = parsed.iter().filter_map(|(result, (payload, value))| {
-            let peer = receiver
-                .address
-                .parameter(&result.subject, &receiver.peer_parameter)?;
+            let peer = receiver.address.parameter(&result.subject, &receiver.peer_parameter)?;
             Some(Candidate {
                 subject: &result.subject,
                 peer,
@@ -372,9 +341,7 @@ impl Executor {
             })
         });
         let candidates: Vec<_> = candidates.collect();
-        self.judge(run, route, &mut transaction.record, &candidates)
-            .await
-            .map(drop)
+        self.judge(run, route, &mut transaction.record, &candidates).await.map(drop)
     }
 
     async fn judge(
@@ -406,83 +373,54 @@ impl Executor {
             }
             matches.push(matched);
         }
-        let action = if route.cancel {
-            Access::Cancel
-        } else {
-            Access::Result
-        };
-        let branches = matches
-            .iter()
-            .flatten()
-            .map(|matched| matched.index)
-            .collect();
+        let action = if route.cancel { Access::Cancel } else { Access::Result };
+        let branches = matches.iter().flatten().map(|matched| matched.index).collect();
         let mut authorized = self.keep_authorized(run, record, action, branches).await?;
         authorized.sort_unstable();
         let verifier = find(&self.setup.adapters.verifiers, &route.results.verifier)?;
         let mut verdicts = Vec::new();
         for (candidate, matched) in candidates.iter().zip(matches) {
-            let verdict = matched.and_then(
-                |Matched {
-                     index,
-                     attempt,
-                     fence,
-                 }| {
-                    authorized.binary_search(&index).map_err(|_| "revoked")?;
-                    // An earlier message of this batch may have ended the attempt.
-                    record.branches()[index]
-                        .at
-                        .expects(attempt, fence)
-                        .map_err(reason)?;
-                    if route.cancel {
-                        let answer = candidate.value["state"].as_str().unwrap_or("unknown");
-                        record.edit(index).cancellation = Some(answer.to_owned());
-                        if answer == "stopped" {
-                            record
-                                .apply(index, BranchEvent::Stopped { attempt, fence })
-                                .map_err(reason)?;
-                        }
-                        return Ok(());
+            let verdict = matched.and_then(|Matched { index, attempt, fence }| {
+                authorized.binary_search(&index).map_err(|_| "revoked")?;
+                // An earlier message of this batch may have ended the attempt.
+                record.branches()[index].at.expects(attempt, fence).map_err(reason)?;
+                if route.cancel {
+                    let answer = candidate.value["state"].as_str().unwrap_or("unknown");
+                    record.edit(index).cancellation = Some(answer.to_owned());
+                    if answer == "stopped" {
+                        record
+                            .apply(index, BranchEvent::Stopped { attempt, fence })
+                            .map_err(reason)?;
                     }
-                    let claim = run.claim_of(&record.branches()[index]);
-                    let verify =
-                        || verifier(&run.context, &claim, candidate.subject, candidate.value);
-                    let verdict = contain("verifier", verify).unwrap_or_else(|panicked| {
-                        self.observe(Event::Failed(&panicked.into()));
-                        Verdict::Retry
-                    });
-                    match verdict {
-                        Verdict::Reject => return Err("rejected"),
-                        Verdict::Retry => run.retry(record, index),
-                        Verdict::Accept => {
-                            let (field, expected) = &route.results.success;
-                            let successful = candidate
-                                .value
-                                .pointer(field)
-                                .is_some_and(|found| equal(found, expected));
-                            let branch = record
-                                .apply(
-                                    index,
-                                    BranchEvent::Result {
-                                        attempt,
-                                        fence,
-                                        successful,
-                                    },
-                                )
-                                .map_err(reason)?;
-                            branch.result = Some(candidate.payload.to_owned());
-                        }
+                    return Ok(());
+                }
+                let claim = run.claim_of(&record.branches()[index]);
+                let verify = || verifier(&run.context, &claim, candidate.subject, candidate.value);
+                let verdict = contain("verifier", verify).unwrap_or_else(|panicked| {
+                    self.observe(Event::Failed(&panicked.into()));
+                    Verdict::Retry
+                });
+                match verdict {
+                    Verdict::Reject => return Err("rejected"),
+                    Verdict::Retry => run.retry(record, index),
+                    Verdict::Accept => {
+                        let (field, expected) = &route.results.success;
+                        let successful = candidate
+                            .value
+                            .pointer(field)
+                            .is_some_and(|found| equal(found, expected));
+                        let branch = record
+                            .apply(index, BranchEvent::Result { attempt, fence, successful })
+                            .map_err(reason)?;
+                        branch.result = Some(candidate.payload.to_owned());
                     }
-                    Ok(())
-                },
-            );
+                }
+                Ok(())
+            });
             if let Err(reason) = verdict
                 && !route.reread
             {
-                *record
-                    .progress
-                    .ignored
-                    .entry(reason.to_owned())
-                    .or_default() += 1;
+                *record.progress.ignored.entry(reason.to_owned()).or_default() += 1;
             }
             verdicts.push(verdict);
         }
@@ -498,28 +436,17 @@ impl Executor {
         let schema = &route.receiver.payload;
         let stricter = route.results.verifier.input_schema.as_ref();
         self.validate(Some(schema), value)?;
-        self.validate(
-            stricter.filter(|other| !route.cancel && *other != schema),
-            value,
-        )?;
+        self.validate(stricter.filter(|other| !route.cancel && *other != schema), value)?;
         let [_, branch, peer, attempt, fence] = route.pointers();
         let field = |pointer| value.pointer(pointer).unwrap_or(&Value::Null);
-        let expected = |pointer: &str, field| MessageError::Correlation {
-            pointer: pointer.to_owned(),
-            field,
-        };
-        let number = field(attempt)
-            .as_u64()
-            .and_then(|it| u32::try_from(it).ok());
+        let expected =
+            |pointer: &str, field| MessageError::Correlation { pointer: pointer.to_owned(), field };
+        let number = field(attempt).as_u64().and_then(|it| u32::try_from(it).ok());
         Ok(Attempt {
-            branch: field(branch)
-                .as_str()
-                .ok_or_else(|| expected(branch, "branch id"))?,
+            branch: field(branch).as_str().ok_or_else(|| expected(branch, "branch id"))?,
             peer: field(peer),
             attempt: number.ok_or_else(|| expected(attempt, "attempt"))?,
-            fence: field(fence)
-                .as_u64()
-                .ok_or_else(|| expected(fence, "fence"))?,
+            fence: field(fence).as_u64().ok_or_else(|| expected(fence, "fence"))?,
         })
     }
 
@@ -538,12 +465,7 @@ fn correlate(
     route: Route<'_>,
     record: &Record,
     candidate: &Candidate<'_>,
-    Attempt {
-        branch,
-        peer,
-        attempt,
-        fence,
-    }: Attempt<'_>,
+    Attempt { branch, peer, attempt, fence }: Attempt<'_>,
 ) -> Result<Matched, &'static str> {
     // The stream may still have the results of an earlier operation with the same id.
     let is_earlier = |stored_ms| stored_ms + CLOCK_SKEW_MS < run.admission.created_ms;
@@ -570,13 +492,7 @@ fn correlate(
     }
     match branch.at.expects(attempt, fence) {
         Err(Ignored::Terminal) if branch.result.is_none() => Err("branch-ended"),
-        expected => expected
-            .map(|()| Matched {
-                index,
-                attempt,
-                fence,
-            })
-            .map_err(reason),
+        expected => expected.map(|()| Matched { index, attempt, fence }).map_err(reason),
     }
 }
 

@@ -67,9 +67,7 @@ impl Executor {
             sources.entry(route.source()).or_default().push(route);
             // Read the consumer even if no route uses it, so that its messages can leave the stream.
             if let Some(consumer) = &route.receiver.consumer {
-                sources
-                    .entry(Source::Consumer(consumer.clone()))
-                    .or_default();
+                sources.entry(Source::Consumer(consumer.clone())).or_default();
             }
         }
         let mut receivers = Vec::new();
@@ -84,10 +82,7 @@ impl Executor {
         for name in self.setup.contract.interactions.keys() {
             rereads.push(self.serve_rereads(name, stop.clone()));
         }
-        let pollers = join(
-            self.poll(Home::Memory, drained),
-            self.poll(Home::Durable, stop),
-        );
+        let pollers = join(self.poll(Home::Memory, drained), self.poll(Home::Durable, stop));
         let readers = join(join_all(receivers), join_all(rereads));
         self.schedule(join(readers, pollers).map(drop)).await;
     }
@@ -127,10 +122,7 @@ impl Executor {
                 if std::mem::replace(&mut flushed, true) {
                     return;
                 }
-                self.cache
-                    .sweep()
-                    .into_iter()
-                    .for_each(|key| self.wake(key));
+                self.cache.sweep().into_iter().for_each(|key| self.wake(key));
                 continue;
             }
             let finished = match running.is_empty() {
@@ -212,9 +204,7 @@ impl Executor {
             settled?;
             // Fetching during a store outage would use up the consumer's `max_deliver`.
             let deferred = matches!(source, Source::Consumer(_))
-                && dispositions
-                    .iter()
-                    .any(|it| *it != Disposition::Acknowledge);
+                && dispositions.iter().any(|it| *it != Disposition::Acknowledge);
             while deferred && self.setup.store.load("", 0).await.is_err() {
                 if self.pause(BACKOFF, &mut stop).await.is_none() {
                     return Ok(());
@@ -282,11 +272,7 @@ impl Executor {
     async fn review_unsettled(&self, home: Home, wake: bool) -> Result<(), Error> {
         let now_ms = self.store(home).load("", 0).await?.now_ms;
         let mut reported = false;
-        let mut filter = ListFilter {
-            unsettled: true,
-            limit: PAGE,
-            ..ListFilter::default()
-        };
+        let mut filter = ListFilter { unsettled: true, limit: PAGE, ..ListFilter::default() };
         loop {
             let page = self.store(home).list(&filter).await?;
             let Some(last) = page.last() else {

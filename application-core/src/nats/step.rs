@@ -38,21 +38,11 @@ pub(super) struct Current {
 
 impl End {
     pub(super) fn succeeded(output: Option<Value>) -> Self {
-        Self {
-            outcome: Outcome::Succeeded,
-            reason: None,
-            output,
-            inherited: None,
-        }
+        Self { outcome: Outcome::Succeeded, reason: None, output, inherited: None }
     }
 
     pub(super) fn stopped(outcome: Outcome, reason: impl ToString) -> Self {
-        Self {
-            outcome,
-            reason: Some(reason.to_string()),
-            output: None,
-            inherited: None,
-        }
+        Self { outcome, reason: Some(reason.to_string()), output: None, inherited: None }
     }
 }
 
@@ -72,12 +62,7 @@ impl Executor {
         cancelled_ms: Option<u64>,
     ) -> Result<Option<End>, Error> {
         let interaction = self.interaction(name)?;
-        let mut child = self.child(
-            &current.admission,
-            current.index,
-            name,
-            &current.attempt.input,
-        );
+        let mut child = self.child(&current.admission, current.index, name, &current.attempt.input);
         let key = self.check_arguments(interaction, &mut child)?;
         let exists = match self.is_repeated(&self.begin(&key).await?, &child) {
             Ok(exists) => exists,
@@ -113,17 +98,13 @@ impl Executor {
         }
         let transaction = self.begin(&key).await?;
         let record = &transaction.record;
-        let done = record
-            .decision()
-            .filter(|_| record.is_complete() || cancelled_ms.is_some());
-        Ok(done
-            .zip(record.admission.as_ref())
-            .map(|(decision, admission)| End {
-                outcome: decision.outcome,
-                reason: decision.reason.clone(),
-                output: decision.output.clone(),
-                inherited: Some((admission.scope.clone(), admission.policy_revision.clone())),
-            }))
+        let done = record.decision().filter(|_| record.is_complete() || cancelled_ms.is_some());
+        Ok(done.zip(record.admission.as_ref()).map(|(decision, admission)| End {
+            outcome: decision.outcome,
+            reason: decision.reason.clone(),
+            output: decision.output.clone(),
+            inherited: Some((admission.scope.clone(), admission.policy_revision.clone())),
+        }))
     }
 
     pub(super) async fn run_send(
@@ -134,21 +115,14 @@ impl Executor {
     ) -> Result<Option<End>, Error> {
         let sender = self.sender(name)?;
         let repeatable = sender.stream.is_some() && current.overdue().is_none();
-        let Some((subject, payload)) = current
-            .attempt
-            .message
-            .clone()
-            .filter(|_| current.first || repeatable)
+        let Some((subject, payload)) =
+            current.attempt.message.clone().filter(|_| current.first || repeatable)
         else {
             return Ok(current.overdue());
         };
         if let Err(revoked) = self.check_principal(&current.admission.principal) {
             // The stream may have stored an earlier publication of this step.
-            let outcome = if current.first {
-                Outcome::Failed
-            } else {
-                Outcome::Indeterminate
-            };
+            let outcome = if current.first { Outcome::Failed } else { Outcome::Indeterminate };
             return Ok(Some(End::stopped(outcome, revoked)));
         }
         let transport = &self.setup.transport;
@@ -158,11 +132,7 @@ impl Executor {
             }
             let _released = current.scheduled.then(|| self.release_slot(key));
             let response = transport
-                .request(
-                    &subject,
-                    payload.as_bytes(),
-                    Duration::from_millis(reply.timeout_ms),
-                )
+                .request(&subject, payload.as_bytes(), Duration::from_millis(reply.timeout_ms))
                 .await;
             return Ok(Some(match response {
                 Response::Refused(why) => End::stopped(Outcome::Failed, why),
@@ -192,9 +162,7 @@ impl Executor {
                 let mut transaction = self.begin(key).await?;
                 transaction.record.progress.last_error = Some(why.clone());
                 self.commit_pipeline(&mut transaction).await?;
-                return Err(Error::Unavailable(format!(
-                    "cannot publish `{name}`: {why}"
-                )));
+                return Err(Error::Unavailable(format!("cannot publish `{name}`: {why}")));
             }
             Some(Published::Refused(why)) => Some(End::stopped(Outcome::Failed, why)),
             Some(Published::Unknown(why)) => Some(End::stopped(Outcome::Indeterminate, why)),

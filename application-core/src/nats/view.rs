@@ -121,16 +121,8 @@ impl Transaction {
     pub(super) fn view(&self) -> Option<Operation> {
         let record = &*self.record;
         let (admission, decision) = (record.admission.as_ref()?, record.decision());
-        let unit = if admission.votes_by_peer {
-            Unit::Peer
-        } else {
-            Unit::Branch
-        };
-        let rule = Rule {
-            mode: CompletionMode::AllTerminal,
-            unit,
-            partial_on_timeout: false,
-        };
+        let unit = if admission.votes_by_peer { Unit::Peer } else { Unit::Branch };
+        let rule = Rule { mode: CompletionMode::AllTerminal, unit, partial_on_timeout: false };
         let tally = super::record::tally(rule, record);
         let branches = record.branches().iter().map(|branch| BranchView {
             id: branch.id.clone(),

@@ -52,10 +52,7 @@ pub(crate) fn authorize(
     in_reach: bool,
     needed: &[Permission],
 ) -> Result<(), Denial> {
-    match needed
-        .iter()
-        .find(|permission| !principal.may(**permission))
-    {
+    match needed.iter().find(|permission| !principal.may(**permission)) {
         Some(missing) => Err(Denial::Missing(*missing)),
         None => in_reach.then_some(()).ok_or(Denial::Beyond),
     }

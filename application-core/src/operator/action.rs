@@ -56,11 +56,7 @@ pub(crate) struct Requirements {
 impl Requirements {
     /// For an action that needs no approval.
     pub(crate) fn new(permissions: &'static [Permission], in_reach: bool) -> Self {
-        Self {
-            permissions,
-            in_reach,
-            approval: ApprovalClass::NotNeeded,
-        }
+        Self { permissions, in_reach, approval: ApprovalClass::NotNeeded }
     }
 
     pub(crate) fn with_approval(self, approval: ApprovalClass) -> Self {
@@ -115,14 +111,9 @@ impl Operators {
         let context = why.of(who, required.permissions.last().copied());
         let result = action.call(&*self.store, id, &context).await?;
         if result.as_ref().is_err_and(A::lacks_second_operator)
-            && let ApprovalClass::SecondOperator {
-                other_than: Some(earlier),
-            } = &required.approval
+            && let ApprovalClass::SecondOperator { other_than: Some(earlier) } = &required.approval
             && (who.name.is_person(earlier)
-                || self
-                    .store
-                    .share_identity(who.name.as_str(), earlier)
-                    .await?)
+                || self.store.share_identity(who.name.as_str(), earlier).await?)
         {
             let entry = self_approval_entry(&who.name, &name, &subject, earlier);
             self.store.note(&entry).await?;

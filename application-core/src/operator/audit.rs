@@ -97,11 +97,7 @@ impl Operators {
             actions: Some(actions.iter().copied().map(str::to_owned).collect()),
             ..AuditCriteria::default()
         };
-        let all = PageRequest {
-            cursor: None,
-            newest_first: true,
-            limit: u32::MAX,
-        };
+        let all = PageRequest { cursor: None, newest_first: true, limit: u32::MAX };
         Ok(self.view.search_audit(&criteria, all).await?)
     }
 }

@@ -48,31 +48,26 @@ impl Operators {
         let class = event.failure.map(|failure| failure.class);
         let is_fixable =
             class == Some(FailureClass::InvalidPayload) && self.view.has_editable_schemas().await?;
-        let requeue_obstacle = match (
-            state,
-            class.filter(|class| class.is_permanent() && !is_fixable),
-        ) {
-            (State::Exhausted | State::Hold, Some(class)) => {
-                Some(RequeueObstacle::Permanent(class))
-            }
-            (State::Exhausted | State::Hold, None) => {
-                let passed = self.view.is_past_horizon(event_id).await?;
-                passed.then_some(RequeueObstacle::HorizonPassed)
-            }
-            (State::LegacyRecordedUnverified, _) => {
-                let authority = self.view.outbox(1).await?.epoch.authority;
-                (authority != Authority::PollingV2).then_some(RequeueObstacle::NotPolling)
-            }
-            _ => None,
-        };
+        let requeue_obstacle =
+            match (state, class.filter(|class| class.is_permanent() && !is_fixable)) {
+                (State::Exhausted | State::Hold, Some(class)) => {
+                    Some(RequeueObstacle::Permanent(class))
+                }
+                (State::Exhausted | State::Hold, None) => {
+                    let passed = self.view.is_past_horizon(event_id).await?;
+                    passed.then_some(RequeueObstacle::HorizonPassed)
+                }
+                (State::LegacyRecordedUnverified, _) => {
+                    let authority = self.view.outbox(1).await?.epoch.authority;
+                    (authority != Authority::PollingV2).then_some(RequeueObstacle::NotPolling)
+                }
+                _ => None,
+            };
         let mut actions = Disposition::ALL.to_vec();
         actions.retain(|action| {
             state.after(*action).is_some()
                 && (*action != Disposition::Requeue || requeue_obstacle.is_none())
         });
-        Ok(AvailableActions {
-            actions,
-            requeue_obstacle,
-        })
+        Ok(AvailableActions { actions, requeue_obstacle })
     }
 }

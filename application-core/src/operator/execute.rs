@@ -141,10 +141,7 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
         (Receipt::Duplicate(_), _) => {
             let missing = || InvalidData(format!("operator action {id} has no saved outcome"));
             let outcome = tx.saved_outcome(id).await?.ok_or_else(missing)?.data;
-            return Ok(Ok(ActionOutcome {
-                outcome,
-                again: true,
-            }));
+            return Ok(Ok(ActionOutcome { outcome, again: true }));
         }
         (Receipt::NoSession | Receipt::Full, _) => {
             let problem =
@@ -157,10 +154,7 @@ async fn record<T: CommandTransaction, R: From<Refusal>>(
     tx.audit(entry).await?;
     let outcome = outcome.to_string();
     tx.complete(command, &outcome).await?;
-    Ok(Ok(ActionOutcome {
-        outcome,
-        again: false,
-    }))
+    Ok(Ok(ActionOutcome { outcome, again: false }))
 }
 
 /// Whether the transaction that produced `result` must be committed rather than rolled back.
@@ -177,10 +171,7 @@ async fn apply<T: ActionTransaction>(
     use OperatorAction as Action;
     // Pausing a misspelled destination would otherwise succeed and pause nothing.
     if let Action::Rebind { destination }
-    | Action::Fence {
-        fence: Fence::Destination(destination),
-        ..
-    } = action
+    | Action::Fence { fence: Fence::Destination(destination), .. } = action
         && !tx.is_published(destination).await?
     {
         return Ok(Err(Refusal::NoDestination));
@@ -191,11 +182,9 @@ async fn apply<T: ActionTransaction>(
         Action::Dispose(request) => dispose(tx, request, approved).await?,
         Action::Fence { fence, raised } => changed(tx.set_paused(fence, *raised).await?),
         Action::Admission { frozen, .. } => changed(tx.set_frozen(*frozen).await?),
-        Action::Epoch {
-            expected,
-            authority,
-            ..
-        } => switch_epoch(tx, *expected, *authority).await?,
+        Action::Epoch { expected, authority, .. } => {
+            switch_epoch(tx, *expected, *authority).await?
+        }
         Action::Rebind { destination } => tx.rebind(destination).await?,
         Action::Select(selection) => bulk::select(tx, id, selection).await?,
         Action::Bulk { bulk, step } => bulk::step(tx, bulk, *step, context).await?,
@@ -238,12 +227,7 @@ async fn dispose<T: ActionTransaction>(
     {
         return Ok(Err(Refusal::State(State::Hold)));
     }
-    let after = match request.judge(
-        approved,
-        before,
-        event.in_flight_until,
-        event.horizon_passed,
-    ) {
+    let after = match request.judge(approved, before, event.in_flight_until, event.horizon_passed) {
         Ok(after) => after,
         Err(refusal) => return Ok(Err(refusal)),
     };
@@ -260,9 +244,7 @@ async fn dispose<T: ActionTransaction>(
     } else {
         return Ok(Err(Refusal::State(before.state)));
     }
-    Ok(Ok(Some(
-        disposition_outcome(tx, request, &event, after).await?,
-    )))
+    Ok(Ok(Some(disposition_outcome(tx, request, &event, after).await?)))
 }
 
 /// Builds the audited outcome, with enough to identify the event after retention has removed it. The outcome is kept

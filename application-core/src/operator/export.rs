@@ -27,8 +27,7 @@ impl Operators {
     ) -> Result<ExportPage, Denial> {
         let visible = self.bulk(who, bulk).await;
         let authorized = visible.and_then(|_| authorize(who, true, &[Permission::Payload]));
-        self.audit_denial(who, ACTION, bulk.as_str(), authorized)
-            .await?;
+        self.audit_denial(who, ACTION, bulk.as_str(), authorized).await?;
         let context = why.of(who, Some(Permission::Payload));
         let mut entry = context.entry(ACTION, "", &json!({ "bulkId": bulk.as_str() }));
         entry.command = Some(id.to_string());

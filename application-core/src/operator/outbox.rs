@@ -40,9 +40,7 @@ impl Operators {
         if let OperatorAction::Select(selection) = &mut action {
             selection.filter = within_reach(who, std::mem::take(&mut selection.filter));
         }
-        Ok(self
-            .submit(who, &request.id, request.why, &action)
-            .await??)
+        Ok(self.submit(who, &request.id, request.why, &action).await??)
     }
 
     /// Checks that the principal may see the event of a disposition, and its compensating event.
@@ -152,10 +150,7 @@ fn is_in_reach(who: &Principal, action: &OperatorAction) -> bool {
         | OperatorAction::LegalHold { .. }
         | OperatorAction::Select(_)
         | OperatorAction::Bulk { .. } => true,
-        OperatorAction::Fence {
-            fence: Fence::Destination(destination),
-            ..
-        }
+        OperatorAction::Fence { fence: Fence::Destination(destination), .. }
         | OperatorAction::Rebind { destination } => covers_destination(who, destination),
         _ => !who.is_limited(),
     }

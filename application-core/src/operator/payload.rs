@@ -27,9 +27,7 @@ impl Operators {
         why: Justification,
     ) -> Result<(EventDetails, String), Denial> {
         let seen = readable(who, self.seen(who, event_id).await);
-        let event = self
-            .audit_denial(who, ACTION, event_id.as_str(), seen)
-            .await?;
+        let event = self.audit_denial(who, ACTION, event_id.as_str(), seen).await?;
         let details = json!({ "sensitivity": event.sensitivity });
         let entry = audit_entry(who, event_id, id, why, &details);
         let document = self.store.document(event_id, &entry).await?;
@@ -49,9 +47,7 @@ impl Operators {
         why: Justification,
     ) -> Result<(ScheduledEvent, String), Denial> {
         let seen = readable(who, self.scheduled_event(who, event_id).await);
-        let event = self
-            .audit_denial(who, ACTION, event_id.as_str(), seen)
-            .await?;
+        let event = self.audit_denial(who, ACTION, event_id.as_str(), seen).await?;
         let details = json!({ "sensitivity": event.sensitivity, "scheduled": true });
         let entry = audit_entry(who, event_id, id, why, &details);
         let schedule = self.view.schedule().ok_or(Denial::Unknown)?;

@@ -79,9 +79,7 @@ impl Operators {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
         let tenants = narrowed(&who.tenants, None);
-        let scopes = self
-            .view
-            .scopes(destinations.as_deref(), tenants.as_deref(), after, limit);
+        let scopes = self.view.scopes(destinations.as_deref(), tenants.as_deref(), after, limit);
         Ok(scopes.await?)
     }
 
@@ -93,9 +91,7 @@ impl Operators {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
         let tenants = narrowed(&who.tenants, None);
-        let groups = self
-            .view
-            .groups(destinations.as_deref(), tenants.as_deref());
+        let groups = self.view.groups(destinations.as_deref(), tenants.as_deref());
         Ok(groups.await?)
     }
 
@@ -109,18 +105,13 @@ impl Operators {
         who: &Principal,
         group: &Group,
     ) -> Result<Vec<FailingField>, Denial> {
-        authorize(
-            who,
-            who.destinations.covers(&group.destination),
-            &[Permission::Read],
-        )?;
+        authorize(who, who.destinations.covers(&group.destination), &[Permission::Read])?;
         if group.class != Some(FailureClass::InvalidPayload) {
             return Ok(Vec::new());
         }
         let tenants = narrowed(&who.tenants, None);
         let fields =
-            self.view
-                .failing_fields(&group.destination, &group.contract, tenants.as_deref());
+            self.view.failing_fields(&group.destination, &group.contract, tenants.as_deref());
         Ok(fields.await?)
     }
 
@@ -145,11 +136,8 @@ impl Operators {
         may_read(who)?;
         let destinations = narrowed(&who.destinations, None);
         let tenants = narrowed(&who.tenants, None);
-        let bulks = self.view.bulks_within(
-            destinations.as_deref(),
-            tenants.as_deref(),
-            BulkStatus::LISTED,
-        );
+        let bulks =
+            self.view.bulks_within(destinations.as_deref(), tenants.as_deref(), BulkStatus::LISTED);
         Ok(bulks.await?)
     }
 

@@ -26,9 +26,7 @@ impl Operators {
             return Ok(page);
         }
         let all = self.view.holds(search.record.as_ref(), u32::MAX).await?;
-        Ok(page_of(all, search, |hold| {
-            (&hold.record, hold.trouble.class, hold.released)
-        }))
+        Ok(page_of(all, search, |hold| (&hold.record, hold.trouble.class, hold.released)))
     }
 
     /// A page of records in backoff.
@@ -49,9 +47,7 @@ impl Operators {
         }
         let all = self.pending_retries(who, u32::MAX).await?;
         let all = all.into_iter().map(|retry| (retry, 1)).collect();
-        Ok(page_of(all, search, |(retry, _)| {
-            (&retry.record, TroubleClass::HandlerFailed, false)
-        }))
+        Ok(page_of(all, search, |(retry, _)| (&retry.record, TroubleClass::HandlerFailed, false)))
     }
 }
 

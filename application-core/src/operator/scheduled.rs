@@ -42,10 +42,8 @@ impl Operators {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let filter = ScheduleFilter {
-            event: Some(event_id.to_string()),
-            ..ScheduleFilter::default()
-        };
+        let filter =
+            ScheduleFilter { event: Some(event_id.to_string()), ..ScheduleFilter::default() };
         let mut found = self.scheduled_events(who, filter, 1).await?;
         found.events.pop().ok_or(Denial::Unknown)
     }

@@ -106,11 +106,7 @@ impl Operators {
         match self.store.subscription_admin() {
             Some(admin) if !records.is_empty() && !who.is_limited() => {
                 let details = admin.retry_details(records).await?;
-                Ok(records
-                    .iter()
-                    .map(ToString::to_string)
-                    .zip(details)
-                    .collect())
+                Ok(records.iter().map(ToString::to_string).zip(details).collect())
             }
             _ => Ok(BTreeMap::new()),
         }
@@ -161,20 +157,11 @@ impl Operators {
     ) -> Result<Vec<Value>, Denial> {
         const ACTION: &str = "read_failed_attempts";
         let subject = record.to_string();
-        let allowed = authorize(
-            who,
-            !who.is_limited(),
-            &[Permission::Read, Permission::Payload],
-        );
+        let allowed = authorize(who, !who.is_limited(), &[Permission::Read, Permission::Payload]);
         self.audit_denial(who, ACTION, &subject, allowed).await?;
-        let mut entry = why
-            .of(who, Some(Permission::Payload))
-            .entry(ACTION, &subject, &json!({}));
+        let mut entry = why.of(who, Some(Permission::Payload)).entry(ACTION, &subject, &json!({}));
         entry.command = Some(id.to_string());
-        self.admin()?
-            .failed_attempts(record, &entry)
-            .await?
-            .ok_or(Denial::Unknown)
+        self.admin()?.failed_attempts(record, &entry).await?.ok_or(Denial::Unknown)
     }
 
     fn admin(&self) -> Result<&dyn SubscriptionAdmin, Denial> {

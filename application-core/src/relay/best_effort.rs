@@ -39,12 +39,8 @@ pub enum Outcome {
 
 impl Outcome {
     /// Every value of [`Self::name`].
-    pub const NAMES: [&'static str; 4] = [
-        "ACKNOWLEDGED",
-        "ACKNOWLEDGED_MISMATCH",
-        "REJECTED",
-        "INDETERMINATE",
-    ];
+    pub const NAMES: [&'static str; 4] =
+        ["ACKNOWLEDGED", "ACKNOWLEDGED_MISMATCH", "REJECTED", "INDETERMINATE"];
 
     /// The name in logs and metrics.
     pub fn name(&self) -> &'static str {
@@ -70,9 +66,7 @@ impl Outcome {
 impl From<Result<i64, Failure>> for Outcome {
     fn from(sent: Result<i64, Failure>) -> Self {
         match sent {
-            Ok(offset) => Self::Acknowledged {
-                offset: (offset >= 0).then_some(offset),
-            },
+            Ok(offset) => Self::Acknowledged { offset: (offset >= 0).then_some(offset) },
             Err(failure) => match failure.certainty {
                 Certainty::Accepted => Self::Acknowledged { offset: None },
                 Certainty::AcceptedMismatch => Self::AcknowledgedMismatch(failure),
@@ -128,9 +122,6 @@ mod tests {
         assert_eq!(name(Certainty::AcceptedMismatch), "ACKNOWLEDGED_MISMATCH");
         assert_eq!(name(Certainty::NotAccepted), "REJECTED");
         assert_eq!(name(Certainty::Indeterminate), "INDETERMINATE");
-        assert_eq!(
-            Outcome::from(Ok(-1)),
-            Outcome::Acknowledged { offset: None }
-        );
+        assert_eq!(Outcome::from(Ok(-1)), Outcome::Acknowledged { offset: None });
     }
 }

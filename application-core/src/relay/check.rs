@@ -107,19 +107,12 @@ fn aggregate_key(envelope: &Envelope<'_>) -> PartitionKey {
 /// The state and failure of an event whose contract version is not published.
 pub(super) fn unknown_contract() -> (State, Failure) {
     let reason = "the event's contract version is not published; run `countersign contracts publish`, then requeue the event";
-    let failure = Failure::new(
-        Certainty::NotAccepted,
-        FailureClass::InvalidContract,
-        reason,
-    );
+    let failure = Failure::new(Certainty::NotAccepted, FailureClass::InvalidContract, reason);
     (State::Hold, failure)
 }
 
 fn hold(class: FailureClass, reason: String) -> Verdict {
-    Err((
-        State::Hold,
-        Failure::new(Certainty::NotAccepted, class, reason),
-    ))
+    Err((State::Hold, Failure::new(Certainty::NotAccepted, class, reason)))
 }
 
 /// The failure of an expired event. It is indeterminate, because an unacknowledged send may have reached the broker.
@@ -150,8 +143,7 @@ mod tests {
 
         fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), String> {
             let fine = payload != "{}";
-            fine.then_some(())
-                .ok_or_else(|| "/total is missing".to_owned())
+            fine.then_some(()).ok_or_else(|| "/total is missing".to_owned())
         }
 
         async fn refresh(&self) -> Result<(), StoreError> {
@@ -202,11 +194,7 @@ mod tests {
     fn accepts_an_unchanged_valid_event() {
         let good = waiting(1, r#"{"total":1}"#);
         assert_eq!(verdict(&good), None);
-        assert_eq!(
-            validate(&waiting(2, "{}"), None, &One),
-            None,
-            "the version is not known yet"
-        );
+        assert_eq!(validate(&waiting(2, "{}"), None, &One), None, "the version is not known yet");
     }
 
     #[test]
@@ -232,10 +220,7 @@ mod tests {
     #[test]
     fn validates_a_payload_unless_it_was_prevalidated() {
         let mut empty = waiting(1, "{}");
-        assert_eq!(
-            verdict(&empty),
-            Some((State::Hold, FailureClass::InvalidPayload))
-        );
+        assert_eq!(verdict(&empty), Some((State::Hold, FailureClass::InvalidPayload)));
         empty.vouched = true;
         assert_eq!(verdict(&empty), None);
     }
@@ -246,9 +231,6 @@ mod tests {
         old.age = HORIZON * 3 / 4 - Duration::from_secs(1);
         assert_eq!(verdict(&old), None);
         old.age = HORIZON * 3 / 4;
-        assert_eq!(
-            verdict(&old),
-            Some((State::Exhausted, FailureClass::TooOld))
-        );
+        assert_eq!(verdict(&old), Some((State::Exhausted, FailureClass::TooOld)));
     }
 }

@@ -55,15 +55,9 @@ mod tests {
         let now = MonotonicInstant::since_origin(Duration::ZERO);
         polls.record_event(now);
         // A distant database, one stall, dead rows, many dead rows, and a vacuum.
-        for (took, interval) in [
-            (9, 22),
-            (9, 22),
-            (500, 22),
-            (19, 50),
-            (90, 50),
-            (90, 120),
-            (9, 22),
-        ] {
+        for (took, interval) in
+            [(9, 22), (9, 22), (500, 22), (19, 50), (90, 50), (90, 120), (9, 22)]
+        {
             polls.record_empty_poll(millis(took));
             assert_eq!(polls.interval(now, millis(120)), millis(interval), "{took}");
         }

@@ -111,10 +111,7 @@ impl ActiveLane {
 
     /// The envelope bytes of its batches in flight.
     pub(super) fn bytes_in_flight(&self) -> usize {
-        let events = self
-            .in_flight
-            .iter()
-            .flat_map(|(batch, _)| batch.events.iter());
+        let events = self.in_flight.iter().flat_map(|(batch, _)| batch.events.iter());
         events.map(|event| event.envelope.len()).sum()
     }
 
@@ -184,9 +181,7 @@ impl ActiveLane {
         prefetched: Option<Prefetched>,
     ) -> Option<BatchId> {
         self.prefetched = prefetched;
-        let earlier = self
-            .latest_fetch
-            .filter(|_| self.sent_positions().next().is_some());
+        let earlier = self.latest_fetch.filter(|_| self.sent_positions().next().is_some());
         let fetches = earlier.into_iter().chain([batch.revision]);
         self.latest_fetch = fetches.max_by_key(Position::last_fetched);
         let predecessor = self.in_flight.back().map(|(batch, _)| batch.id);
@@ -215,11 +210,7 @@ impl ActiveLane {
             if published.end != BatchOutcome::Complete {
                 self.on(LaneEvent::BatchIncomplete);
             }
-            completed.push(Completed {
-                batch,
-                published,
-                next,
-            });
+            completed.push(Completed { batch, published, next });
         }
         if self.state.is_draining() {
             self.prefetched = None;
@@ -269,8 +260,6 @@ fn ending(end: &BatchOutcome) -> Ending {
         BatchOutcome::Complete => Ending::Complete,
         BatchOutcome::Short => Ending::Short,
         BatchOutcome::Refused(_) => Ending::Refused,
-        BatchOutcome::Failed(fault) => Ending::Failed {
-            alone: fault.lane_only,
-        },
+        BatchOutcome::Failed(fault) => Ending::Failed { alone: fault.lane_only },
     }
 }

@@ -37,19 +37,14 @@ pub(crate) fn render(
     ]);
     let payload = || (!tombstone).then(|| envelope.payload.as_bytes().to_vec());
     let (base, declared) = match format.destination.format {
-        Format::Published(layout) => (
-            layout.format,
-            layout
-                .headers
-                .render(fields.iter().chain(&trace), envelope.payload)?,
-        ),
+        Format::Published(layout) => {
+            (layout.format, layout.headers.render(fields.iter().chain(&trace), envelope.payload)?)
+        }
         base => (base, Vec::new()),
     };
     let (value, mut headers) = match base {
         Format::Published(_) => {
-            return Err(RenderError::Format(
-                "a published layout cannot contain another",
-            ));
+            return Err(RenderError::Format("a published layout cannot contain another"));
         }
         Format::Record => {
             let mut record = record::parse(envelope.payload)?;
@@ -61,15 +56,10 @@ pub(crate) fn render(
         // The envelope has its own metadata, so only the id, contract and version are repeated.
         Format::Envelope if !tombstone => (Some(event.envelope.clone()), plain(&fields[..3])),
         Format::Avro | Format::Protobuf | Format::JsonSchema if !tombstone => {
-            let (id, encoder) = format
-                .destination
-                .format
-                .pin()
-                .ok_or(RenderError::Format(UNPINNED))?;
+            let (id, encoder) =
+                format.destination.format.pin().ok_or(RenderError::Format(UNPINNED))?;
             let mut value = [&[0][..], &id.to_be_bytes()].concat();
-            encoder
-                .encode(envelope.payload, &mut value)
-                .map_err(RenderError::Encoder)?;
+            encoder.encode(envelope.payload, &mut value).map_err(RenderError::Encoder)?;
             (Some(value), plain(&fields))
         }
         Format::Envelope
@@ -99,12 +89,7 @@ pub(crate) fn render(
         KeySource::Hash => (event.key.as_str(), None),
         KeySource::AggregateId => (&*envelope.aggregate_id, scope_of(&envelope.aggregate_id)),
     };
-    let record = WireRecord {
-        key: Some(key.as_bytes().to_vec()),
-        value,
-        headers,
-        timestamp: None,
-    };
+    let record = WireRecord { key: Some(key.as_bytes().to_vec()), value, headers, timestamp: None };
     Ok(Rendered { record, scope })
 }
 
@@ -127,9 +112,8 @@ fn attributes(
 
 /// The JSON event format. The payload is embedded as it was written.
 fn structured(attributes: impl Iterator<Item = (&'static str, String)>, payload: &str) -> String {
-    let members: Vec<_> = attributes
-        .map(|(name, value)| format!(r#""{name}":{}"#, Value::String(value)))
-        .collect();
+    let members: Vec<_> =
+        attributes.map(|(name, value)| format!(r#""{name}":{}"#, Value::String(value))).collect();
     let members = members.join(",");
     format!(r#"{{{members},"datacontenttype":"{JSON}","data":{payload}}}"#)
 }

@@ -305,11 +305,7 @@ impl<'r> Worker<'r> {
 
     /// Queues the record of a finished batch and takes its lane's next step.
     fn settle(&mut self, id: LaneId, completed: Completed) {
-        let Completed {
-            batch,
-            published,
-            next,
-        } = completed;
+        let Completed { batch, published, next } = completed;
         let failure = match published.end {
             BatchOutcome::Complete | BatchOutcome::Short => None,
             BatchOutcome::Refused(failure) => Some(failure),
@@ -349,11 +345,8 @@ impl<'r> Worker<'r> {
         match (next, failure, batch.events.get(acknowledged)) {
             (Next::Wait(delay), failure, _) => self.back_off(id, delay, failure),
             (Next::GiveUp, Some(failure), Some(event)) => {
-                let rejected = FailedEvent {
-                    event: event.clone(),
-                    revision: batch.revision,
-                    failure,
-                };
+                let rejected =
+                    FailedEvent { event: event.clone(), revision: batch.revision, failure };
                 self.check_topic(id, rejected);
             }
             _ => {}

@@ -108,12 +108,7 @@ impl Actors {
         let validated = actor.validate(principal, command);
         match validated.and_then(|()| cancel_target(command)) {
             Ok(Some(target)) => {
-                if host
-                    .store
-                    .standing(&command.session, &target)
-                    .await?
-                    .is_some()
-                {
+                if host.store.standing(&command.session, &target).await?.is_some() {
                     return Ok(self.store.cancel(command, &target).await?);
                 }
                 let unknown = Refusal::Declined {

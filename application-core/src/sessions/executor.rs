@@ -126,18 +126,9 @@ impl<Tx: Send + 'static> Executor<Tx> {
                     }
                     continue;
                 }
-                Decision::Retry {
-                    reason,
-                    failed,
-                    in_doubt,
-                } => {
-                    let retry = CommandRetry {
-                        delay: backoff(claim.attempt),
-                        failed,
-                        in_doubt,
-                    };
-                    self.retry_store(|| self.queue.release(claim, retry))
-                        .await?;
+                Decision::Retry { reason, failed, in_doubt } => {
+                    let retry = CommandRetry { delay: backoff(claim.attempt), failed, in_doubt };
+                    self.retry_store(|| self.queue.release(claim, retry)).await?;
                     return Ok(Executed::Retried(reason));
                 }
                 Decision::Settle(kind, data) => (kind, data, Executed::Settled),
@@ -177,11 +168,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
             }
         };
         let limit = async { first(self.timer.sleep(STOP_TIMEOUT), renew).await };
-        first(
-            execution.calls_ended().map(|()| true),
-            limit.map(|()| false),
-        )
-        .await
+        first(execution.calls_ended().map(|()| true), limit.map(|()| false)).await
     }
 
     async fn decide(
@@ -282,10 +269,7 @@ impl<Tx: Send + 'static> Executor<Tx> {
         execution: &Execution,
     ) -> Result<Executed, Decision<Tx>> {
         let output = payload::encode(&output).map_err(|rule| {
-            after_error(
-                HandlerError::InvalidOutput(format!("output: {rule}")),
-                external,
-            )
+            after_error(HandlerError::InvalidOutput(format!("output: {rule}")), external)
         })?;
         let mut changes = execution.take_changes();
         changes.updates.push(outcome(UpdateKind::Completed, output));
@@ -303,14 +287,11 @@ impl<Tx: Send + 'static> Executor<Tx> {
                 "limit_exceeded",
                 "the session has no room for the command's updates; use another session",
             )),
-            Err(StoreError::Unavailable(cause)) if cause.is::<SerializationFailure>() => Err(
-                after_error(HandlerError::Transient(cause.to_string()), external),
-            ),
+            Err(StoreError::Unavailable(cause)) if cause.is::<SerializationFailure>() => {
+                Err(after_error(HandlerError::Transient(cause.to_string()), external))
+            }
             // If the commit did succeed, the command has left the queue and the retry changes nothing.
-            Err(error) => Err(after_error(
-                HandlerError::Unexpected(describe(&error)),
-                external,
-            )),
+            Err(error) => Err(after_error(HandlerError::Unexpected(describe(&error)), external)),
         }
     }
 
@@ -342,11 +323,7 @@ fn after_error<Tx>(error: HandlerError, external: bool) -> Decision<Tx> {
         HandlerError::Transient(reason) => (reason, false, external),
         HandlerError::Unexpected(reason) => (reason, true, external),
     };
-    Decision::Retry {
-        reason,
-        failed,
-        in_doubt,
-    }
+    Decision::Retry { reason, failed, in_doubt }
 }
 
 /// The outcome of a command whose result cannot be saved.
@@ -369,11 +346,7 @@ fn cancelled<Tx>() -> Decision<Tx> {
 }
 
 fn outcome(kind: UpdateKind, data: String) -> Report {
-    Report {
-        kind,
-        name: None,
-        data,
-    }
+    Report { kind, name: None, data }
 }
 
 fn only_outcome(kind: UpdateKind, data: &Value) -> CommandSettlement {

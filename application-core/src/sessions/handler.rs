@@ -123,11 +123,7 @@ impl Execution {
         if updates.len() == MAX_UPDATES {
             return Err("a command can emit at most 1,000 updates".to_owned());
         }
-        updates.push(Report {
-            kind: UpdateKind::Application,
-            name: Some(name),
-            data,
-        });
+        updates.push(Report { kind: UpdateKind::Application, name: Some(name), data });
         Ok(())
     }
 

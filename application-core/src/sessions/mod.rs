@@ -53,10 +53,7 @@ pub trait Profile: Send + Sync {
 
     /// Runs an admitted command.
     async fn perform(&self, _command: &Command) -> Outcome {
-        Outcome::failed(
-            "unsupported_command",
-            "this session is read-only and accepts no commands",
-        )
+        Outcome::failed("unsupported_command", "this session is read-only and accepts no commands")
     }
 }
 
@@ -210,19 +207,11 @@ impl Host {
     pub async fn view(&self, who: &Principal, session: &SessionId) -> Result<View, Refusal> {
         if let Some(actors) = self.actors_for(session) {
             let (stored, _) = actors.enter(who, session).await?;
-            return Ok(View {
-                session: stored.session,
-                cursor: stored.head,
-                state: stored.state,
-            });
+            return Ok(View { session: stored.session, cursor: stored.head, state: stored.state });
         }
         let (declared, _) = self.declared_session(who, session)?;
         let (_, cursor) = self.updates(who, session, 0, 1).await?;
-        Ok(View {
-            session: declared.clone(),
-            cursor,
-            state: "{}".to_owned(),
-        })
+        Ok(View { session: declared.clone(), cursor, state: "{}".to_owned() })
     }
 
     /// A retry of an admitted command gets its original receipt, even if the command would be rejected now.

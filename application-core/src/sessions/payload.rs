@@ -73,10 +73,9 @@ pub fn readable_error(saved: &str) -> Value {
 
 /// A DASP error object. The code is normalized to `[a-z][a-z0-9_.-]{0,127}`, and an oversized message is truncated.
 pub fn error(code: &str, message: &str, retryable: bool) -> Value {
-    let mut name = code.to_ascii_lowercase().replace(
-        |c: char| !matches!(c, 'a'..='z' | '0'..='9' | '_' | '.' | '-'),
-        "_",
-    );
+    let mut name = code
+        .to_ascii_lowercase()
+        .replace(|c: char| !matches!(c, 'a'..='z' | '0'..='9' | '_' | '.' | '-'), "_");
     if !name.starts_with(|c: char| c.is_ascii_lowercase()) {
         name.insert_str(0, "error_");
     }

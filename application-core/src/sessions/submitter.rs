@@ -9,11 +9,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 pub(super) fn encode(principal: &Principal) -> String {
-    let permissions: Vec<_> = principal
-        .permissions
-        .iter()
-        .map(|one| one.as_str())
-        .collect();
+    let permissions: Vec<_> = principal.permissions.iter().map(|one| one.as_str()).collect();
     json!({
         "name": principal.name.as_str(),
         "permissions": permissions,
@@ -32,9 +28,7 @@ pub(super) fn decode(stored: Option<&str>) -> Principal {
         name: name.unwrap_or_else(|| OperatorId::parse("unknown").expect("a valid name")),
         permissions: names(&stored["permissions"], Permission::from_name),
         destinations: decode_reach(&stored["destinations"], |name| name.parse().ok()),
-        tenants: decode_reach(&stored["tenants"], |name| {
-            TenantScope::from_stored(name).ok()
-        }),
+        tenants: decode_reach(&stored["tenants"], |name| TenantScope::from_stored(name).ok()),
     }
 }
 

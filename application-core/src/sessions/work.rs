@@ -57,11 +57,7 @@ impl Outcome {
             Self::Failed { code, message } => (UpdateKind::Failed, error(code, &message)),
             Self::Uncertain(why) => (UpdateKind::Uncertain, error("uncertain", &why)),
         };
-        Report {
-            kind,
-            name: None,
-            data,
-        }
+        Report { kind, name: None, data }
     }
 }
 

@@ -124,10 +124,9 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
     };
     let serve = || step("serve", "or start it with your service manager");
     match finding.code.as_str() {
-        _ if finding.is_about(&About::SCHEDULED_EVENTS) => vec![step(
-            "scheduled list",
-            "shows the overdue events first, with any failure",
-        )],
+        _ if finding.is_about(&About::SCHEDULED_EVENTS) => {
+            vec![step("scheduled list", "shows the overdue events first, with any failure")]
+        }
         "DOWN" => vec![preflight(), serve()],
         "CITUS_UNGUARDED" => vec![step("migrate", "as the schema's owner: installs the guard")],
         "DESTINATION_MISSING" if is_unserved(finding, snapshot) => vec![serve()],
@@ -162,10 +161,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             ),
         ],
         "VERIFICATION_PENDING" | "RECONCILIATION_STALLED" | "TOPIC_RECREATED" => {
-            vec![step(
-                "reconciliation status",
-                "shows what is checked so far",
-            )]
+            vec![step("reconciliation status", "shows what is checked so far")]
         }
         "FENCED" => vec![step(
             format_args!("outbox unpause {only} {WHY}"),
@@ -176,25 +172,18 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             "once the reason for the freeze is gone",
         )],
         "FROZEN" | "CUTOVER_STALLED" => vec![step("cutover status", "shows the remaining steps")],
-        "RECORDS_HELD" => vec![step(
-            format_args!("inbox list {only}"),
-            "lists them with their reasons",
-        )],
+        "RECORDS_HELD" => {
+            vec![step(format_args!("inbox list {only}"), "lists them with their reasons")]
+        }
         "SUBSCRIPTION_FAILING"
-            if snapshot
-                .health
-                .iter()
-                .any(|one| one.name == name && one.has_held_keys()) =>
+            if snapshot.health.iter().any(|one| one.name == name && one.has_held_keys()) =>
         {
             vec![
                 step(
                     format_args!("inbox list {only} --counts"),
                     "counts the held records by contract and cause",
                 ),
-                step(
-                    format_args!("inbox retry --all {only} {WHY}"),
-                    "once the receiver is fixed",
-                ),
+                step(format_args!("inbox retry --all {only} {WHY}"), "once the receiver is fixed"),
             ]
         }
         "DELIVERY_RETRIED" | "SUBSCRIPTION_FAILING" => vec![
@@ -202,10 +191,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
                 format_args!("inbox list --retrying {only} --counts"),
                 "counts them by contract and cause",
             ),
-            step(
-                format_args!("subscriptions retry {name} {WHY}"),
-                "once the receiver is fixed",
-            ),
+            step(format_args!("subscriptions retry {name} {WHY}"), "once the receiver is fixed"),
         ],
         "SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION" => vec![step(
             format_args!("subscriptions unpause {name} {WHY}"),
@@ -223,19 +209,15 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
         "SILENT" | "THROTTLED" | "DELIVERY_STALLED" | "RELAY_STARTING" => {
             vec![step("describe", "on the relay's host: shows its activity")]
         }
-        "UNVERIFIED_EVENTS" => vec![step(
-            "events list --state LEGACY_RECORDED_UNVERIFIED",
-            "lists them",
-        )],
+        "UNVERIFIED_EVENTS" => {
+            vec![step("events list --state LEGACY_RECORDED_UNVERIFIED", "lists them")]
+        }
         code if code.starts_with("ADOPTION_") => vec![step("adopt status", "shows each table")],
         code if code.starts_with("CDC_") || code == "DATA_GAP_SUSPECTED" => {
             vec![step("cdc verify", "checks the connector")]
         }
         code if code.starts_with("BACKLOG_") => {
-            vec![step(
-                "outbox status",
-                "shows the backlog and its oldest event",
-            )]
+            vec![step("outbox status", "shows the backlog and its oldest event")]
         }
         _ if finding.subscription.is_some() => vec![subscriptions()],
         _ => vec![preflight()],
@@ -251,9 +233,8 @@ fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
 fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let named = finding.destination.as_ref();
     let destinations = snapshot.deployment.inventory.destinations.iter();
-    let mut affected = destinations
-        .filter(|one| named.is_none_or(|name| *name == one.name))
-        .peekable();
+    let mut affected =
+        destinations.filter(|one| named.is_none_or(|name| *name == one.name)).peekable();
     affected.peek().is_some() && affected.all(|one| StreamSubject::parse(&one.topic).is_some())
 }
 
@@ -285,18 +266,9 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
     let pause = (!snapshot.is_paused(&destination.name)).then_some(pause);
     let restore = [
         create,
-        step(
-            format_args!("outbox verify {only}"),
-            "finds the lost events, and prints REPORT",
-        ),
-        step(
-            format_args!("events republish --report REPORT {WHY}"),
-            "queues them again",
-        ),
-        step(
-            format_args!("outbox unpause {only} {WHY}"),
-            "only after the republish has succeeded",
-        ),
+        step(format_args!("outbox verify {only}"), "finds the lost events, and prints REPORT"),
+        step(format_args!("events republish --report REPORT {WHY}"), "queues them again"),
+        step(format_args!("outbox unpause {only} {WHY}"), "only after the republish has succeeded"),
     ];
     Some(pause.into_iter().chain(restore).collect())
 }

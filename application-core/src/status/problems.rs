@@ -89,9 +89,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
 }
 
 fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
-    let Snapshot {
-        outbox, deployment, ..
-    } = snapshot;
+    let Snapshot { outbox, deployment, .. } = snapshot;
     let mut found = snapshot.unreadable.clone();
     let only_consumes =
         deployment.inventory.destinations.is_empty() && !snapshot.subscriptions.is_empty();
@@ -104,13 +102,7 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     if outbox.in_trouble() > 0 {
         found.push(Finding::failed_events(outbox.in_trouble()));
     }
-    found.extend(
-        deployment
-            .inventory
-            .schedule_stall
-            .as_deref()
-            .map(Finding::schedule_stalled),
-    );
+    found.extend(deployment.inventory.schedule_stall.as_deref().map(Finding::schedule_stalled));
     found.extend(backlog::unverified(&deployment.depth));
     if outbox.epoch.frozen {
         let by_cutover = snapshot.cutover.as_ref().is_some_and(|one| one.frozen);
@@ -127,19 +119,11 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     }
     found.extend(deployment.findings.iter().cloned());
     found.extend(snapshot.subscriptions.iter().filter_map(of_subscription));
-    found.extend(
-        snapshot
-            .health
-            .iter()
-            .flat_map(SubscriptionHealth::findings),
-    );
+    found.extend(snapshot.health.iter().flat_map(SubscriptionHealth::findings));
     let held = snapshot.held.iter();
     found.extend(held.map(|(name, records)| Finding::records_held(name, *records)));
 
-    let aged = |finding: Finding, seconds| ReportedFinding {
-        seconds,
-        ..finding.into()
-    };
+    let aged = |finding: Finding, seconds| ReportedFinding { seconds, ..finding.into() };
     let cutover = snapshot.cutover.iter().filter_map(|cutover| {
         Finding::cutover_stalled(cutover).map(|finding| aged(finding, cutover.idle_seconds))
     });
@@ -223,10 +207,7 @@ fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
         _ => Finding::stall_code(reason.unwrap_or_default()),
     };
     let reason = reason.unwrap_or("it has stopped until an operator resets it");
-    Some(Finding {
-        code,
-        ..Finding::subscription_stalled(name, &[reason.to_owned()])
-    })
+    Some(Finding { code, ..Finding::subscription_stalled(name, &[reason.to_owned()]) })
 }
 
 /// Whether another finding says the same more precisely.
@@ -260,9 +241,7 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
         // reconciliation can show that none does.
         "SUBSCRIPTION_UNSERVED" => {
             subscriptions.all(|one| one.unread + one.stored == 0 && one.reason.is_none())
-                && accounts
-                    .clone()
-                    .any(|account| account.not_checked.is_none())
+                && accounts.clone().any(|account| account.not_checked.is_none())
                 && accounts.all(|account| account.in_transit == 0)
         }
         _ => false,

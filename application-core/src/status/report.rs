@@ -39,11 +39,7 @@ pub async fn report_findings(
 }
 
 /// Truncates the text and replaces NUL, which a quoted broker or handler error may contain and PostgreSQL rejects.
-fn storable(
-    Reason {
-        finding, seconds, ..
-    }: &Reason,
-) -> ReportedFinding {
+fn storable(Reason { finding, seconds, .. }: &Reason) -> ReportedFinding {
     let text = finding.text.replace('\0', "\u{fffd}");
     let text = text.chars().take(MAX_TEXT).collect();
     ReportedFinding {

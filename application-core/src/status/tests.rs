@@ -22,11 +22,7 @@ fn id(name: &str) -> LogicalDestinationId {
 /// A healthy deployment: relays `a` and `b` serve the destination `shop`.
 fn snapshot() -> Snapshot {
     let mut snapshot = Snapshot::of(OutboxStatus {
-        epoch: Epoch {
-            number: 1,
-            authority: Authority::PollingV2,
-            frozen: false,
-        },
+        epoch: Epoch { number: 1, authority: Authority::PollingV2, frozen: false },
         fences: Vec::new(),
         backlog: BacklogSample {
             at: DatabaseInstant::from_epoch_micros(0),
@@ -59,15 +55,9 @@ fn snapshot() -> Snapshot {
 }
 
 fn report(snapshot: &mut Snapshot, relay: usize, code: &str, about: &About, seconds: u64) {
-    let finding = ReportedFinding::new(
-        code,
-        about,
-        "see `countersign bulk list`".to_owned(),
-        seconds,
-    );
-    snapshot.deployment.inventory.relays[relay]
-        .findings
-        .push(finding);
+    let finding =
+        ReportedFinding::new(code, about, "see `countersign bulk list`".to_owned(), seconds);
+    snapshot.deployment.inventory.relays[relay].findings.push(finding);
 }
 
 fn subscription(state: &str) -> SubscriptionStatus {
@@ -124,10 +114,7 @@ fn prefers_the_store_to_an_outdated_report_and_unpauses_last() {
     report(&mut snapshot, 0, "FROZEN", &About::Whole("outbox"), 5);
     snapshot.outbox.fences.push(Fence::Everything);
     snapshot.outbox.held = 1;
-    snapshot.accounts.push(Account {
-        missing: 1,
-        ..account(Some("billing"))
-    });
+    snapshot.accounts.push(Account { missing: 1, ..account(Some("billing")) });
     assert_eq!(codes(&snapshot), ["TROUBLE", "EVENTS_MISSING", "FENCED"]);
 }
 
@@ -137,10 +124,7 @@ fn is_unhealthy_from_a_topics_replacement_until_its_verification() {
     snapshot.deployment.inventory.destinations[0].replaced = true;
     assert_eq!(codes(&snapshot), ["VERIFICATION_PENDING"]);
     snapshot.deployment.inventory.destinations[0].replaced = false;
-    snapshot.accounts.push(Account {
-        topic_pending: true,
-        ..account(None)
-    });
+    snapshot.accounts.push(Account { topic_pending: true, ..account(None) });
     assert_eq!(codes(&snapshot), ["VERIFICATION_PENDING"]);
 }
 
@@ -154,13 +138,8 @@ fn a_starting_relay_does_not_hide_a_verification() {
     }];
     for (replaced, topic_pending) in [(false, false), (true, false), (false, true)] {
         snapshot.deployment.inventory.destinations[0].replaced = replaced;
-        snapshot.accounts = vec![Account {
-            topic_pending,
-            ..account(None)
-        }];
-        let is_reported = codes(&snapshot)
-            .iter()
-            .any(|code| code == "VERIFICATION_PENDING");
+        snapshot.accounts = vec![Account { topic_pending, ..account(None) }];
+        let is_reported = codes(&snapshot).iter().any(|code| code == "VERIFICATION_PENDING");
         assert_eq!(is_reported, replaced || topic_pending);
     }
 }
@@ -207,22 +186,13 @@ fn a_notice_becomes_a_problem_when_events_may_be_affected() {
     assert!(codes(&snapshot).is_empty());
     snapshot.accounts[0].in_transit = 1;
     snapshot.accounts[0].not_checked = Some(NotChecked::NoFilter);
-    assert_eq!(
-        codes(&snapshot),
-        ["TOPIC_RECREATED", "SUBSCRIPTION_UNSERVED"]
-    );
+    assert_eq!(codes(&snapshot), ["TOPIC_RECREATED", "SUBSCRIPTION_UNSERVED"]);
 }
 
 #[test]
 fn a_limited_principal_sees_only_its_destinations() {
     let mut snapshot = snapshot();
-    report(
-        &mut snapshot,
-        0,
-        "UNAUTHORIZED",
-        &About::Destination(id("shop")),
-        1,
-    );
+    report(&mut snapshot, 0, "UNAUTHORIZED", &About::Destination(id("shop")), 1);
     report(&mut snapshot, 0, "TLS_FAILED", &About::Whole("brokers"), 1);
     snapshot.subscriptions.push(subscription("STALLED"));
     snapshot.accounts.push(account(None));
@@ -234,10 +204,7 @@ fn a_limited_principal_sees_only_its_destinations() {
         tenants: Reach::All,
     };
     let mut status = Status { snapshot, problems };
-    status.limit_to(&Principal::with_roles(
-        OperatorId::parse("grace").unwrap(),
-        [&role],
-    ));
+    status.limit_to(&Principal::with_roles(OperatorId::parse("grace").unwrap(), [&role]));
     let Status { snapshot, problems } = status;
     assert!(matches!(&problems[..], [one] if one.finding.code == "TLS_FAILED"));
     assert!(snapshot.subscriptions.is_empty() && snapshot.accounts.is_empty());

@@ -35,12 +35,8 @@ pub const TWIN_HASH_HEADER: &str = "countersign-twin-hash";
 
 /// The headers in which a consumer stores its own results. They are never read from a topic or written to one.
 #[doc(hidden)]
-pub const DERIVED_HEADERS: [&str; 4] = [
-    DECODED_KEY_HEADER,
-    SCHEMA_TYPE_HEADER,
-    UNION_HEADER,
-    TWIN_HASH_HEADER,
-];
+pub const DERIVED_HEADERS: [&str; 4] =
+    [DECODED_KEY_HEADER, SCHEMA_TYPE_HEADER, UNION_HEADER, TWIN_HASH_HEADER];
 
 /// A header's name and value. The value may be null.
 pub type RawHeader<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -94,10 +90,7 @@ impl<'a> Captured<'a> {
             &self.timestamp.to_be_bytes(),
         ]
         .concat();
-        let headers = self
-            .headers
-            .iter()
-            .flat_map(|(name, value)| [Some(*name), *value]);
+        let headers = self.headers.iter().flat_map(|(name, value)| [Some(*name), *value]);
         for part in [Some(content), self.value].into_iter().chain(headers) {
             // A Kafka record is smaller than 2 GiB.
             let length = part.and_then(|part| u32::try_from(part.len()).ok());
@@ -150,19 +143,14 @@ impl<'a> Captured<'a> {
     #[doc(hidden)]
     pub fn header_in_any_case(&self, name: &str) -> Option<&'a [u8]> {
         let mut headers = self.headers.iter();
-        self.header(name).or_else(|| {
-            headers
-                .rfind(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes()))?
-                .1
-        })
+        self.header(name)
+            .or_else(|| headers.rfind(|(other, _)| other.eq_ignore_ascii_case(name.as_bytes()))?.1)
     }
 
     /// The name of the value's type in its registry schema, once that has been looked up.
     #[doc(hidden)]
     pub fn schema_type(&self) -> Option<&'a str> {
-        std::str::from_utf8(self.header(SCHEMA_TYPE_HEADER)?)
-            .ok()
-            .filter(|name| !name.is_empty())
+        std::str::from_utf8(self.header(SCHEMA_TYPE_HEADER)?).ok().filter(|name| !name.is_empty())
     }
 }
 

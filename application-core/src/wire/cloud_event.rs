@@ -47,19 +47,13 @@ fn binary(record: &Captured<'_>) -> Attributes {
 
 fn structured(value: &[u8]) -> Option<Attributes> {
     // A substring search avoids parsing records that cannot be CloudEvents.
-    let json = std::str::from_utf8(value)
-        .ok()
-        .filter(|json| json.contains("specversion"))?;
+    let json = std::str::from_utf8(value).ok().filter(|json| json.contains("specversion"))?;
     let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
     let scalars = members.into_iter().filter(|(name, value)| {
         !matches!(name.as_str(), "data" | "data_base64")
             && !value.get().starts_with(['{', '[', 'n'])
     });
-    Some(
-        scalars
-            .filter_map(|(name, value)| Some((name, text(value.get().as_bytes())?)))
-            .collect(),
-    )
+    Some(scalars.filter_map(|(name, value)| Some((name, text(value.get().as_bytes())?))).collect())
 }
 
 fn text(value: &[u8]) -> Option<String> {

@@ -97,9 +97,7 @@ pub(super) fn value_bytes(
     }
     let mut json = converted.text.unwrap_or_else(|| "null".to_owned());
     if encoding.schema.is_some() {
-        let schema = converted
-            .schema
-            .map_or("null".to_owned(), |members| format!("{{{members}}}"));
+        let schema = converted.schema.map_or("null".to_owned(), |members| format!("{{{members}}}"));
         json = format!(r#"{{"schema":{schema},"payload":{json}}}"#);
     }
     Ok(Some(json.into_bytes()))
@@ -136,36 +134,20 @@ impl Encoding {
                 "must have one value for each field of the envelope",
             ));
         }
-        let additional = envelope
-            .fields
-            .iter()
-            .zip(&self.values)
-            .map(|(field, value)| {
-                let text = value.clone().map(|text| {
-                    if field.string {
-                        self.string(text)
-                    } else {
-                        text
-                    }
-                });
-                let schema = field.schema.clone();
-                (field.name.as_str(), Converted { text, schema })
-            });
-        let fields: Vec<_> = std::iter::once(("payload", payload))
-            .chain(additional)
-            .collect();
-        let schemas = fields
-            .iter()
-            .map(|(name, field)| Some((*name, field.schema.clone()?)));
+        let additional = envelope.fields.iter().zip(&self.values).map(|(field, value)| {
+            let text =
+                value.clone().map(|text| if field.string { self.string(text) } else { text });
+            let schema = field.schema.clone();
+            (field.name.as_str(), Converted { text, schema })
+        });
+        let fields: Vec<_> = std::iter::once(("payload", payload)).chain(additional).collect();
+        let schemas = fields.iter().map(|(name, field)| Some((*name, field.schema.clone()?)));
         let name = format!("{}.{}.Value", envelope.namespace, self.route);
         let schemas: Option<Vec<_>> = schemas.collect();
         let values = fields.into_iter().map(|(name, field)| (name, field.text));
         Ok(Converted {
             schema: schemas.map(|schemas| java::struct_schema(schemas, false, Some(&name))),
-            text: Some(java::struct_value(
-                values,
-                self.converter == Converter::Json,
-            )),
+            text: Some(java::struct_value(values, self.converter == Converter::Json)),
         })
     }
 }
@@ -173,11 +155,7 @@ impl Encoding {
 fn decode_hex(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: &u8| u8::try_from(char::from(*byte).to_digit(16)?).ok();
     let byte = |pair: &[u8]| Some(digit(pair.first()?)? << 4 | digit(pair.get(1)?)?);
-    text.strip_prefix(r"\x")?
-        .as_bytes()
-        .chunks(2)
-        .map(byte)
-        .collect()
+    text.strip_prefix(r"\x")?.as_bytes().chunks(2).map(byte).collect()
 }
 
 #[cfg(test)]
@@ -209,10 +187,8 @@ mod tests {
     /// Debezium orders such fields by a hash that differs between runs.
     #[test]
     fn merges_the_fields_of_array_elements_in_order_of_appearance() {
-        let expanded = encode(
-            r#"{"l": [{"a": {"x": 1}}, {"b": "x", "a": {"y": 2}}]}"#,
-            &expanding(),
-        );
+        let expanded =
+            encode(r#"{"l": [{"a": {"x": 1}}, {"b": "x", "a": {"y": 2}}]}"#, &expanding());
         let expected = r#"{"l":[{"a":{"x":1,"y":null},"b":null},{"a":{"x":null,"y":2},"b":"x"}]}"#;
         assert_eq!(expanded.unwrap(), expected);
     }
@@ -223,18 +199,10 @@ mod tests {
         for (value, encoding) in [
             ("x", json!({ "converter": "secret" })),
             (r"\xsecret", json!({ "converter": "bytes" })),
-            (
-                "x",
-                json!({ "envelope": { "namespace": "n", "fields": [] }, "values": ["secret"] }),
-            ),
+            ("x", json!({ "envelope": { "namespace": "n", "fields": [] }, "values": ["secret"] })),
             (deep.as_str(), expanding()),
         ] {
-            assert!(
-                !encode(value, &encoding)
-                    .unwrap_err()
-                    .to_string()
-                    .contains("secret")
-            );
+            assert!(!encode(value, &encoding).unwrap_err().to_string().contains("secret"));
         }
     }
 }

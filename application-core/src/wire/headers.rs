@@ -11,11 +11,7 @@ const MAX_HEADERS: usize = 16;
 const MAX_NAME_BYTES: usize = 128;
 const MAX_VALUE_BYTES: usize = 1_024;
 /// Names that Countersign, NATS or a registry's deserializers interpret, besides those of the metadata.
-const RESERVED_NAMES: [&str; 3] = [
-    CONTENT_TYPE,
-    "ordering-key",
-    super::registry::SCHEMA_ID_HEADER,
-];
+const RESERVED_NAMES: [&str; 3] = [CONTENT_TYPE, "ordering-key", super::registry::SCHEMA_ID_HEADER];
 const RESERVED_PREFIXES: [&str; 3] = [ATTRIBUTE_PREFIX, "dead-letter-", "nats-"];
 
 /// Validated header declarations.
@@ -53,22 +49,13 @@ impl HeaderSet {
     /// The first invalid declaration, with its rule.
     pub fn parse(declarations: &BTreeMap<String, String>) -> Result<Self, String> {
         if declarations.len() > MAX_HEADERS {
-            return Err(format!(
-                "at most {MAX_HEADERS} headers are allowed; remove some"
-            ));
+            return Err(format!("at most {MAX_HEADERS} headers are allowed; remove some"));
         }
         let entry = |(name, value): (&String, &String)| {
             let source = check_name(name).and_then(|()| Source::parse(value));
-            Ok((
-                name.clone(),
-                source.map_err(|rule| format!("header {name:?}: {rule}"))?,
-            ))
+            Ok((name.clone(), source.map_err(|rule| format!("header {name:?}: {rule}"))?))
         };
-        declarations
-            .iter()
-            .map(entry)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        declarations.iter().map(entry).collect::<Result<_, _>>().map(Self)
     }
 
     /// The headers of one event. Those whose value is absent or null are omitted.
@@ -81,10 +68,9 @@ impl HeaderSet {
         for (name, source) in &self.0 {
             let value = match source {
                 Source::Constant(text) => Some(text.clone()),
-                Source::Metadata(field) => fields
-                    .clone()
-                    .find(|(other, _)| other == field)
-                    .map(|(_, value)| value.clone()),
+                Source::Metadata(field) => {
+                    fields.clone().find(|(other, _)| other == field).map(|(_, value)| value.clone())
+                }
                 Source::Payload(pointer) => {
                     let fits = |value: &Option<String>| {
                         value.as_ref().map_or(0, String::len) <= MAX_VALUE_BYTES
@@ -112,9 +98,7 @@ fn check_name(name: &str) -> Result<(), DeclarationError> {
     }
     let lower_case = name.to_ascii_lowercase();
     if RESERVED_NAMES.contains(&name)
-        || RESERVED_PREFIXES
-            .iter()
-            .any(|prefix| lower_case.starts_with(prefix))
+        || RESERVED_PREFIXES.iter().any(|prefix| lower_case.starts_with(prefix))
         || metadata::ALL.iter().any(|field| field.header == name)
     {
         return Err(DeclarationError::ReservedName);
@@ -127,25 +111,13 @@ impl Source {
         if text.len() > MAX_VALUE_BYTES || text.contains(char::is_control) {
             return Err(DeclarationError::InvalidValue);
         }
-        if !text
-            .replace("{{", "")
-            .replace("}}", "")
-            .contains(['{', '}'])
-        {
+        if !text.replace("{{", "").replace("}}", "").contains(['{', '}']) {
             return Ok(Self::Constant(text.replace("{{", "{").replace("}}", "}")));
         }
-        let inner = text
-            .strip_prefix('{')
-            .and_then(|rest| rest.strip_suffix('}'));
-        let inner = inner
-            .filter(|inner| !inner.contains(['{', '}']))
-            .unwrap_or_default();
-        let field = metadata::ALL
-            .into_iter()
-            .find(|field| field.header == inner);
-        let source = field
-            .map(Self::Metadata)
-            .or_else(|| Pointer::parse(inner).map(Self::Payload));
+        let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        let inner = inner.filter(|inner| !inner.contains(['{', '}'])).unwrap_or_default();
+        let field = metadata::ALL.into_iter().find(|field| field.header == inner);
+        let source = field.map(Self::Metadata).or_else(|| Pointer::parse(inner).map(Self::Payload));
         source.ok_or(DeclarationError::UnknownSource)
     }
 }
@@ -172,10 +144,7 @@ mod tests {
             ("{/a~1b/00/n}", None),
             ("{tenant-id}", None),
         ] {
-            let headers = parse("h", declared)
-                .unwrap()
-                .render([].iter(), payload)
-                .unwrap();
+            let headers = parse("h", declared).unwrap().render([].iter(), payload).unwrap();
             assert_eq!(
                 headers,
                 Vec::from_iter(expected.map(|value| ("h".to_owned(), Some(value.to_owned())))),
@@ -186,50 +155,27 @@ mod tests {
 
     #[test]
     fn rejects_structured_and_long_values_without_quoting_them() {
-        for value in [
-            r#"["secret"]"#.to_owned(),
-            format!("{:?}", "secret".repeat(200)),
-        ] {
+        for value in [r#"["secret"]"#.to_owned(), format!("{:?}", "secret".repeat(200))] {
             let error = parse("h", "{/a}")
                 .unwrap()
                 .render([].iter(), &format!(r#"{{"a":{value}}}"#))
                 .unwrap_err()
                 .to_string();
-            assert!(
-                error.starts_with("/a: must be") && !error.contains("secret"),
-                "{error}"
-            );
+            assert!(error.starts_with("/a: must be") && !error.contains("secret"), "{error}");
         }
     }
 
     #[test]
     fn rejects_invalid_declarations() {
-        for name in [
-            "",
-            "a b",
-            "a:b",
-            "ä",
-            "id",
-            "traceparent",
-            "ce_type",
-            "Nats-Msg-Id",
-            "content-type",
-        ] {
+        for name in
+            ["", "a b", "a:b", "ä", "id", "traceparent", "ce_type", "Nats-Msg-Id", "content-type"]
+        {
             assert!(parse(name, "x").unwrap_err().contains("the name"), "{name}");
         }
-        for value in [
-            "{}",
-            "{eventType}",
-            "order-{id}",
-            "{/a}-{/b}",
-            "{/a~2}",
-            "a\nb",
-            &"x".repeat(1_025),
-        ] {
-            assert!(
-                parse("h", value).unwrap_err().contains("the value"),
-                "{value}"
-            );
+        for value in
+            ["{}", "{eventType}", "order-{id}", "{/a}-{/b}", "{/a~2}", "a\nb", &"x".repeat(1_025)]
+        {
+            assert!(parse("h", value).unwrap_err().contains("the value"), "{value}");
         }
         let many = (0..17).map(|number| (format!("h{number}"), String::new()));
         assert!(HeaderSet::parse(&many.collect()).is_err());

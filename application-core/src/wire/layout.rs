@@ -17,11 +17,7 @@ impl Layout {
         headers: HeaderSet,
         schema: Option<(u32, Box<dyn Encoder>)>,
     ) -> Self {
-        Self {
-            format,
-            headers,
-            schema,
-        }
+        Self { format, headers, schema }
     }
 }
 

@@ -79,10 +79,7 @@ pub(crate) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Fiel
         (ID, envelope.event_id.to_owned()),
         (CONTRACT_ID, envelope.contract_id.to_owned()),
         (PAYLOAD_VERSION, envelope.payload_version.to_string()),
-        (
-            EVENT_TYPE,
-            event_type.unwrap_or(envelope.contract_id).to_owned(),
-        ),
+        (EVENT_TYPE, event_type.unwrap_or(envelope.contract_id).to_owned()),
         (DESTINATION, envelope.destination.to_owned()),
         (AGGREGATE_TYPE, envelope.aggregate_type.to_owned()),
         (AGGREGATE_ID, envelope.aggregate_id.to_string()),
@@ -91,17 +88,13 @@ pub(crate) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Fiel
         (OCCURRED_AT, envelope.occurred_at.to_owned()),
         (CORRELATION_ID, envelope.correlation_id.to_owned()),
     ];
-    let optional = present([
-        (CAUSATION_ID, envelope.causation_id),
-        (TENANT_ID, envelope.tenant_id),
-    ]);
+    let optional =
+        present([(CAUSATION_ID, envelope.causation_id), (TENANT_ID, envelope.tenant_id)]);
     required.into_iter().chain(optional).collect()
 }
 
 /// The fields that have a value.
 pub(crate) fn present(fields: [(Field, Option<&str>); 2]) -> Vec<(Field, String)> {
     let fields = fields.into_iter();
-    fields
-        .filter_map(|(field, value)| Some((field, value?.to_owned())))
-        .collect()
+    fields.filter_map(|(field, value)| Some((field, value?.to_owned()))).collect()
 }

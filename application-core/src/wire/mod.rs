@@ -222,9 +222,7 @@ impl KeySource {
 
     /// The inverse of [`Self::as_str`].
     pub fn from_name(name: &str) -> Option<Self> {
-        [Self::Hash, Self::AggregateId]
-            .into_iter()
-            .find(|source| source.as_str() == name)
+        [Self::Hash, Self::AggregateId].into_iter().find(|source| source.as_str() == name)
     }
 }
 

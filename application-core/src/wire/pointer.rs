@@ -40,22 +40,10 @@ impl Pointer {
 
 fn child<'a>(json: &'a str, token: &str) -> Option<&'a str> {
     if let Ok(members) = serde_json::from_str::<BTreeMap<String, &RawValue>>(json) {
-        return Some(
-            members
-                .get(&token.replace("~1", "/").replace("~0", "~"))?
-                .get(),
-        );
+        return Some(members.get(&token.replace("~1", "/").replace("~0", "~"))?.get());
     }
-    let index = token
-        .parse::<usize>()
-        .ok()
-        .filter(|index| index.to_string() == token)?;
-    Some(
-        serde_json::from_str::<Vec<&RawValue>>(json)
-            .ok()?
-            .get(index)?
-            .get(),
-    )
+    let index = token.parse::<usize>().ok().filter(|index| index.to_string() == token)?;
+    Some(serde_json::from_str::<Vec<&RawValue>>(json).ok()?.get(index)?.get())
 }
 
 impl fmt::Display for Pointer {

@@ -14,17 +14,10 @@ pub(crate) fn parse(payload: &str) -> Result<WireRecord, RenderError> {
     })?;
     let key: Option<String> = take(&mut members, "key", "a string or null")?;
     let value = take(&mut members, "value", "a string or null")?;
-    let headers = take(
-        &mut members,
-        "headers",
-        "an array of [name, string or null] pairs",
-    )?;
+    let headers = take(&mut members, "headers", "an array of [name, string or null] pairs")?;
     let timestamp: Option<i64> = take(&mut members, "timestamp", TIMESTAMP)?;
     if timestamp.is_some_and(i64::is_negative) {
-        return Err(RenderError::at(
-            "/timestamp",
-            format!("must be {TIMESTAMP}"),
-        ));
+        return Err(RenderError::at("/timestamp", format!("must be {TIMESTAMP}")));
     }
     let encoding: Option<Value> = take(&mut members, "encoding", "an object")?;
     if !members.is_empty() {

@@ -178,23 +178,14 @@ impl RegistrySchema {
 impl Reference {
     /// A reference that is registered under its name.
     pub fn new(name: String, schema: String, imports: Vec<String>) -> Self {
-        Self {
-            name,
-            schema,
-            imports,
-            registered: None,
-        }
+        Self { name, schema, imports, registered: None }
     }
 }
 
 impl SchemaPin {
     /// Pins a contract version.
     pub fn new(contract: (String, u32), id: u32, schema: RegistrySchema) -> Self {
-        Self {
-            contract,
-            id,
-            schema,
-        }
+        Self { contract, id, schema }
     }
 }
 
@@ -217,9 +208,7 @@ impl SchemaId {
             (0, after) => after
                 .split_first_chunk()
                 .map(|(id, start)| (Self::Number(u32::from_be_bytes(*id)), start))?,
-            (1, after) => after
-                .split_first_chunk()
-                .map(|(id, start)| (Self::Guid(*id), start))?,
+            (1, after) => after.split_first_chunk().map(|(id, start)| (Self::Guid(*id), start))?,
             _ => return None,
         };
         Some((id, [start, rest.unwrap_or_default()]))

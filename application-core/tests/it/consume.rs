@@ -85,10 +85,7 @@ impl Ports {
     }
 
     fn expect_backoff(&mut self, millis: u64) {
-        let call = self
-            .timer
-            .expect_sleep()
-            .with(eq(Duration::from_millis(millis)));
+        let call = self.timer.expect_sleep().with(eq(Duration::from_millis(millis)));
         call.once().in_sequence(&mut self.order).return_const(());
     }
 

@@ -15,8 +15,5 @@ fn outcome_unknown() -> StoreError {
 }
 
 fn refused() -> StoreError {
-    StoreError::Refused {
-        what: "permission denied".to_owned(),
-        unready: true,
-    }
+    StoreError::Refused { what: "permission denied".to_owned(), unready: true }
 }

@@ -104,14 +104,8 @@ fn run_five_rounds(
 
 #[test]
 fn reports_each_series_of_refusals_once_and_keeps_going() {
-    let mut results = [
-        Err(unavailable()),
-        Err(refused()),
-        Err(refused()),
-        Ok(()),
-        Err(refused()),
-    ]
-    .into_iter();
+    let mut results =
+        [Err(unavailable()), Err(refused()), Err(refused()), Ok(()), Err(refused())].into_iter();
     let mut queue = MockQueue::new();
     queue.expect_depth().returning(|| Ok(Depth::default()));
     queue
@@ -127,10 +121,7 @@ fn reports_each_series_of_refusals_once_and_keeps_going() {
 #[test]
 fn missing_operator_privileges_are_not_a_failure() {
     let mut store = MockStore::new();
-    store
-        .expect_advance()
-        .times(5)
-        .returning(|_| Err(refused()));
+    store.expect_advance().times(5).returning(|_| Err(refused()));
     let (log, findings) = run_five_rounds(|jobs| jobs.operator_store = Arc::new(store));
     assert_eq!(log, [r#"BulkActionsUnavailable("permission denied")"#]);
     assert!(findings.is_empty(), "{findings:?}");
@@ -168,10 +159,7 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
                 end_offsets: Some(vec![10]),
             }])
         });
-        store
-            .expect_complete_handover()
-            .times(if completes { 5 } else { 0 })
-            .returning(|_| Ok(()));
+        store.expect_complete_handover().times(if completes { 5 } else { 0 }).returning(|_| Ok(()));
         let mut inspector = MockInspector::new();
         inspector
             .expect_topics()
@@ -187,10 +175,8 @@ fn a_handover_completes_only_at_the_saved_end_offsets() {
             Ok((TopicIdentity::default(), vec![offsets]))
         });
         let (_, findings) = run_five_rounds(|jobs| {
-            jobs.topics = Some(TopicWatch {
-                store: Arc::new(store),
-                inspector: Arc::new(inspector),
-            });
+            jobs.topics =
+                Some(TopicWatch { store: Arc::new(store), inspector: Arc::new(inspector) });
         });
         assert_eq!(findings.contains(&"HANDOVER_WAITS"), !completes);
     }

@@ -45,10 +45,7 @@ fn freeze(store: MockStore, permission: Permission) -> Result<ActionOutcome, Den
             reference: ActReference::parse("change-1").expect("valid"),
             approval: None,
         },
-        deed: OperatorAction::Admission {
-            frozen: true,
-            wait: Duration::from_secs(1),
-        },
+        deed: OperatorAction::Admission { frozen: true, wait: Duration::from_secs(1) },
     };
     block_on(operators.act(&operator, request))
 }
@@ -75,25 +72,16 @@ fn reports_a_failure_to_audit_a_denial() {
     store.expect_perform().never();
     store.expect_note().once().returning(|_| Err(unavailable()));
     let result = freeze(store, Permission::Read);
-    assert!(matches!(
-        result,
-        Err(Denial::Store(StoreError::Unavailable(_)))
-    ));
+    assert!(matches!(result, Err(Denial::Store(StoreError::Unavailable(_)))));
 }
 
 #[test]
 fn reports_an_unknown_outcome_without_retrying() {
     let mut store = MockStore::new();
     store.expect_note().never();
-    store
-        .expect_perform()
-        .once()
-        .returning(|_, _, _| Err(outcome_unknown()));
+    store.expect_perform().once().returning(|_, _, _| Err(outcome_unknown()));
     let result = freeze(store, Permission::Control);
-    assert!(matches!(
-        result,
-        Err(Denial::Store(StoreError::OutcomeUnknown(_)))
-    ));
+    assert!(matches!(result, Err(Denial::Store(StoreError::OutcomeUnknown(_)))));
 }
 
 #[test]

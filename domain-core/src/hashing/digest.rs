@@ -45,10 +45,7 @@ impl Sha256Digest {
     /// # Errors
     /// [`DigestError::Length`].
     pub fn from_slice(bytes: &[u8]) -> Result<Self, DigestError> {
-        bytes
-            .try_into()
-            .map(Self)
-            .map_err(|_| DigestError::Length(bytes.len()))
+        bytes.try_into().map(Self).map_err(|_| DigestError::Length(bytes.len()))
     }
 
     /// Reads 64 lower-case hexadecimal characters.
@@ -118,9 +115,6 @@ mod tests {
         for bad in ["", &hex[1..], &hex.to_uppercase(), &format!("{hex}0")] {
             assert_eq!(Sha256Digest::from_hex(bad), Err(DigestError::Text));
         }
-        assert_eq!(
-            Sha256Digest::from_slice(&[0; 31]),
-            Err(DigestError::Length(31))
-        );
+        assert_eq!(Sha256Digest::from_slice(&[0; 31]), Err(DigestError::Length(31)));
     }
 }

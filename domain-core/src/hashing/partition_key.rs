@@ -39,9 +39,7 @@ impl PartitionKey {
     /// # Errors
     /// [`PartitionKeyError`].
     pub fn from_stored(text: &str) -> Result<Self, PartitionKeyError> {
-        Sha256Digest::from_hex(text)
-            .map(|_| Self(text.to_owned()))
-            .map_err(|_| PartitionKeyError)
+        Sha256Digest::from_hex(text).map(|_| Self(text.to_owned())).map_err(|_| PartitionKeyError)
     }
 
     /// The 64 characters.

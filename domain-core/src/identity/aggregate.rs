@@ -39,11 +39,7 @@ fn check_aggregate_id(text: &str) -> Result<(), IdentityError> {
             character.is_control() || character.is_whitespace() || is_invisible(character)
         };
         if refused {
-            return Err(IdentityError::Character {
-                what: WHAT,
-                grammar: VISIBLE,
-                offset,
-            });
+            return Err(IdentityError::Character { what: WHAT, grammar: VISIBLE, offset });
         }
         previous_was_space = space;
     }

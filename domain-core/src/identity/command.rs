@@ -48,16 +48,10 @@ mod tests {
     #[test]
     fn ids_may_begin_with_any_of_their_characters_and_names_with_a_letter() {
         for id in ["-", ".a", "018f3b1c-7e57:1", &"x".repeat(128)] {
-            assert!(
-                CommandId::parse(id).is_ok() && SessionId::parse(id).is_ok(),
-                "{id}"
-            );
+            assert!(CommandId::parse(id).is_ok() && SessionId::parse(id).is_ok(), "{id}");
         }
         for id in ["", "a b", "ä", "a/b", &"x".repeat(129)] {
-            assert!(
-                CommandId::parse(id).is_err() && SessionId::parse(id).is_err(),
-                "{id}"
-            );
+            assert!(CommandId::parse(id).is_err() && SessionId::parse(id).is_err(), "{id}");
         }
         assert!(CommandName::parse("requeue_all.v1-2").is_ok());
         for name in ["", "Requeue", "1a", "_a", "a:b"] {

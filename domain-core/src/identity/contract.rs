@@ -22,11 +22,8 @@ fn check_contract_id(text: &str) -> Result<(), IdentityError> {
         |byte| byte.is_ascii_lowercase(),
         |byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'.' | b'-'),
     )?;
-    let refused = |offset| IdentityError::Character {
-        what: "contract id",
-        grammar: GRAMMAR,
-        offset,
-    };
+    let refused =
+        |offset| IdentityError::Character { what: "contract id", grammar: GRAMMAR, offset };
     let mut offset = 0;
     for word in text.split('.') {
         if !word.starts_with(|first: char| first.is_ascii_lowercase()) {
@@ -34,11 +31,7 @@ fn check_contract_id(text: &str) -> Result<(), IdentityError> {
         }
         offset += word.len() + 1;
     }
-    if text.contains('.') {
-        Ok(())
-    } else {
-        Err(refused(text.len()))
-    }
+    if text.contains('.') { Ok(()) } else { Err(refused(text.len())) }
 }
 
 /// The version of one contract's payload schema: 1 to 2,147,483,647.

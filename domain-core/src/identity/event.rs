@@ -45,40 +45,15 @@ mod tests {
         }
         for (bad, expected) in [
             ("", IdentityError::Empty { what: "event id" }),
-            (
-                "-a",
-                IdentityError::Character {
-                    what: "event id",
-                    grammar: CANONICAL,
-                    offset: 0,
-                },
-            ),
-            (
-                "a b",
-                IdentityError::Character {
-                    what: "event id",
-                    grammar: CANONICAL,
-                    offset: 1,
-                },
-            ),
-            (
-                "aé",
-                IdentityError::Character {
-                    what: "event id",
-                    grammar: CANONICAL,
-                    offset: 1,
-                },
-            ),
+            ("-a", IdentityError::Character { what: "event id", grammar: CANONICAL, offset: 0 }),
+            ("a b", IdentityError::Character { what: "event id", grammar: CANONICAL, offset: 1 }),
+            ("aé", IdentityError::Character { what: "event id", grammar: CANONICAL, offset: 1 }),
         ] {
             assert_eq!(EventId::parse(bad), Err(expected));
         }
         assert_eq!(
             EventId::parse("x".repeat(97)),
-            Err(IdentityError::TooLong {
-                what: "event id",
-                actual: 97,
-                maximum: 96
-            })
+            Err(IdentityError::TooLong { what: "event id", actual: 97, maximum: 96 })
         );
     }
 }

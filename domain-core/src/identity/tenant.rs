@@ -18,10 +18,7 @@ fn check_tenant(text: &str) -> Result<(), IdentityError> {
     const WHAT: &str = "tenant id";
     canonical(WHAT, text, 96)?;
     if text.eq_ignore_ascii_case(SYSTEM_SCOPE) {
-        return Err(IdentityError::Reserved {
-            what: WHAT,
-            word: SYSTEM_SCOPE,
-        });
+        return Err(IdentityError::Reserved { what: WHAT, word: SYSTEM_SCOPE });
     }
     Ok(())
 }
@@ -99,10 +96,7 @@ mod tests {
         for word in ["system", "System", "SYSTEM"] {
             assert_eq!(
                 TenantId::parse(word),
-                Err(IdentityError::Reserved {
-                    what: "tenant id",
-                    word: "system"
-                })
+                Err(IdentityError::Reserved { what: "tenant id", word: "system" })
             );
         }
         assert!(TenantId::parse("systems").is_ok());

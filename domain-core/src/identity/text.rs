@@ -63,11 +63,7 @@ pub enum IdentityError {
 pub(crate) fn bounded(what: &'static str, text: &str, maximum: usize) -> Result<(), IdentityError> {
     match text.len() {
         0 => Err(IdentityError::Empty { what }),
-        actual if actual > maximum => Err(IdentityError::TooLong {
-            what,
-            actual,
-            maximum,
-        }),
+        actual if actual > maximum => Err(IdentityError::TooLong { what, actual, maximum }),
         _ => Ok(()),
     }
 }
@@ -85,11 +81,7 @@ pub(crate) fn ascii_token(
     let is_allowed = |offset, byte| if offset == 0 { first(byte) } else { rest(byte) };
     let mut bytes = text.bytes().enumerate();
     match bytes.find(|(offset, byte)| !is_allowed(*offset, *byte)) {
-        Some((offset, _)) => Err(IdentityError::Character {
-            what,
-            grammar,
-            offset,
-        }),
+        Some((offset, _)) => Err(IdentityError::Character { what, grammar, offset }),
         None => Ok(()),
     }
 }

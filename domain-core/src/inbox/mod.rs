@@ -82,10 +82,7 @@ pub struct Tries {
 
 impl Tries {
     /// Retries for about two seconds, which outlasts brief errors without stalling the partition for long.
-    pub const DEFAULT: Self = Self {
-        most: 5,
-        first_wait: Duration::from_millis(150),
-    };
+    pub const DEFAULT: Self = Self { most: 5, first_wait: Duration::from_millis(150) };
 
     /// The delay after `failed` failed attempts, or `None` to stop retrying.
     pub fn wait_after(&self, failed: u32, failure: &Trouble) -> Option<Duration> {
@@ -102,18 +99,13 @@ mod tests {
 
     #[test]
     fn only_a_handler_is_asked_again_and_not_for_ever() {
-        let tries = Tries {
-            most: 4,
-            first_wait: Duration::from_millis(100),
-        };
+        let tries = Tries { most: 4, first_wait: Duration::from_millis(100) };
         let failed = Trouble::new(TroubleClass::HandlerFailed, "no stock");
         let waits = [1, 2, 3, 4].map(|failures| tries.wait_after(failures, &failed));
         let wanted = [100, 200, 400].map(|millis| Some(Duration::from_millis(millis)));
         assert_eq!(waits[..3], wanted);
         assert_eq!(waits[3], None);
-        for class in TroubleClass::ALL
-            .iter()
-            .filter(|class| **class != TroubleClass::HandlerFailed)
+        for class in TroubleClass::ALL.iter().filter(|class| **class != TroubleClass::HandlerFailed)
         {
             assert_eq!(tries.wait_after(1, &Trouble::new(*class, "")), None);
         }

@@ -34,11 +34,7 @@ impl Ownership {
     pub fn assign(&mut self, partition: i32) -> Grant {
         self.grants += 1;
         let number = self.grants;
-        let progress = Progress {
-            grant: number,
-            next: None,
-            taken: None,
-        };
+        let progress = Progress { grant: number, next: None, taken: None };
         self.owned.insert(partition, progress);
         Grant { partition, number }
     }
@@ -119,14 +115,8 @@ mod tests {
         ownership.revoke(3);
         assert!(!ownership.pass(first, 11), "it is another's");
         let second = ownership.assign(3);
-        assert!(
-            !ownership.pass(first, 12),
-            "that was under the earlier grant"
-        );
-        assert!(
-            ownership.pass(second, 5),
-            "who owned it between may not have committed"
-        );
+        assert!(!ownership.pass(first, 12), "that was under the earlier grant");
+        assert!(ownership.pass(second, 5), "who owned it between may not have committed");
         assert_eq!(ownership.take(), [(3, 5)]);
     }
 }

@@ -117,18 +117,10 @@ impl BranchState {
 
 impl Branch {
     /// A branch before its first attempt.
-    pub const NEW: Self = Self {
-        state: BranchState::Waiting,
-        attempt: 0,
-        fence: 0,
-    };
+    pub const NEW: Self = Self { state: BranchState::Waiting, attempt: 0, fence: 0 };
 
     /// A branch whose request another application published.
-    pub const GATHERED: Self = Self {
-        state: BranchState::Dispatched,
-        attempt: 1,
-        fence: 1,
-    };
+    pub const GATHERED: Self = Self { state: BranchState::Dispatched, attempt: 1, fence: 1 };
 
     /// Checks that a message belongs to the attempt in flight.
     ///
@@ -163,45 +155,20 @@ impl Branch {
             }
             (State::Waiting, Event::Deadline) => State::Exhausted,
             (State::Waiting, Event::Withdraw) => State::Stopped,
-            (
-                State::Claimed,
-                Event::Published {
-                    attempt,
-                    awaits_result,
-                },
-            ) => {
+            (State::Claimed, Event::Published { attempt, awaits_result }) => {
                 self.expects(attempt, self.fence)?;
-                if awaits_result {
-                    State::Dispatched
-                } else {
-                    State::Succeeded
-                }
+                if awaits_result { State::Dispatched } else { State::Succeeded }
             }
-            (
-                _,
-                Event::Result {
-                    attempt,
-                    fence,
-                    successful,
-                },
-            ) => {
+            (_, Event::Result { attempt, fence, successful }) => {
                 self.expects(attempt, fence)?;
-                if successful {
-                    State::Succeeded
-                } else {
-                    State::Unsuccessful
-                }
+                if successful { State::Succeeded } else { State::Unsuccessful }
             }
             (_, Event::Stopped { attempt, fence }) => {
                 self.expects(attempt, fence)?;
                 State::Stopped
             }
             (State::Claimed | State::Dispatched, Event::Retry { max_attempts }) => {
-                if self.attempt < max_attempts {
-                    State::Waiting
-                } else {
-                    State::Exhausted
-                }
+                if self.attempt < max_attempts { State::Waiting } else { State::Exhausted }
             }
             (_, Event::Revoke) => State::Revoked,
             (_, Event::Abandon) => State::Indeterminate,
@@ -217,15 +184,8 @@ mod tests {
 
     #[test]
     fn follows_the_state_table() {
-        let result = |attempt, fence, successful| Event::Result {
-            attempt,
-            fence,
-            successful,
-        };
-        let published = |attempt, awaits_result| Event::Published {
-            attempt,
-            awaits_result,
-        };
+        let result = |attempt, fence, successful| Event::Result { attempt, fence, successful };
+        let published = |attempt, awaits_result| Event::Published { attempt, awaits_result };
         let stopped = |attempt, fence| Event::Stopped { attempt, fence };
         let (stale, no) = (Err(Ignored::Stale), Err(Ignored::Inapplicable));
         // The next state from WAITING, CLAIMED and DISPATCHED, at attempt 2 and fence 2.
@@ -235,21 +195,12 @@ mod tests {
             (published(2, false), [no, Ok(Succeeded), no]),
             (published(1, true), [no, stale, no]),
             (result(2, 2, true), [stale, Ok(Succeeded), Ok(Succeeded)]),
-            (
-                result(2, 2, false),
-                [stale, Ok(Unsuccessful), Ok(Unsuccessful)],
-            ),
+            (result(2, 2, false), [stale, Ok(Unsuccessful), Ok(Unsuccessful)]),
             (result(1, 2, true), [stale; 3]),
             (result(2, 1, true), [stale; 3]),
             (result(3, 3, true), [stale; 3]),
-            (
-                Event::Retry { max_attempts: 3 },
-                [no, Ok(Waiting), Ok(Waiting)],
-            ),
-            (
-                Event::Retry { max_attempts: 2 },
-                [no, Ok(Exhausted), Ok(Exhausted)],
-            ),
+            (Event::Retry { max_attempts: 3 }, [no, Ok(Waiting), Ok(Waiting)]),
+            (Event::Retry { max_attempts: 2 }, [no, Ok(Exhausted), Ok(Exhausted)]),
             (Event::Deadline, [Ok(Exhausted), no, no]),
             (Event::Revoke, [Ok(Revoked); 3]),
             (Event::Withdraw, [Ok(Stopped), no, no]),
@@ -257,26 +208,11 @@ mod tests {
             (stopped(1, 1), [stale; 3]),
             (Event::Abandon, [Ok(Indeterminate); 3]),
         ];
-        let at = |state| Branch {
-            state,
-            attempt: 2,
-            fence: 2,
-        };
+        let at = |state| Branch { state, attempt: 2, fence: 2 };
         for (event, expected) in table {
             let next = |state| at(state).next(event).map(|branch| branch.state);
-            assert_eq!(
-                [Waiting, Claimed, Dispatched].map(next),
-                expected,
-                "{event:?}"
-            );
-            for state in [
-                Succeeded,
-                Unsuccessful,
-                Exhausted,
-                Revoked,
-                Stopped,
-                Indeterminate,
-            ] {
+            assert_eq!([Waiting, Claimed, Dispatched].map(next), expected, "{event:?}");
+            for state in [Succeeded, Unsuccessful, Exhausted, Revoked, Stopped, Indeterminate] {
                 assert_eq!(next(state), Err(Ignored::Terminal));
             }
         }

@@ -124,10 +124,7 @@ impl Rule {
             CompletionMode::FirstSuccess => 1,
             CompletionMode::None | CompletionMode::AllSuccessful => units,
             CompletionMode::Quorum(Quorum::Count(count)) => count,
-            CompletionMode::Quorum(Quorum::Fraction {
-                numerator,
-                denominator,
-            }) => {
+            CompletionMode::Quorum(Quorum::Fraction { numerator, denominator }) => {
                 let product = u128::from(numerator) * u128::from(units);
                 u64::try_from(product.div_ceil(u128::from(denominator.max(1)))).unwrap_or(u64::MAX)
             }
@@ -160,27 +157,17 @@ mod tests {
     use super::{BranchState as State, CompletionMode as Mode, Outcome::*, *};
 
     fn rule(mode: Mode, unit: Unit) -> Rule {
-        Rule {
-            mode,
-            unit,
-            partial_on_timeout: true,
-        }
+        Rule { mode, unit, partial_on_timeout: true }
     }
 
     fn fraction(numerator: u64, denominator: u64) -> Mode {
-        Mode::Quorum(Quorum::Fraction {
-            numerator,
-            denominator,
-        })
+        Mode::Quorum(Quorum::Fraction { numerator, denominator })
     }
 
     #[test]
     fn rounds_fractions_up_without_overflow() {
         let needed = |mode, units| rule(mode, Unit::Branch).threshold(units);
-        assert_eq!(
-            [1, 3, 4, 1000].map(|units| needed(fraction(2, 3), units)),
-            [1, 2, 3, 667]
-        );
+        assert_eq!([1, 3, 4, 1000].map(|units| needed(fraction(2, 3), units)), [1, 2, 3, 667]);
         assert_eq!(needed(fraction(u64::MAX - 1, u64::MAX), 1024), 1024);
     }
 
@@ -218,12 +205,7 @@ mod tests {
             (0, 1, [None, None, None, no, no]),
             (0, 0, [Some(Indeterminate), no, yes, no, no]),
         ] {
-            let tally = Tally {
-                units: 3,
-                succeeded,
-                open,
-                open_branches: open,
-            };
+            let tally = Tally { units: 3, succeeded, open, open_branches: open };
             assert_eq!(
                 modes.map(|mode| rule(mode, Unit::Branch).decide(tally)),
                 expected,
@@ -234,23 +216,12 @@ mod tests {
 
     #[test]
     fn a_timeout_is_partial_only_if_allowed_and_a_unit_succeeded() {
-        let tally = |succeeded| Tally {
-            units: 3,
-            succeeded,
-            open: 2,
-            open_branches: 2,
-        };
+        let tally = |succeeded| Tally { units: 3, succeeded, open: 2, open_branches: 2 };
         let lenient = rule(Mode::AllSuccessful, Unit::Branch);
-        let strict = Rule {
-            partial_on_timeout: false,
-            ..lenient
-        };
+        let strict = Rule { partial_on_timeout: false, ..lenient };
         assert_eq!(lenient.at_deadline(tally(1)), Partial);
         assert_eq!(lenient.at_deadline(tally(0)), Failed);
         assert_eq!(strict.at_deadline(tally(1)), Failed);
-        assert_eq!(
-            rule(Mode::None, Unit::Branch).at_deadline(tally(1)),
-            Indeterminate
-        );
+        assert_eq!(rule(Mode::None, Unit::Branch).at_deadline(tally(1)), Indeterminate);
     }
 }

@@ -64,11 +64,8 @@ pub enum ChainBreak {
 
 impl ChainHead {
     /// Head of a journal without records.
-    pub const EMPTY: ChainHead = ChainHead {
-        sequence: None,
-        end_offset: 0,
-        checksum: Sha256Digest::OF_NOTHING,
-    };
+    pub const EMPTY: ChainHead =
+        ChainHead { sequence: None, end_offset: 0, checksum: Sha256Digest::OF_NOTHING };
 
     /// Sequence of the last record; `None` while there is none.
     pub const fn sequence(&self) -> Option<Sequence> {
@@ -108,23 +105,14 @@ impl ChainHead {
     pub fn accept(&self, link: &Link<'_>) -> Result<ChainHead, ChainBreak> {
         let computed = Sha256Digest::of(link.covered);
         if computed != link.checksum {
-            return Err(ChainBreak::Checksum {
-                stored: link.checksum,
-                computed,
-            });
+            return Err(ChainBreak::Checksum { stored: link.checksum, computed });
         }
         if link.previous != self.checksum {
-            return Err(ChainBreak::Previous {
-                stored: link.previous,
-                expected: self.checksum,
-            });
+            return Err(ChainBreak::Previous { stored: link.previous, expected: self.checksum });
         }
         let expected = self.next_sequence().ok_or(ChainBreak::Exhausted)?;
         if link.sequence != expected.value() {
-            return Err(ChainBreak::Sequence {
-                stored: link.sequence,
-                expected,
-            });
+            return Err(ChainBreak::Sequence { stored: link.sequence, expected });
         }
         Ok(self.advanced(expected, computed, link.length))
     }
@@ -167,20 +155,15 @@ mod tests {
 
     #[test]
     fn a_sealed_record_is_accepted_and_both_ways_reach_the_same_head() {
-        let sealed = ChainHead::EMPTY
-            .seal(b"one", 10)
-            .expect("a sequence is left");
-        let accepted = ChainHead::EMPTY
-            .accept(&link(&ChainHead::EMPTY, 1, b"one"))
-            .expect("the first record");
+        let sealed = ChainHead::EMPTY.seal(b"one", 10).expect("a sequence is left");
+        let accepted =
+            ChainHead::EMPTY.accept(&link(&ChainHead::EMPTY, 1, b"one")).expect("the first record");
         assert_eq!(sealed, accepted);
         assert_eq!(sealed.sequence(), Some(Sequence::FIRST));
         assert_eq!(sealed.end_offset(), 10);
         assert_eq!(sealed.checksum(), Sha256Digest::of(b"one"));
 
-        let second = sealed
-            .accept(&link(&sealed, 2, b"two"))
-            .expect("the second");
+        let second = sealed.accept(&link(&sealed, 2, b"two")).expect("the second");
         assert_eq!((second.records(), second.end_offset()), (2, 20));
     }
 
@@ -189,20 +172,14 @@ mod tests {
         let mut damaged = link(&ChainHead::EMPTY, 9, b"one");
         damaged.covered = b"One";
         damaged.previous = Sha256Digest::of(b"elsewhere");
-        assert!(matches!(
-            ChainHead::EMPTY.accept(&damaged),
-            Err(ChainBreak::Checksum { .. })
-        ));
+        assert!(matches!(ChainHead::EMPTY.accept(&damaged), Err(ChainBreak::Checksum { .. })));
     }
 
     #[test]
     fn an_intact_record_of_another_chain_is_a_previous_break() {
         let mut stray = link(&ChainHead::EMPTY, 1, b"one");
         stray.previous = Sha256Digest::of(b"elsewhere");
-        assert!(matches!(
-            ChainHead::EMPTY.accept(&stray),
-            Err(ChainBreak::Previous { .. })
-        ));
+        assert!(matches!(ChainHead::EMPTY.accept(&stray), Err(ChainBreak::Previous { .. })));
     }
 
     #[test]
@@ -210,25 +187,16 @@ mod tests {
         for number in [0, 2, u64::MAX] {
             assert_eq!(
                 ChainHead::EMPTY.accept(&link(&ChainHead::EMPTY, number, b"one")),
-                Err(ChainBreak::Sequence {
-                    stored: number,
-                    expected: Sequence::FIRST
-                })
+                Err(ChainBreak::Sequence { stored: number, expected: Sequence::FIRST })
             );
         }
     }
 
     #[test]
     fn nothing_follows_the_last_sequence() {
-        let full = ChainHead {
-            sequence: Some(Sequence::LAST),
-            ..ChainHead::EMPTY
-        };
+        let full = ChainHead { sequence: Some(Sequence::LAST), ..ChainHead::EMPTY };
         assert_eq!(full.next_sequence(), None);
         assert_eq!(full.seal(b"more", 10), Err(ChainBreak::Exhausted));
-        assert_eq!(
-            full.accept(&link(&full, 1, b"more")),
-            Err(ChainBreak::Exhausted)
-        );
+        assert_eq!(full.accept(&link(&full, 1, b"more")), Err(ChainBreak::Exhausted));
     }
 }

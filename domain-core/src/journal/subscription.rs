@@ -102,10 +102,7 @@ impl Progress {
             let next = records + 1;
             return Err(ReplayBeyondHead { replay_from, next });
         }
-        Ok(Progress {
-            processed_through,
-            phase: Phase::Replaying { through: records },
-        })
+        Ok(Progress { processed_through, phase: Phase::Replaying { through: records } })
     }
 
     /// The sequence of the last processed record. Initially one less than the sequence that the replay starts at.
@@ -132,10 +129,7 @@ impl Progress {
             (phase, Step::Processed(record))
                 if record.value() == cursor + 1 && record.value() <= phase.last_record() =>
             {
-                Ok(Progress {
-                    processed_through: record.value(),
-                    phase,
-                })
+                Ok(Progress { processed_through: record.value(), phase })
             }
             (Phase::Replaying { through }, Step::CutOver { at })
                 if through == cursor && at >= cursor =>
@@ -148,10 +142,7 @@ impl Progress {
             (Phase::Replaying { .. } | Phase::CuttingOver { .. } | Phase::Online, Step::Failed) => {
                 Ok(self.in_phase(Phase::Degraded))
             }
-            _ => Err(IllegalStep {
-                progress: self,
-                step,
-            }),
+            _ => Err(IllegalStep { progress: self, step }),
         }
     }
 

@@ -7,10 +7,7 @@ fn sequence(value: u64) -> Sequence {
 }
 
 fn at(processed_through: u64, phase: Phase) -> Progress {
-    Progress {
-        processed_through,
-        phase,
-    }
+    Progress { processed_through, phase }
 }
 
 #[test]
@@ -77,47 +74,17 @@ fn every_step_from_every_phase() {
                 Some(degraded),
             ],
         ),
-        (
-            cut_over,
-            [
-                None,
-                None,
-                None,
-                None,
-                None,
-                None,
-                None,
-                Some(online),
-                Some(degraded),
-            ],
-        ),
+        (cut_over, [None, None, None, None, None, None, None, Some(online), Some(degraded)]),
         (
             online,
-            [
-                None,
-                None,
-                Some(at(6, Phase::Online)),
-                None,
-                None,
-                None,
-                None,
-                None,
-                Some(degraded),
-            ],
+            [None, None, Some(at(6, Phase::Online)), None, None, None, None, None, Some(degraded)],
         ),
         (degraded, [None; 9]),
     ];
     for (start, expected) in table {
         for (step, expected) in steps.into_iter().zip(expected) {
-            let refused = IllegalStep {
-                progress: start,
-                step,
-            };
-            assert_eq!(
-                start.next(step),
-                expected.ok_or(refused),
-                "{start:?}, {step:?}"
-            );
+            let refused = IllegalStep { progress: start, step };
+            assert_eq!(start.next(step), expected.ok_or(refused), "{start:?}, {step:?}");
         }
     }
 }
@@ -132,10 +99,7 @@ fn a_replay_begins_anywhere_up_to_the_next_record() {
     for (from, records) in [(2, 0), (5, 3)] {
         assert_eq!(
             Progress::registered(sequence(from), records),
-            Err(ReplayBeyondHead {
-                replay_from: sequence(from),
-                next: records + 1
-            })
+            Err(ReplayBeyondHead { replay_from: sequence(from), next: records + 1 })
         );
     }
 }

@@ -59,13 +59,7 @@ pub struct Pace {
 impl Pace {
     /// Starts with full batches on the shared producer.
     pub fn new(limits: Limits) -> Self {
-        Self {
-            limits,
-            records: limits.records,
-            suspects: 0,
-            alone: false,
-            failures: 0,
-        }
+        Self { limits, records: limits.records, suspects: 0, alone: false, failures: 0 }
     }
 
     /// The maximum size of the next batch.
@@ -211,16 +205,11 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_its_limit_and_never_gives_up() {
         let mut pace = Pace::new(LIMITS);
-        let waits: Vec<_> = (0..100)
-            .map(|_| pace.ended(10, 0, Ending::Failed { alone: false }))
-            .collect();
+        let waits: Vec<_> =
+            (0..100).map(|_| pace.ended(10, 0, Ending::Failed { alone: false })).collect();
         assert_eq!(waits[0], Next::Wait(Duration::from_millis(100)));
         assert_eq!(waits[1], Next::Wait(Duration::from_millis(200)));
-        assert!(
-            waits[6..]
-                .iter()
-                .all(|wait| *wait == Next::Wait(LIMITS.longest_wait))
-        );
+        assert!(waits[6..].iter().all(|wait| *wait == Next::Wait(LIMITS.longest_wait)));
         assert!(!pace.alone());
         assert_eq!(pace.ended(10, 1, Ending::Failed { alone: true }), waits[0]);
         assert!(pace.alone());

@@ -59,15 +59,11 @@ pub fn partition_of(key: &[u8], partitions: i32) -> i32 {
 
 fn crc32(data: &[u8]) -> u32 {
     let shift = |hash: u32, _| (hash >> 1) ^ ((hash & 1) * 0xEDB8_8320);
-    !data.iter().fold(u32::MAX, |hash, byte| {
-        (0..8).fold(hash ^ u32::from(*byte), shift)
-    })
+    !data.iter().fold(u32::MAX, |hash, byte| (0..8).fold(hash ^ u32::from(*byte), shift))
 }
 
 fn fnv1a(data: &[u8]) -> u32 {
-    data.iter().fold(0x811C_9DC5, |hash, byte| {
-        (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193)
-    })
+    data.iter().fold(0x811C_9DC5, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
 fn murmur2(data: &[u8]) -> u32 {
@@ -104,10 +100,7 @@ mod tests {
             ("foobar", -790_332_482),
             ("a-little-bit-long-string", -985_981_536),
             ("a-little-bit-longer-string", -1_486_304_829),
-            (
-                "lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8",
-                -58_897_971,
-            ),
+            ("lkjh234lh9fiuh90y23oiuhsafujhadof229phr9h19h89h8", -58_897_971),
             ("abc", 479_470_107),
         ] {
             assert_eq!(murmur2(text.as_bytes()).cast_signed(), expected, "{text}");

@@ -101,9 +101,7 @@ impl Alphabet {
         let letters = ('a'..='z').chain('A'..='Z');
         let others = ('0'..='9').chain(['_', '-']);
         let others = others.filter(move |_| first == First::Any);
-        letters
-            .chain(others)
-            .filter(move |character| self.has(*character as u8))
+        letters.chain(others).filter(move |character| self.has(*character as u8))
     }
 }
 
@@ -150,13 +148,9 @@ impl Domain {
     /// The tokens of both; `None` if there are none.
     pub fn intersection(&self, other: &Self) -> Option<Self> {
         match (&self.0, &other.0) {
-            (Set::Values(values), _) => Self::of(
-                values
-                    .iter()
-                    .filter(|value| other.contains(value))
-                    .cloned()
-                    .collect(),
-            ),
+            (Set::Values(values), _) => {
+                Self::of(values.iter().filter(|value| other.contains(value)).cloned().collect())
+            }
             (_, Set::Values(_)) => other.intersection(self),
             (Set::Rule(long), Set::Rule(short)) if long.prefix.len() > short.prefix.len() => {
                 other.intersection(self)
@@ -226,8 +220,7 @@ impl Domain {
         if self.is_within(other) {
             return None;
         }
-        self.candidates(other.longest())
-            .find(|token| !other.contains(token))
+        self.candidates(other.longest()).find(|token| !other.contains(token))
     }
 
     /// Candidate tokens outside another domain, whose longest token has `beyond` bytes. They vary the length, the first
@@ -310,18 +303,10 @@ fn canonical(
             values.extend(grown.iter().cloned());
         }
         if length < max {
-            let next = if length == prefix.len() {
-                first
-            } else {
-                First::Any
-            };
+            let next = if length == prefix.len() { first } else { First::Any };
             grown = grown
                 .iter()
-                .flat_map(|begin| {
-                    alphabet
-                        .characters(next)
-                        .map(move |c| format!("{begin}{c}"))
-                })
+                .flat_map(|begin| alphabet.characters(next).map(move |c| format!("{begin}{c}")))
                 .collect();
         }
     }

@@ -15,11 +15,7 @@ pub struct Index<T> {
 
 impl<T> Default for Index<T> {
     fn default() -> Self {
-        Self {
-            literals: HashMap::new(),
-            others: HashMap::new(),
-            here: Vec::new(),
-        }
+        Self { literals: HashMap::new(), others: HashMap::new(), here: Vec::new() }
     }
 }
 

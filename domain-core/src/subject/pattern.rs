@@ -124,10 +124,8 @@ impl Pattern {
 
     /// A short subject that matches this pattern but none of `subjects`, which may use the NATS wildcards `*` and `>`.
     pub fn missed_by<S: AsRef<str>>(&self, subjects: &[S]) -> Option<String> {
-        let subjects: Vec<Vec<&str>> = subjects
-            .iter()
-            .map(|subject| subject.as_ref().split('.').collect())
-            .collect();
+        let subjects: Vec<Vec<&str>> =
+            subjects.iter().map(|subject| subject.as_ref().split('.').collect()).collect();
         let subjects: Vec<&[&str]> = subjects.iter().map(Vec::as_slice).collect();
         missed(&self.0, &subjects, &mut HashSet::new()).map(|tokens| tokens.join("."))
     }
@@ -139,11 +137,7 @@ impl Pattern {
 
     fn example_with(&self, position: usize, token: &str) -> String {
         let tokens = self.0.iter().enumerate().map(|(at, segment)| {
-            if at == position {
-                token.to_owned()
-            } else {
-                example_of(segment)
-            }
+            if at == position { token.to_owned() } else { example_of(segment) }
         });
         tokens.collect::<Vec<_>>().join(".")
     }

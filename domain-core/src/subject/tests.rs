@@ -200,15 +200,12 @@ fn matches(pattern: &str, subject: &str) -> bool {
         _ => subject.len() == pattern.len(),
     };
     long_enough
-        && pattern
-            .iter()
-            .zip(&subject)
-            .all(|(wanted, token)| match *wanted {
-                "*" | ">" => true,
-                "{few}" => ["a", "b"].contains(token),
-                "{all}" => *token != "d" && token.len() <= 9,
-                literal => literal == *token,
-            })
+        && pattern.iter().zip(&subject).all(|(wanted, token)| match *wanted {
+            "*" | ">" => true,
+            "{few}" => ["a", "b"].contains(token),
+            "{all}" => *token != "d" && token.len() <= 9,
+            literal => literal == *token,
+        })
 }
 
 #[test]

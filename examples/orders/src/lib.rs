@@ -69,9 +69,7 @@ pub async fn announce(
 ) -> Result<(), countersign::Error> {
     let (outbox, id, due) = (Outbox::new(), placed.id, placed.created_at + TIME_TO_PAY);
     outbox.append(tx, id, None, placed).await?;
-    outbox
-        .schedule_by_key(tx, &expiry_key(id), due, id, &OrderExpired { id })
-        .await?;
+    outbox.schedule_by_key(tx, &expiry_key(id), due, id, &OrderExpired { id }).await?;
     Ok(())
 }
 
@@ -83,10 +81,7 @@ async fn pay(
     let mut tx = pool.begin().await.map_err(failed)?;
     let cancelled = Outbox::new().cancel_by_key(&mut tx, &expiry_key(id)).await;
     if !cancelled.map_err(failed)? {
-        return Err((
-            StatusCode::CONFLICT,
-            "the order is unknown, paid or expired".to_owned(),
-        ));
+        return Err((StatusCode::CONFLICT, "the order is unknown, paid or expired".to_owned()));
     }
     let paid = sqlx::query("UPDATE orders SET paid_at = now() WHERE id = $1").bind(id);
     paid.execute(&mut *tx).await.map_err(failed)?;

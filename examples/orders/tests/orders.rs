@@ -22,14 +22,10 @@ async fn database(name: &str) -> Result<PgPool, Error> {
         .parse()?;
     let admin = PgPool::connect_with(server.clone()).await?;
     for action in ["DROP DATABASE IF EXISTS", "CREATE DATABASE"] {
-        raw_sql(AssertSqlSafe(format!("{action} {name}")))
-            .execute(&admin)
-            .await?;
+        raw_sql(AssertSqlSafe(format!("{action} {name}"))).execute(&admin).await?;
     }
     let pool = PgPool::connect_with(server.database(name)).await?;
-    raw_sql(include_str!("../migrations/1_orders.sql"))
-        .execute(&pool)
-        .await?;
+    raw_sql(include_str!("../migrations/1_orders.sql")).execute(&pool).await?;
     prepare_database(&pool, "messaging/contracts").await?;
     Ok(pool)
 }
@@ -41,11 +37,7 @@ fn placed() -> OrderPlaced {
         customer: "Ada".to_owned(),
         total: price,
         coupon: Some("SPRING".to_owned()),
-        lines: vec![Line {
-            sku: "A-1".to_owned(),
-            quantity: 1,
-            price,
-        }],
+        lines: vec![Line { sku: "A-1".to_owned(), quantity: 1, price }],
         created_at: UNIX_EPOCH.into(),
     }
 }
@@ -60,19 +52,10 @@ fn the_events_match_their_contracts() {
 async fn the_expiry_is_due_after_half_an_hour() -> Result<(), Error> {
     let mut writer = RecordingWriter::default();
     orders::announce(&mut writer, &placed()).await?;
-    let events: Vec<_> = writer
-        .events()
-        .iter()
-        .map(|event| (event.contract, event.deliver_at))
-        .collect();
+    let events: Vec<_> =
+        writer.events().iter().map(|event| (event.contract, event.deliver_at)).collect();
     let due = UNIX_EPOCH + Duration::from_mins(30);
-    assert_eq!(
-        events,
-        [
-            ("shop.order.placed", None),
-            ("shop.order.expired", Some(due))
-        ]
-    );
+    assert_eq!(events, [("shop.order.placed", None), ("shop.order.expired", Some(due))]);
     Ok(())
 }
 
@@ -80,16 +63,13 @@ async fn the_expiry_is_due_after_half_an_hour() -> Result<(), Error> {
 async fn a_redelivered_order_is_counted_once() -> Result<(), Error> {
     let pool = database("orders_test_totals").await?;
     let inbox = TestInbox::new(orders::totals::consumer(&pool))?;
-    let (first, second) = (
-        Received::builder(placed()).build()?,
-        Received::builder(placed()).build()?,
-    );
+    let (first, second) =
+        (Received::builder(placed()).build()?, Received::builder(placed()).build()?);
     assert_eq!(inbox.deliver(&first).await?, Delivery::Applied);
     assert_eq!(inbox.deliver(&second).await?, Delivery::Applied);
     assert_eq!(inbox.deliver(&first).await?, Delivery::Duplicate);
-    let ordered: Decimal = sqlx::query_scalar("SELECT ordered FROM customer_totals")
-        .fetch_one(&pool)
-        .await?;
+    let ordered: Decimal =
+        sqlx::query_scalar("SELECT ordered FROM customer_totals").fetch_one(&pool).await?;
     assert_eq!(ordered, Decimal::new(3990, 2));
     Ok(())
 }
@@ -101,23 +81,16 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Error> {
     let address = listener.local_addr()?;
     tokio::spawn(axum::serve(listener, orders::service(pool.clone())).into_future());
     let send = async |request: &str| {
-        let (mut client, mut response) = (
-            tokio::net::TcpStream::connect(address).await?,
-            String::new(),
-        );
+        let (mut client, mut response) =
+            (tokio::net::TcpStream::connect(address).await?, String::new());
         client.write_all(request.as_bytes()).await?;
         client.read_to_string(&mut response).await.map(|_| response)
     };
-    let place = async || {
-        send(ORDER)
-            .await
-            .map(|response| response.split('"').skip(1).collect::<String>())
-    };
+    let place =
+        async || send(ORDER).await.map(|response| response.split('"').skip(1).collect::<String>());
     let pay = async |id: &str| send(&format!("POST /orders/{id}/payment HTTP/1.0\r\n\r\n")).await;
     let paid = place().await?;
-    let total: Decimal = sqlx::query_scalar("SELECT total FROM orders")
-        .fetch_one(&pool)
-        .await?;
+    let total: Decimal = sqlx::query_scalar("SELECT total FROM orders").fetch_one(&pool).await?;
     assert_eq!(total, Decimal::new(3990, 2));
     assert_eq!(appended::<OrderPlaced>(&pool).await?[0].total, total);
 
@@ -126,9 +99,6 @@ async fn an_order_has_its_event_and_expires_unless_paid() -> Result<(), Error> {
     raw_sql(HALF_AN_HOUR_LATER).execute(&pool).await?;
     assert!(pay(&unpaid).await?.contains(" 409 "));
     let expired = appended::<OrderExpired>(&pool).await?;
-    assert_eq!(
-        Vec::from_iter(expired.iter().map(|order| order.id.to_string())),
-        [unpaid]
-    );
+    assert_eq!(Vec::from_iter(expired.iter().map(|order| order.id.to_string())), [unpaid]);
     Ok(())
 }

@@ -96,12 +96,7 @@ impl Command {
             outbox = outbox.occurred_at(at);
         }
         match action {
-            Some(action) if errors.is_empty() => Ok(Self {
-                event_id,
-                line: hash,
-                outbox,
-                action,
-            }),
+            Some(action) if errors.is_empty() => Ok(Self { event_id, line: hash, outbox, action }),
             _ => Err(Findings(errors)),
         }
     }

@@ -58,9 +58,7 @@ pub fn contracts() -> Vec<contracts::Contract> {
     let read = |(stem, terms, schema): (_, _, &str)| {
         contracts::Contract::read(stem, terms, schema.to_owned())
     };
-    files
-        .map(|files| read(files).expect("a test reads them"))
-        .into()
+    files.map(|files| read(files).expect("a test reads them")).into()
 }
 
 /// A subscription to all of the contracts.

@@ -6,13 +6,10 @@ use portfolio::{Business, Command, Error, SAMPLE_INPUT, contracts};
 
 async fn execute(business: &Business, line: &str) -> Result<(), String> {
     let command = Command::parse(line).map_err(|findings| findings.to_string())?;
-    business
-        .execute(&command)
-        .await
-        .map_err(|error| match error {
-            Error::Refused(findings) => findings.to_string(),
-            other => panic!("{other:?}"),
-        })
+    business.execute(&command).await.map_err(|error| match error {
+        Error::Refused(findings) => findings.to_string(),
+        other => panic!("{other:?}"),
+    })
 }
 
 #[tokio::test]
@@ -21,10 +18,7 @@ async fn every_line_becomes_an_event_or_a_refusal() {
     let file = folder.path().join("portfolio.db");
     let store = SqliteStore::open(&file).await.unwrap();
     let published: Vec<_> = contracts().iter().map(Into::into).collect();
-    store
-        .publish(&published, 811, TenantMode::Optional)
-        .await
-        .unwrap();
+    store.publish(&published, 811, TenantMode::Optional).await.unwrap();
     let business = Business::in_file(&file).await.unwrap();
 
     for _ in 0..2 {
@@ -55,16 +49,16 @@ async fn every_line_becomes_an_event_or_a_refusal() {
         None,
         Some("/edition: greater than"),
     ];
-    let lines: Vec<_> = include_str!("../data/portfolio-with-refusals.ndjson")
-        .lines()
-        .collect();
+    let lines: Vec<_> = include_str!("../data/portfolio-with-refusals.ndjson").lines().collect();
     assert_eq!(lines.len(), expected.len());
     for (line, expected) in lines.iter().zip(expected) {
         let refusal = execute(&business, line).await.err();
-        let fits = refusal.as_deref().zip(expected).map_or(
-            refusal.is_none() && expected.is_none(),
-            |(message, part)| message.contains(part),
-        );
+        let fits = refusal
+            .as_deref()
+            .zip(expected)
+            .map_or(refusal.is_none() && expected.is_none(), |(message, part)| {
+                message.contains(part)
+            });
         assert!(fits, "{line}\n{refusal:?}\n{expected:?}");
     }
     assert_eq!(business.committed().await.unwrap().len(), 15);

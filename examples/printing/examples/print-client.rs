@@ -28,10 +28,7 @@ async fn main() -> Result<(), Error> {
     let printer =
         Profile::new("printer", "https://example.org/printing", "1").update("job.changed");
     let mut session = client.session("job-1", printer);
-    save(&Saved {
-        job: json!({}),
-        cursor: session.start(),
-    })?;
+    save(&Saved { job: json!({}), cursor: session.start() })?;
 
     println!("== Add a page");
     let page = json!({ "text": "Hello" });
@@ -62,11 +59,7 @@ async fn follow(session: &mut Session, command: &str) -> Result<Value, Error> {
     let mut saved: Saved = serde_json::from_slice(&std::fs::read(SAVED)?)?;
     loop {
         let update = session.next(&saved.cursor).await?;
-        print!(
-            "update {} of {}: ",
-            update.cursor.sequence(),
-            update.command_id
-        );
+        print!("update {} of {}: ", update.cursor.sequence(), update.command_id);
         match &update.change {
             Change::Accepted { name, .. } => println!("{name} accepted"),
             Change::Application { name, data, .. } => {
@@ -102,18 +95,11 @@ impl Drop for Host {
 
 /// Returns the process, its source and its address.
 fn start_host(address: &str) -> Result<(Host, String, String), Error> {
-    let mut service = Command::new(
-        std::env::args()
-            .nth(1)
-            .ok_or("usage: print-client SERVICE")?,
-    );
+    let mut service = Command::new(std::env::args().nth(1).ok_or("usage: print-client SERVICE")?);
     service.envs([("PRINTING_TOKEN", TOKEN), ("PRINTING_ADDRESS", address)]);
     let (mut host, mut line) = (Host(service.stdout(Stdio::piped()).spawn()?), String::new());
     BufReader::new(host.0.stdout.as_mut().ok_or("no output")?).read_line(&mut line)?;
-    let started = line
-        .trim_end()
-        .trim_end_matches(PATH)
-        .split_once(" is listening on http://");
+    let started = line.trim_end().trim_end_matches(PATH).split_once(" is listening on http://");
     let (source, address) = started.ok_or("the service did not start")?;
     Ok((host, source.to_owned(), address.to_owned()))
 }

@@ -30,12 +30,8 @@ pub fn printer(tray: &Path) -> Actor {
     let (print_tray, reconcile_tray) = (tray.to_owned(), tray.to_owned());
     Actor::new("printer", "https://example.org/printing", "1")
         .handle("add_page", add_page)
-        .handle_external("print", async move |tx, command| {
-            print(tx, command, &print_tray).await
-        })
-        .check_effect("print", async move |_, command| {
-            find_copy(command, &reconcile_tray).await
-        })
+        .handle_external("print", async move |tx, command| print(tx, command, &print_tray).await)
+        .check_effect("print", async move |_, command| find_copy(command, &reconcile_tray).await)
 }
 
 async fn add_page(tx: &mut Transaction, command: Command<AddPage>) -> Result<Value, Error> {
@@ -71,12 +67,10 @@ async fn print(tx: &mut Transaction, command: Command<Value>, tray: &Path) -> Re
 }
 
 async fn find_copy(command: Command<Value>, tray: &Path) -> Result<Effect, Error> {
-    Ok(
-        match tokio::fs::try_exists(tray.join(file_name(&command))).await? {
-            true => Effect::Completed(record_copy(&command)?),
-            false => Effect::None,
-        },
-    )
+    Ok(match tokio::fs::try_exists(tray.join(file_name(&command))).await? {
+        true => Effect::Completed(record_copy(&command)?),
+        false => Effect::None,
+    })
 }
 
 fn record_copy(command: &Command<Value>) -> Result<Value, Error> {

@@ -15,16 +15,12 @@ async fn main() -> Result<(), Error> {
     let tray = Path::new("tray");
     std::fs::create_dir_all(tray)?;
 
-    let service = Service::with_pool(&pool)
-        .actor(printing::printer(tray))
-        .build()?;
+    let service = Service::with_pool(&pool).actor(printing::printer(tray)).build()?;
     let source = service.source().await?;
     let authenticator = Authenticator::for_one(&token, Principal::with_roles("ada".parse()?, []));
     let address = variable("PRINTING_ADDRESS").unwrap_or_else(|_| "127.0.0.1:8086".to_owned());
     let server = service.listen(address.parse()?, authenticator).await?;
     println!("{source} is listening on http://{}{PATH}", server.address());
-    service
-        .run(async { drop(tokio::signal::ctrl_c().await) })
-        .await;
+    service.run(async { drop(tokio::signal::ctrl_c().await) }).await;
     Ok(())
 }

@@ -20,17 +20,11 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     pool.execute(printing::SCHEMA).await?;
 
     let tray = tempfile::tempdir()?;
-    let service = Service::with_pool(&pool)
-        .actor(printing::printer(tray.path()))
-        .build()?;
+    let service = Service::with_pool(&pool).actor(printing::printer(tray.path())).build()?;
     let authenticator = Authenticator::for_one("token", Principal::with_roles("ada".parse()?, []));
-    let server = service
-        .listen(([127, 0, 0, 1], 0).into(), authenticator)
-        .await?;
-    let caller = Caller::There {
-        server: format!("http://{}", server.address()),
-        token: "token".into(),
-    };
+    let server = service.listen(([127, 0, 0, 1], 0).into(), authenticator).await?;
+    let caller =
+        Caller::There { server: format!("http://{}", server.address()), token: "token".into() };
     let call = async |kind: &str, mut data: Value| {
         data["session_id"] = json!("job-1");
         let message = json!({
@@ -41,20 +35,13 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     };
 
     let profile = json!({ "id": "https://example.org/printing", "version": "1" });
-    call(
-        "session.open",
-        json!({ "actor_id": "printer", "profile": profile }),
-    )
-    .await;
+    call("session.open", json!({ "actor_id": "printer", "profile": profile })).await;
     for command in [
         json!({ "command_id": "c1", "name": "add_page", "input": { "text": "Hello" } }),
         json!({ "command_id": "c2", "name": "print", "input": {} }),
     ] {
         for disposition in ["accepted", "duplicate"] {
-            assert_eq!(
-                call("command", command.clone()).await["disposition"],
-                disposition
-            );
+            assert_eq!(call("command", command.clone()).await["disposition"], disposition);
         }
     }
     let printed = async {
@@ -65,14 +52,8 @@ async fn prints_a_retried_command_once() -> Result<(), Error> {
     };
     timeout(Duration::from_secs(60), service.run(printed)).await?;
 
-    assert_eq!(
-        call("view.read", json!({})).await["state"],
-        json!({ "pages": 1, "copies": 1 })
-    );
-    assert_eq!(
-        std::fs::read_to_string(tray.path().join("copy-c2.txt"))?,
-        "Hello"
-    );
+    assert_eq!(call("view.read", json!({})).await["state"], json!({ "pages": 1, "copies": 1 }));
+    assert_eq!(std::fs::read_to_string(tray.path().join("copy-c2.txt"))?, "Hello");
     assert_eq!(std::fs::read_dir(tray.path())?.count(), 1);
     testkit::postgres::drop_database(&database).await;
     Ok(())

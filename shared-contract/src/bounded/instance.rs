@@ -211,12 +211,12 @@ fn hash(value: &Value, state: &RandomState) -> u64 {
                 None => state.hash_one(float.to_bits()),
             }
         }
-        Value::Array(items) => items
+        Value::Array(items) => {
+            items.iter().fold(0, |all, item| state.hash_one((all, hash(item, state))))
+        }
+        Value::Object(members) => members
             .iter()
-            .fold(0, |all, item| state.hash_one((all, hash(item, state)))),
-        Value::Object(members) => members.iter().fold(1, |all, (name, member)| {
-            all ^ state.hash_one((name, hash(member, state)))
-        }),
+            .fold(1, |all, (name, member)| all ^ state.hash_one((name, hash(member, state)))),
         _ => state.hash_one(value),
     }
 }

@@ -54,20 +54,12 @@ struct Abandon;
 
 impl Meter {
     pub(super) fn new(steps: u64) -> Self {
-        Self {
-            steps,
-            phase: Phase::Deciding,
-            error_steps: 0,
-        }
+        Self { steps, phase: Phase::Deciding, error_steps: 0 }
     }
 
     /// Also limits the errors, whose pointers have at most this size.
     pub(super) fn collecting(self, pointer_size: u64) -> Self {
-        Self {
-            phase: Phase::BeforeFirstError,
-            error_steps: STEPS_PER_ERROR + pointer_size,
-            ..self
-        }
+        Self { phase: Phase::BeforeFirstError, error_steps: STEPS_PER_ERROR + pointer_size, ..self }
     }
 
     /// Returns the result of the pass, and whether it was truncated.

@@ -132,10 +132,9 @@ fn text_size(text: &str) -> u64 {
 fn longest_pointer(value: &Value) -> u64 {
     let longest = match value {
         Value::Array(items) => items.iter().map(|item| 1 + longest_pointer(item)).max(),
-        Value::Object(members) => members
-            .iter()
-            .map(|(name, member)| text_size(name) + longest_pointer(member))
-            .max(),
+        Value::Object(members) => {
+            members.iter().map(|(name, member)| text_size(name) + longest_pointer(member)).max()
+        }
         _ => None,
     };
     longest.unwrap_or_default()

@@ -28,9 +28,7 @@ fn check_inlining(root: &Value) -> Result<(), ValidationError<'static>> {
     let mut pending = vec![root];
     while let Some(schema) = pending.pop() {
         let keywords = ["unevaluatedProperties", "unevaluatedItems"];
-        if let Some(keyword) = keywords
-            .iter()
-            .find(|keyword| schema.get(keyword).is_some())
+        if let Some(keyword) = keywords.iter().find(|keyword| schema.get(keyword).is_some())
             && inlined_size(root, schema, &mut sizes) > MAXIMUM_INLINED_SUBSCHEMAS
         {
             return Err(ValidationError::schema(format!(
@@ -45,27 +43,18 @@ fn check_inlining(root: &Value) -> Result<(), ValidationError<'static>> {
 
 /// The number of subschemas that apply to the same value as `schema`.
 fn inlined_size<'s>(root: &'s Value, schema: &'s Value, sizes: &mut HashMap<&'s str, u64>) -> u64 {
-    let single = ["if", "then", "else"]
-        .into_iter()
-        .filter_map(|keyword| schema.get(keyword));
+    let single = ["if", "then", "else"].into_iter().filter_map(|keyword| schema.get(keyword));
     let lists = ["allOf", "anyOf", "oneOf", "dependentSchemas"].map(|keyword| &schema[keyword]);
     let size = single
         .chain(lists.into_iter().flat_map(children))
-        .fold(1, |size: u64, child| {
-            size.saturating_add(inlined_size(root, child, sizes))
-        });
-    let Some(pointer) = schema["$ref"]
-        .as_str()
-        .and_then(|uri| uri.strip_prefix('#'))
-    else {
+        .fold(1, |size: u64, child| size.saturating_add(inlined_size(root, child, sizes)));
+    let Some(pointer) = schema["$ref"].as_str().and_then(|uri| uri.strip_prefix('#')) else {
         return size;
     };
     if !sizes.contains_key(pointer) {
         // A cycle ends here.
         sizes.insert(pointer, 0);
-        let target = root
-            .pointer(pointer)
-            .map_or(0, |target| inlined_size(root, target, sizes));
+        let target = root.pointer(pointer).map_or(0, |target| inlined_size(root, target, sizes));
         sizes.insert(pointer, target);
     }
     size.saturating_add(sizes[pointer])

@@ -23,10 +23,7 @@ fn validation_is_bounded() {
         let schema = &table["schemas"][case["schema"].as_str().unwrap()];
         if case["publishable"] == false {
             let error = Schema::compile(&schema.to_string()).unwrap_err();
-            assert!(
-                error.to_string().contains("more than 100000 subschemas"),
-                "{error}"
-            );
+            assert!(error.to_string().contains("more than 100000 subschemas"), "{error}");
             continue;
         }
         let parts: Vec<(String, usize)> = serde_json::from_value(case["value"].clone()).unwrap();
@@ -57,10 +54,8 @@ fn validation_is_bounded() {
 fn exceeding_the_limit_states_the_limit_and_the_remedy() {
     assert_eq!(
         findings_of(&table()["schemas"]["doubling"], "1"),
-        [
-            "/value: too complex to validate within the limit of 1002000 steps; \
-          reduce the payload's nesting or simplify the schema"
-        ]
+        ["/value: too complex to validate within the limit of 1002000 steps; \
+          reduce the payload's nesting or simplify the schema"]
     );
 }
 
@@ -85,10 +80,7 @@ fn truncation_reports_no_false_error() {
     let schema = json!({"properties": {"value": {"items": {"anyOf": [{"type": "string"}, {"required": ["a"]}]},
         "allOf": [{"items": {"type": "object"}}, {"contains": {"type": "object"}}]}}});
     let value = format!(r#"[{}{{"a":1}}]"#, "1,".repeat(20_000));
-    assert_eq!(
-        findings_of(&schema, &value),
-        [r#"/value/0: value is not of type "object""#]
-    );
+    assert_eq!(findings_of(&schema, &value), [r#"/value/0: value is not of type "object""#]);
 }
 
 #[test]

@@ -26,9 +26,7 @@ fn period() -> (OffsetDateTime, OffsetDateTime) {
 
 fn parameters(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
-    parameters
-        .distinguished_name
-        .push(DnType::CommonName, name.to_owned());
+    parameters.distinguished_name.push(DnType::CommonName, name.to_owned());
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     (parameters.not_before, parameters.not_after) = period();
@@ -39,10 +37,7 @@ impl Authority {
     pub fn create(name: &str) -> Self {
         let key = KeyPair::generate().expect("key");
         let certificate = parameters(name).self_signed(&key).expect("certificate");
-        Self {
-            issuer: Issuer::new(parameters(name), key),
-            pem: certificate.pem(),
-        }
+        Self { issuer: Issuer::new(parameters(name), key), pem: certificate.pem() }
     }
 
     /// The CA of a shared fixture, created on the first call. Its certificate is the fixture's file `ca.pem`.
@@ -54,10 +49,7 @@ impl Authority {
             fixture.write("ca.pem", &created.pem);
         }
         let key = KeyPair::from_pem(&fixture.read("ca.key")).expect("key");
-        Self {
-            issuer: Issuer::new(parameters(NAME), key),
-            pem: fixture.read("ca.pem"),
-        }
+        Self { issuer: Issuer::new(parameters(NAME), key), pem: fixture.read("ca.pem") }
     }
 
     /// A broker's key and certificate in one PEM file, valid for `localhost` but not for an IP address.
@@ -70,15 +62,11 @@ impl Authority {
     pub fn issue(&self, name: &str, usage: ExtendedKeyUsagePurpose) -> (String, String) {
         let mut parameters =
             CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
-        parameters
-            .distinguished_name
-            .push(DnType::CommonName, name.to_owned());
+        parameters.distinguished_name.push(DnType::CommonName, name.to_owned());
         parameters.extended_key_usages = vec![usage];
         (parameters.not_before, parameters.not_after) = period();
         let key = KeyPair::generate().expect("key");
-        let certificate = parameters
-            .signed_by(&key, &self.issuer)
-            .expect("certificate");
+        let certificate = parameters.signed_by(&key, &self.issuer).expect("certificate");
         (certificate.pem(), key.serialize_pem())
     }
 }
@@ -98,17 +86,13 @@ impl Authority {
     fn dated_broker(&self, delay: Duration) -> String {
         let mut parameters =
             CertificateParams::new(vec!["localhost".to_owned()]).expect("a host name");
-        parameters
-            .distinguished_name
-            .push(DnType::CommonName, "broker");
+        parameters.distinguished_name.push(DnType::CommonName, "broker");
         parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let (yesterday, _) = period();
         parameters.not_before = yesterday + delay;
         parameters.not_after = yesterday + delay + Duration::hours(23);
         let key = KeyPair::generate().expect("key");
-        let certificate = parameters
-            .signed_by(&key, &self.issuer)
-            .expect("certificate");
+        let certificate = parameters.signed_by(&key, &self.issuer).expect("certificate");
         format!("{}{}{}", key.serialize_pem(), certificate.pem(), self.pem)
     }
 }

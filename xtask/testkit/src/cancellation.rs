@@ -25,9 +25,7 @@ pub async fn at_each_message(
     let table = "CREATE TABLE IF NOT EXISTS later_write (); TRUNCATE later_write";
     observer.execute(table).await.unwrap();
 
-    let mut addresses = lookup_host((database.get_host(), database.get_port()))
-        .await
-        .unwrap();
+    let mut addresses = lookup_host((database.get_host(), database.get_port())).await.unwrap();
     let proxy = TcpProxy::to(addresses.next().unwrap()).await;
 
     let mut messages = 0;
@@ -54,15 +52,8 @@ pub async fn at_each_message(
 
 /// A pool whose one connection passes through the proxy. Connections that copy its options do not.
 async fn pool_behind(proxy: &TcpProxy, database: &PgConnectOptions) -> PgPool {
-    let proxied = database
-        .clone()
-        .host("127.0.0.1")
-        .port(proxy.address.port());
-    let pool = PgPoolOptions::new()
-        .max_connections(1)
-        .connect_with(proxied)
-        .await
-        .unwrap();
+    let proxied = database.clone().host("127.0.0.1").port(proxy.address.port());
+    let pool = PgPoolOptions::new().max_connections(1).connect_with(proxied).await.unwrap();
     pool.set_connect_options(database.clone());
     pool
 }
@@ -72,13 +63,7 @@ async fn assert_clean(pool: &PgPool, observer: &mut PgConnection, messages: usiz
     let leftovers: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();
     assert_eq!(leftovers, [""; 0], "cancelled after {messages} messages");
 
-    pool.execute("INSERT INTO later_write DEFAULT VALUES")
-        .await
-        .unwrap();
+    pool.execute("INSERT INTO later_write DEFAULT VALUES").await.unwrap();
     let stored = observer.fetch_all("SELECT FROM later_write").await.unwrap();
-    assert_eq!(
-        stored.len(),
-        messages + 1,
-        "the application's write is lost"
-    );
+    assert_eq!(stored.len(), messages + 1, "the application's write is lost");
 }

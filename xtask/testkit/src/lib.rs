@@ -5,10 +5,7 @@
 #![forbid(unsafe_code)]
 #![expect(clippy::unwrap_used, reason = "a fixture fails by panicking")]
 #![expect(missing_docs, reason = "no API is offered outside the workspace")]
-#![allow(
-    clippy::new_without_default,
-    reason = "creating a fixture has side effects"
-)]
+#![allow(clippy::new_without_default, reason = "creating a fixture has side effects")]
 
 pub mod authority;
 pub mod cancellation;
@@ -83,7 +80,9 @@ pub fn environment(name: &str) -> String {
         all.find_map(|(other, value)| (other == name).then_some(value))
     };
     std::env::var(name).ok().or_else(of_services).unwrap_or_else(|| {
-        panic!("this test needs a server, and {name} is not set; run `cargo xtask services up` first")
+        panic!(
+            "this test needs a server, and {name} is not set; run `cargo xtask services up` first"
+        )
     })
 }
 
@@ -118,10 +117,7 @@ fn services_count_as_running_only_while_their_lock_is_held() {
     let found = || variables::of_running_services(workspace.path());
     let holder = lock(&workspace.path().join("target/services/lock"));
     assert_eq!(found(), None);
-    replace_file(
-        workspace.path().join("target/services/env"),
-        "export URL='a=b'\n",
-    );
+    replace_file(workspace.path().join("target/services/env"), "export URL='a=b'\n");
     assert_eq!(found(), Some(vec![("URL".into(), "a=b".into())]));
     holder.unlock().unwrap();
     assert_eq!(found(), None);

@@ -105,11 +105,7 @@ impl Misbehaviour {
             }
             Self::CancelsBegin => cancel_begin(tx).await?,
             Self::Nothing | Self::CancelsBeginFirst => {}
-            Self::RollsBack => {
-                std::mem::replace(tx, pool.begin().await?)
-                    .rollback()
-                    .await?
-            }
+            Self::RollsBack => std::mem::replace(tx, pool.begin().await?).rollback().await?,
             Self::Commits => std::mem::replace(tx, pool.begin().await?).commit().await?,
             Self::CommitsBlindly => drop(std::mem::replace(tx, pool.begin().await?).commit().await),
             Self::CommitsAndFails => {

@@ -36,10 +36,7 @@ pub struct Plant {
 impl Plant {
     pub fn new() -> Self {
         let home = tempfile::tempdir().unwrap();
-        let plant = Self {
-            folder: home.path().join("plant"),
-            _home: home,
-        };
+        let plant = Self { folder: home.path().join("plant"), _home: home };
         copy(&crate::root().join("examples/plant"), plant.folder());
         plant
     }
@@ -159,11 +156,7 @@ fn list(folder: &Path, inside: &str, files: &mut Vec<String>) {
     for entry in std::fs::read_dir(folder.join(inside)).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
-        let path = if inside.is_empty() {
-            name
-        } else {
-            format!("{inside}/{name}")
-        };
+        let path = if inside.is_empty() { name } else { format!("{inside}/{name}") };
         if entry.file_type().unwrap().is_dir() {
             list(folder, &path, files);
         } else {

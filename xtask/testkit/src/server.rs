@@ -56,23 +56,14 @@ impl Server {
 
     fn start_at(folder: PathBuf, port: u16, name: &'static str, arguments: &[&str]) -> Self {
         let arguments: Vec<_> = arguments.iter().map(ToString::to_string).collect();
-        Self {
-            child: spawn(name, &folder, port, &arguments),
-            name,
-            arguments,
-            folder,
-            port,
-        }
+        Self { child: spawn(name, &folder, port, &arguments), name, arguments, folder, port }
     }
 
     /// Stops the server, copies its folder and restarts it. Returns the copy's path.
     pub async fn copy(&mut self) -> PathBuf {
         self.stop().await;
         let copy = new_folder(self.name);
-        let copied = Command::new("cp")
-            .arg("-a")
-            .args([&self.folder, &copy])
-            .status();
+        let copied = Command::new("cp").arg("-a").args([&self.folder, &copy]).status();
         assert!(copied.unwrap().success());
         self.start_again().await;
         copy
@@ -114,11 +105,7 @@ impl Server {
 
     /// Shuts the server down cleanly.
     pub async fn stop(&mut self) {
-        assert!(
-            self.child.try_wait().unwrap().is_none(),
-            "{} ended by itself",
-            self.name
-        );
+        assert!(self.child.try_wait().unwrap().is_none(), "{} ended by itself", self.name);
         // SIGINT is PostgreSQL's fast shutdown.
         let is_postgres = self.name.starts_with("postgres");
         signal(self.id(), if is_postgres { "-INT" } else { "-TERM" });
@@ -164,10 +151,7 @@ impl Drop for Server {
             let log = std::fs::read_to_string(self.folder.join("log")).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(20)..].join("\n");
-            eprintln!(
-                "{} ended with {ended:?}; its last lines:\n{last}",
-                self.name
-            );
+            eprintln!("{} ended with {ended:?}; its last lines:\n{last}", self.name);
         }
         // xtask removes any leftovers when it next starts the services.
         let _ = std::fs::remove_dir_all(&self.folder);
@@ -186,14 +170,9 @@ pub(crate) fn script(name: &str) -> Command {
 }
 
 fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(folder.join("log"))
-        .unwrap();
-    let (name, version) = name
-        .split_once('@')
-        .map_or((name, None), |(name, version)| (name, Some(version)));
+    let log = File::options().create(true).append(true).open(folder.join("log")).unwrap();
+    let (name, version) =
+        name.split_once('@').map_or((name, None), |(name, version)| (name, Some(version)));
     let variable = format!("COUNTERSIGN_TEST_{}_VERSION", name.to_uppercase());
     script(name)
         .envs(version.map(|version| (variable, version)))
@@ -210,10 +189,7 @@ fn spawn(name: &str, folder: &Path, port: u16, arguments: &[String]) -> Child {
 /// Sends SIGSTOP, and waits until the process is suspended.
 pub async fn stop(pid: u32) {
     signal(pid, "-STOP");
-    within(START, "a process is stopped", async || {
-        is_stopped(pid).then_some(())
-    })
-    .await;
+    within(START, "a process is stopped", async || is_stopped(pid).then_some(())).await;
 }
 
 /// Sends SIGCONT to a suspended process.

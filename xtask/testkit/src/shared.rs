@@ -54,10 +54,7 @@ impl Shared {
     fn join(folder: PathBuf) -> Option<Self> {
         let users = File::open(folder.join("users")).ok()?;
         users.lock_shared().unwrap();
-        Some(Self {
-            folder,
-            _users: users,
-        })
+        Some(Self { folder, _users: users })
     }
 
     /// A path in the fixture's folder.
@@ -117,9 +114,7 @@ impl Shared {
     /// Sends SIGKILL to a server and waits for its exit. Its data stays.
     pub fn kill(&self, server: &str) {
         signal(self.pid(server).unwrap(), "-KILL");
-        until("the server exits", || {
-            self.pid(server).is_none().then_some(())
-        });
+        until("the server exits", || self.pid(server).is_none().then_some(()));
         fs::remove_file(self.path(&format!("{server}.pid"))).unwrap();
     }
 }

@@ -29,10 +29,6 @@ impl Snapshot {
     pub async fn restore(self) {
         let Self { database, copy } = self;
         execute(&server(), &format!("DROP DATABASE {database} WITH (FORCE)")).await;
-        execute(
-            &server(),
-            &format!("ALTER DATABASE {copy} RENAME TO {database}"),
-        )
-        .await;
+        execute(&server(), &format!("ALTER DATABASE {copy} RENAME TO {database}")).await;
     }
 }

@@ -28,8 +28,7 @@ impl Stream<'_> {
 
     pub fn delete(self) {
         // A repeated request finds the stream gone.
-        self.0
-            .answer(&format!("STREAM.DELETE.{}", self.1), &json!({}));
+        self.0.answer(&format!("STREAM.DELETE.{}", self.1), &json!({}));
     }
 
     pub fn info(self) -> Value {
@@ -46,9 +45,7 @@ impl Stream<'_> {
             let block = String::from_utf8(decode("hdrs").unwrap()).unwrap();
             let headers = block.lines().filter_map(|line| line.split_once(": "));
             StoredMessage {
-                headers: headers
-                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                    .collect(),
+                headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
                 body: decode("data").unwrap(),
             }
         };
@@ -62,9 +59,7 @@ impl Stream<'_> {
 
     #[track_caller]
     pub fn call(self, endpoint: &str, body: Value) -> Value {
-        let response = self
-            .0
-            .answer(&format!("STREAM.{endpoint}.{}", self.1), &body);
+        let response = self.0.answer(&format!("STREAM.{endpoint}.{}", self.1), &body);
         assert!(response["error"].is_null(), "{endpoint}: {response}");
         response
     }

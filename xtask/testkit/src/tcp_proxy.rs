@@ -52,11 +52,7 @@ impl TcpProxy {
             planned: Mutex::default(),
             accepted: AtomicUsize::new(0),
         });
-        Self {
-            address,
-            task: tokio::spawn(accept(listener, Arc::clone(&shared))),
-            shared,
-        }
+        Self { address, task: tokio::spawn(accept(listener, Arc::clone(&shared))), shared }
     }
 
     /// The number of connections that it has accepted.

@@ -55,11 +55,7 @@ pub fn output(limit: Duration, command: &mut Command) -> Output {
     });
     let (arguments, errors) = (command.get_args(), String::from_utf8_lossy(&stderr));
     assert!(exited, "no exit within {limit:?}: {arguments:?}\n{errors}");
-    Output {
-        status,
-        stdout,
-        stderr,
-    }
+    Output { status, stdout, stderr }
 }
 
 /// [`eventually`] for code without a runtime.

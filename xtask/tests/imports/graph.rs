@@ -32,11 +32,8 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
         let syntax = syn::parse_file(text).unwrap_or_else(|error| panic!("{file}: {error}"));
         let path = file.trim_end_matches(".rs").split('/');
         let path = path.filter(|name| !["mod", "lib", "main"].contains(name));
-        let mut reader = Reader {
-            file,
-            path: path.map(str::to_owned).collect(),
-            modules: &mut modules,
-        };
+        let mut reader =
+            Reader { file, path: path.map(str::to_owned).collect(), modules: &mut modules };
         reader.module();
         reader.visit_file(&syntax);
     }
@@ -46,10 +43,7 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
             let target = &modules[&resolve(&modules, path, reference, &mut Vec::new())?].file;
             (*target != module.file).then(|| target.clone())
         });
-        graph
-            .entry(module.file.clone())
-            .or_default()
-            .extend(targets);
+        graph.entry(module.file.clone()).or_default().extend(targets);
     }
     graph
 }
@@ -57,19 +51,13 @@ pub(crate) fn build(files: &BTreeMap<String, String>) -> Graph {
 /// The modules that a file declares, and the names that it re-exports.
 pub(crate) fn exports(text: &str) -> BTreeSet<String> {
     let (syntax, mut modules) = (syn::parse_file(text).unwrap(), BTreeMap::new());
-    let mut reader = Reader {
-        file: "",
-        path: Vec::new(),
-        modules: &mut modules,
-    };
+    let mut reader = Reader { file: "", path: Vec::new(), modules: &mut modules };
     reader.visit_file(&syntax);
     let declared = syntax.items.iter().filter_map(|item| match item {
         Item::Mod(module) => Some(module.ident.to_string()),
         _ => None,
     });
-    declared
-        .chain(reader.module().bindings.keys().cloned())
-        .collect()
+    declared.chain(reader.module().bindings.keys().cloned()).collect()
 }
 
 /// The module that defines what `reference` names in `from`, unless that is in another crate.
@@ -186,11 +174,7 @@ impl Visit<'_> for Reader<'_> {
     fn visit_visibility(&mut self, _: &Visibility) {}
 
     fn visit_path(&mut self, path: &syn::Path) {
-        let names: ItemPath = path
-            .segments
-            .iter()
-            .map(|part| part.ident.to_string())
-            .collect();
+        let names: ItemPath = path.segments.iter().map(|part| part.ident.to_string()).collect();
         // A single lowercase name is more likely a variable than a module or function.
         if names.len() > 1 || names[0].starts_with(char::is_uppercase) {
             self.module().references.push(names);
@@ -218,11 +202,7 @@ pub(crate) fn cycles(graph: &Graph) -> BTreeSet<BTreeSet<&str>> {
         .collect();
     let groups = reach.iter().map(|(node, reached)| {
         let returns = |other: &&str| reach.get(other).is_some_and(|back| back.contains(node));
-        reached
-            .iter()
-            .copied()
-            .filter(returns)
-            .collect::<BTreeSet<_>>()
+        reached.iter().copied().filter(returns).collect::<BTreeSet<_>>()
     });
     groups.filter(|group| group.len() > 1).collect()
 }

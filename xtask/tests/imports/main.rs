@@ -1,9 +1,6 @@
 //! The import rules within a crate. `architecture.rs` has the rules between crates.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a source file that cannot be read fails the test"
-)]
+#![expect(clippy::unwrap_used, reason = "a source file that cannot be read fails the test")]
 
 mod graph;
 
@@ -27,13 +24,7 @@ const FEATURES: [&str; 10] = [
 fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let listed = Command::new("git")
-        .args([
-            "ls-files",
-            "--cached",
-            "--others",
-            "--exclude-standard",
-            "*/src/*.rs",
-        ])
+        .args(["ls-files", "--cached", "--others", "--exclude-standard", "*/src/*.rs"])
         .current_dir(root)
         .output();
     let mut sources = BTreeMap::<String, BTreeMap<String, String>>::new();
@@ -44,10 +35,7 @@ fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
         let is_second_root = file == "main.rs" && root.join(folder).join("src/lib.rs").exists();
         if is_production && !is_second_root && root.join(path).exists() {
             let text = std::fs::read_to_string(root.join(path)).unwrap();
-            sources
-                .entry(folder.into())
-                .or_default()
-                .insert(file.into(), text);
+            sources.entry(folder.into()).or_default().insert(file.into(), text);
         }
     }
     assert!(sources.contains_key("application-core"));
@@ -57,9 +45,7 @@ fn sources() -> BTreeMap<String, BTreeMap<String, String>> {
 /// The import graph of each crate, by its folder.
 static CRATES: LazyLock<BTreeMap<String, Graph>> = LazyLock::new(|| {
     let graphs = sources().into_iter();
-    graphs
-        .map(|(folder, files)| (folder, graph::build(&files)))
-        .collect()
+    graphs.map(|(folder, files)| (folder, graph::build(&files))).collect()
 });
 
 /// The top-level module of a file.
@@ -84,10 +70,7 @@ fn feature_violations(core: &Graph) -> Vec<String> {
         .collect();
     let mut features = Graph::new();
     for (from, to, _) in &between {
-        features
-            .entry((*from).into())
-            .or_default()
-            .insert((*to).into());
+        features.entry((*from).into()).or_default().insert((*to).into());
     }
     let cycles = cycles(&features);
     let violations = between.iter().filter_map(|(from, to, import)| {
@@ -95,10 +78,7 @@ fn feature_violations(core: &Graph) -> Vec<String> {
             ("relay" | "inbox", _) => "the relay and the inbox import no other feature",
             (_, "nats") => "the outbox does not import nats",
             _ if !FEATURES.contains(from) => "a shared module imports no feature",
-            _ if cycles
-                .iter()
-                .any(|cycle| cycle.contains(from) && cycle.contains(to)) =>
-            {
+            _ if cycles.iter().any(|cycle| cycle.contains(from) && cycle.contains(to)) => {
                 "features form no cycle"
             }
             _ => return None,
@@ -117,17 +97,11 @@ fn features_import_only_what_the_rules_allow() {
 fn no_import_cycle_has_more_than_three_files() {
     let mut violations = Vec::new();
     for (folder, graph) in CRATES.iter() {
-        for cycle in cycles(graph)
-            .iter()
-            .filter(|cycle| cycle.len() > LARGEST_CYCLE)
-        {
+        for cycle in cycles(graph).iter().filter(|cycle| cycle.len() > LARGEST_CYCLE) {
             violations.push(format!("{folder}: a cycle of {} files", cycle.len()));
             violations.extend(cycle.iter().map(|file| {
                 let within = graph[*file].iter().filter(|to| cycle.contains(to.as_str()));
-                format!(
-                    "    {file} -> {}",
-                    within.cloned().collect::<Vec<_>>().join(" ")
-                )
+                format!("    {file} -> {}", within.cloned().collect::<Vec<_>>().join(" "))
             }));
         }
     }
@@ -152,10 +126,7 @@ fn other_crates_never_import_the_cores_deprecated_modules() {
     assert!(deprecated.contains("ports") && deprecated.contains("interaction"));
     let mut violations = Vec::new();
     for (folder, files) in &sources {
-        for (file, text) in files
-            .iter()
-            .filter(|(file, _)| module_of(file) != "deprecated")
-        {
+        for (file, text) in files.iter().filter(|(file, _)| module_of(file) != "deprecated") {
             let paths = text.split("application_core::").skip(1);
             let modules = paths.filter_map(|path| path.split([':', ';']).next());
             let found = modules.filter(|module| deprecated.contains(*module));
@@ -168,20 +139,11 @@ fn other_crates_never_import_the_cores_deprecated_modules() {
 #[test]
 fn finds_planted_violations_through_reexports_and_ignores_tests() {
     let files = [
-        (
-            "lib.rs",
-            "mod relay; mod jobs; mod health; pub use jobs::Job;",
-        ),
+        ("lib.rs", "mod relay; mod jobs; mod health; pub use jobs::Job;"),
         ("relay/mod.rs", "fn run(_: crate::Job) {}"),
         ("jobs/mod.rs", "mod job; pub use job::*;"),
-        (
-            "jobs/job.rs",
-            "use crate::health::{self}; pub struct Job(health::State);",
-        ),
-        (
-            "health.rs",
-            "pub struct State; fn f() { super::jobs::Job::new(); }",
-        ),
+        ("jobs/job.rs", "use crate::health::{self}; pub struct Job(health::State);"),
+        ("health.rs", "pub struct State; fn f() { super::jobs::Job::new(); }"),
         ("inbox.rs", "#[cfg(test)] mod tests { use crate::Job; }"),
     ];
     let graph = graph::build(&files.map(|(file, text)| (file.into(), text.into())).into());
@@ -200,10 +162,7 @@ fn finds_planted_violations_through_reexports_and_ignores_tests() {
 fn the_composition_root_has_no_cycle_between_its_modules() {
     let mut modules = Graph::new();
     for (from, to) in imports(&CRATES["app-bootstrap"]) {
-        modules
-            .entry(module_of(from).into())
-            .or_default()
-            .insert(module_of(to).into());
+        modules.entry(module_of(from).into()).or_default().insert(module_of(to).into());
     }
     assert!(modules["commands"].contains("runtime"));
     assert_eq!(cycles(&modules), [].into());

@@ -48,10 +48,7 @@ mod tests {
 
     #[test]
     fn reference_page_lists_exactly_these_codes() {
-        let page = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../../docs/reference/exit-codes.md"
-        );
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/exit-codes.md");
         let page = std::fs::read_to_string(page).expect("the page");
         let rows = page
             .lines()

@@ -82,9 +82,6 @@ mod tests {
             escape("\u{1b}[2J\u{9b}31m\u{7f}\u{7}\u{202e}paid\rvoid"),
             r"\u001b[2J\u009b31m\u007f\u0007\u202epaid\u000dvoid"
         );
-        assert_eq!(
-            escape("{\r\n\t\"이름\": \"é\\n\"}"),
-            "{\n\t\"이름\": \"é\\n\"}"
-        );
+        assert_eq!(escape("{\r\n\t\"이름\": \"é\\n\"}"), "{\n\t\"이름\": \"é\\n\"}");
     }
 }

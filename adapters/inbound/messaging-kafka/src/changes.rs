@@ -17,11 +17,7 @@ pub(crate) struct Changes<'a> {
 
 impl<'a> Changes<'a> {
     pub(crate) fn of(inbox: &'a dyn Inbox) -> Self {
-        Self {
-            inbox,
-            latest: None,
-            polled: None,
-        }
+        Self { inbox, latest: None, polled: None }
     }
 
     /// Whether the poll must run. That stays so until [`Self::polled`] is called.

@@ -120,11 +120,7 @@ impl Checkpoints {
             let partition = grant.partition;
             let previous = lock(&self.saved).next(partition);
             let finished = lock(finished).next(partition);
-            let update = CheckpointUpdate {
-                partition,
-                previous,
-                finished,
-            };
+            let update = CheckpointUpdate { partition, previous, finished };
             (grant, update)
         };
         grants.into_iter().map(update).collect()

@@ -66,10 +66,8 @@ impl Member {
     }
 
     async fn delete_expired(&self, client: Arc<Client>) -> Result<(), String> {
-        let topics = [
-            Some(self.configuration.topic.clone()),
-            self.configuration.dead_letter_topic.clone(),
-        ];
+        let topics =
+            [Some(self.configuration.topic.clone()), self.configuration.dead_letter_topic.clone()];
         let timeout = self.configuration.connection.timeout;
         let options = self.options.clone();
         let fetch = move || {
@@ -77,10 +75,7 @@ impl Member {
             retention(&client, &topics, &options, timeout)
         };
         // Unlimited topic retention needs unlimited deduplication.
-        let Some(kept) = tokio::task::spawn_blocking(fetch)
-            .await
-            .unwrap_or(Ok(None))?
-        else {
+        let Some(kept) = tokio::task::spawn_blocking(fetch).await.unwrap_or(Ok(None))? else {
             return Ok(());
         };
         let age = kept.saturating_add(LONGEST_HORIZON);
@@ -105,22 +100,16 @@ fn retention(
         let topic = options.inspect_settings(client.client(), name, within);
         let topic = topic.map_err(|failure| failure.to_string())?;
         // Without `delete`, `retention.ms` does not apply.
-        if topic
-            .settings
-            .get("cleanup.policy")
-            .is_some_and(|policy| !policy.contains("delete"))
-        {
+        if topic.settings.get("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
             return Ok(None);
         }
         let millis = topic.settings.get("retention.ms");
-        let millis: i64 = millis
-            .and_then(|millis| millis.parse().ok())
-            .ok_or_else(|| {
-                format!(
-                    "topic {name} does not report retention.ms; \
+        let millis: i64 = millis.and_then(|millis| millis.parse().ok()).ok_or_else(|| {
+            format!(
+                "topic {name} does not report retention.ms; \
                  declare its value in the configuration"
-                )
-            })?;
+            )
+        })?;
         let Ok(millis) = u64::try_from(millis) else {
             return Ok(None);
         };

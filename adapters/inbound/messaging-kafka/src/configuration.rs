@@ -61,9 +61,7 @@ impl Configuration {
         }
         for (key, text) in [("topic", Some(&self.topic)), ("group", self.group.as_ref())] {
             if text.is_some_and(|text| text.is_empty() || text.chars().any(char::is_control)) {
-                findings.push(format!(
-                    "{key}: must not be empty or contain control characters"
-                ));
+                findings.push(format!("{key}: must not be empty or contain control characters"));
             }
         }
         if !(1..=10_000).contains(&self.window_records) {
@@ -72,20 +70,12 @@ impl Configuration {
                 self.window_records
             ));
         }
-        if findings.is_empty() {
-            Ok(())
-        } else {
-            Err(ConfigurationError(findings))
-        }
+        if findings.is_empty() { Ok(()) } else { Err(ConfigurationError(findings)) }
     }
 
     pub(crate) fn consumer(&self, name: &ConsumerId) -> ClientConfig {
         let group = self.group.as_deref().unwrap_or(name.as_str());
-        let strategy = if self.eager {
-            "range"
-        } else {
-            "cooperative-sticky"
-        };
+        let strategy = if self.eager { "range" } else { "cooperative-sticky" };
         let mut config = self.connection.client_config();
         config
             .set("group.id", group)

@@ -37,9 +37,7 @@ impl DeadLetterTopic {
         if let Some(security) = &owner.dead_letter_security {
             connection.security = security.clone();
         }
-        let config = owner
-            .configuration
-            .producer(&connection, owner.options.compression);
+        let config = owner.configuration.producer(&connection, owner.options.compression);
         let diagnostics = Diagnostics::new(Arc::clone(&owner.status.throttle));
         Self {
             producer: Producer::new(connection, config, diagnostics),
@@ -68,10 +66,7 @@ impl DeadLetters for DeadLetterTopic {
 
     fn failing(&self, record: &Record) {
         let mut failing = lock(&self.failing);
-        if failing
-            .get(&record.partition)
-            .is_none_or(|(offset, _)| *offset != record.offset)
-        {
+        if failing.get(&record.partition).is_none_or(|(offset, _)| *offset != record.offset) {
             failing.insert(record.partition, (record.offset, Instant::now()));
         }
     }
@@ -92,7 +87,9 @@ impl DeadLetters for DeadLetterTopic {
         let [first, last] = [first, last].map(|time| time.as_millis().to_string());
         let explain = |reason: &str| format!("dead-letter topic {}: {reason}", self.topic);
         let cluster = self.session.stamp.identity.cluster_id.as_deref().ok_or_else(|| {
-            explain("the brokers did not report a cluster id, which is needed to identify dead letters")
+            explain(
+                "the brokers did not report a cluster id, which is needed to identify dead letters",
+            )
         })?;
         // Offsets can repeat after a reset, so the id then includes the reset. Other ids stay as in earlier releases.
         let id = match self.session.incarnation(record.partition) {
@@ -127,25 +124,17 @@ impl DeadLetters for DeadLetterTopic {
             .filter(|(name, _)| !DERIVED_HEADERS.contains(name))
             .filter(|(name, _)| added.iter().all(|(other, _)| other != name));
         let known = known.into_iter().filter(|_| original.is_none());
-        let own = known
-            .chain(added)
-            .filter_map(|(name, value)| Some((name, Some(value?.as_bytes()))));
+        let own =
+            known.chain(added).filter_map(|(name, value)| Some((name, Some(value?.as_bytes()))));
         let headers = kept
             .chain(own)
-            .fold(OwnedHeaders::new(), |all, (key, value)| {
-                all.insert(Header { key, value })
-            });
+            .fold(OwnedHeaders::new(), |all, (key, value)| all.insert(Header { key, value }));
         let letter = || FutureRecord {
-            payload: original
-                .as_ref()
-                .map_or(Some(&record.value[..]), |original| original.value),
+            payload: original.as_ref().map_or(Some(&record.value[..]), |original| original.value),
             key: record.key.as_deref(),
             ..FutureRecord::to(&self.topic).headers(headers.clone())
         };
-        self.producer
-            .send(cluster, letter)
-            .await
-            .map_err(|reason| explain(&reason))
+        self.producer.send(cluster, letter).await.map_err(|reason| explain(&reason))
     }
 }
 

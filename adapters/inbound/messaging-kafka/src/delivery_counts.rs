@@ -55,10 +55,7 @@ impl DeliveryCounts {
         if self.last_write.is_some_and(|at| now - at < SAVE_INTERVAL) {
             return None;
         }
-        let unsaved = self
-            .minutes
-            .iter()
-            .filter(|(_, one)| one.counted != one.saved);
+        let unsaved = self.minutes.iter().filter(|(_, one)| one.counted != one.saved);
         let counts = Vec::from_iter(unsaved.map(|(number, one)| DeliveryCount {
             minute: *number,
             age: (now - self.started).saturating_sub(Duration::from_secs(number * 60)),

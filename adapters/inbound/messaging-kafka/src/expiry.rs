@@ -30,32 +30,19 @@ impl Member {
                     partitions.len() - 1
                 )
             });
-            self.note_incident("PAUSE_NEARS_RETENTION", detail.as_deref())
-                .await;
+            self.note_incident("PAUSE_NEARS_RETENTION", detail.as_deref()).await;
         }
     }
 
     /// The partitions whose next record is older than half of `retention.ms`, or in the older half of a log that
     /// `retention.bytes` may be shortening. `None` if the brokers did not answer.
     fn expiring(&self, client: &Client, positions: &Offsets) -> Option<Vec<i32>> {
-        let (topic, timeout) = (
-            &self.configuration.topic,
-            self.configuration.connection.timeout,
-        );
-        let settings = self
-            .options
-            .inspect_settings(client.client(), topic, timeout)
-            .ok()?
-            .settings;
-        let deletes = settings
-            .get("cleanup.policy")
-            .is_none_or(|policy| policy.contains("delete"));
+        let (topic, timeout) = (&self.configuration.topic, self.configuration.connection.timeout);
+        let settings =
+            self.options.inspect_settings(client.client(), topic, timeout).ok()?.settings;
+        let deletes = settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
         let limit = |name: &str| {
-            settings
-                .get(name)?
-                .parse::<i64>()
-                .ok()
-                .filter(|limit| deletes && *limit >= 0)
+            settings.get(name)?.parse::<i64>().ok().filter(|limit| deletes && *limit >= 0)
         };
         // A partition without a record after the given time is left out.
         let list = |at: Offset| -> Option<Offsets> {

@@ -104,18 +104,13 @@ impl Feed {
         }
         let is_drained = buffer.is_empty();
         if is_drained
-            && buffer
-                .out_of_range
-                .take_if(|ticket| shared.session.is_verified(*ticket))
-                .is_some()
+            && buffer.out_of_range.take_if(|ticket| shared.session.is_verified(*ticket)).is_some()
         {
             self.report_out_of_range(&buffer);
         }
         let needs_turn = self.fetched.is_empty() && is_drained && buffer.is_paused();
         let was_refused = self.fetched.is_empty() && granted == Some(0);
-        shared
-            .status
-            .waits_for_memory(self.partition, needs_turn || was_refused);
+        shared.status.waits_for_memory(self.partition, needs_turn || was_refused);
         let is_starving = needs_turn && self.fetched.room(limit) > 0;
         buffer.starving_since =
             is_starving.then(|| buffer.starving_since.unwrap_or_else(Instant::now));
@@ -144,12 +139,7 @@ impl Feed {
     }
 
     fn report_out_of_range(&self, buffer: &Buffer) {
-        let Shared {
-            session,
-            status,
-            replay,
-            ..
-        } = &*self.shared;
+        let Shared { session, status, replay, .. } = &*self.shared;
         if session.is_ended() {
             return;
         }
@@ -176,10 +166,7 @@ impl Feed {
 
     /// About how many stored records would fit.
     pub(crate) fn stored_room(&self) -> usize {
-        let records = self
-            .stored
-            .room(self.shared.share.stored())
-            .div_ceil(self.stored_size);
+        let records = self.stored.room(self.shared.share.stored()).div_ceil(self.stored_size);
         records.max(usize::from(self.stored.is_empty()))
     }
 

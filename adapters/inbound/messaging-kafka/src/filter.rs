@@ -23,9 +23,7 @@ impl Member {
         if let Some(store) = self.topic_store() {
             let (topic, accepted) = (&self.configuration.topic, self.subscription.contract_ids());
             let _reading = session.reading_peers.lock().await;
-            let peers = store
-                .peer_contracts(topic, &session.stamp.identity, &accepted)
-                .await?;
+            let peers = store.peer_contracts(topic, &session.stamp.identity, &accepted).await?;
             *lock(&session.peers) = peers;
         }
         Ok(())
@@ -57,27 +55,17 @@ impl Member {
         // Prefer the checkpoint (the offset saved in the database), then Kafka's commit, then the start of the log.
         let checkpoint = |partition| state.partitions.get(&partition)?.checkpoint;
         let others = (0..partitions).filter(|partition| checkpoint(*partition).is_none());
-        let offsets = inspector
-            .offsets(others.collect())
-            .await
-            .map_err(AttachError::Transient)?;
+        let offsets = inspector.offsets(others.collect()).await.map_err(AttachError::Transient)?;
         let next = |partition| {
             checkpoint(partition).or_else(|| {
                 let found = offsets.get(&partition)?;
-                Some(
-                    state
-                        .resume_at(partition, found.commit.as_ref())
-                        .unwrap_or(found.start),
-                )
+                Some(state.resume_at(partition, found.commit.as_ref()).unwrap_or(found.start))
             })
         };
-        let next: Vec<i64> = (0..partitions)
-            .map(|partition| next(partition).unwrap_or(0))
-            .collect();
+        let next: Vec<i64> =
+            (0..partitions).map(|partition| next(partition).unwrap_or(0)).collect();
         let contracts = self.subscription.contract_ids();
         let (topic, identity) = (&self.configuration.topic, &state.stamp.identity);
-        Ok(store
-            .record_filter(topic, identity, &contracts, &next)
-            .await?)
+        Ok(store.record_filter(topic, identity, &contracts, &next).await?)
     }
 }

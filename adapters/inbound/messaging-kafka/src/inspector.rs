@@ -57,10 +57,8 @@ impl Inspector {
     /// # Errors
     /// The brokers are unavailable, reject the login or do not have the topic.
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
-        let (shared, is_connected) = (
-            Arc::clone(&self.shared),
-            self.connected.load(Ordering::Relaxed),
-        );
+        let (shared, is_connected) =
+            (Arc::clone(&self.shared), self.connected.load(Ordering::Relaxed));
         let request = self.ask(move |client, topic, timeout| {
             if !is_connected {
                 let metadata = client.fetch_metadata(Some(topic), timeout);
@@ -85,15 +83,11 @@ impl Inspector {
 
     /// Whether a broker answers that the topic does not exist.
     pub(crate) async fn is_missing(&self) -> bool {
-        let request =
-            self.ask(|client, topic, _| {
-                let metadata = client.fetch_metadata(Some(topic), SHORT_TIMEOUT);
-                let error = metadata
-                    .ok()
-                    .and_then(|found| found.topics().first()?.error());
-                Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition)
-                    && !client.is_foreign())
-            });
+        let request = self.ask(|client, topic, _| {
+            let metadata = client.fetch_metadata(Some(topic), SHORT_TIMEOUT);
+            let error = metadata.ok().and_then(|found| found.topics().first()?.error());
+            Ok(error.map(Code::from) == Some(Code::UnknownTopicOrPartition) && !client.is_foreign())
+        });
         request.await == Ok(true)
     }
 
@@ -108,26 +102,16 @@ impl Inspector {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let client = self
-            .group_client()
-            .map_err(|error| creation_failure(&error).reason)?;
-        let (topic, timeout, asked) = (
-            Arc::clone(&self.topic),
-            self.shared.connection.timeout,
-            partitions.clone(),
-        );
+        let client = self.group_client().map_err(|error| creation_failure(&error).reason)?;
+        let (topic, timeout, asked) =
+            (Arc::clone(&self.topic), self.shared.connection.timeout, partitions.clone());
         let request = on_thread(move || {
             let found = commits(&client, &topic, &asked, timeout)
                 .map_err(|error| unreadable(&topic, &error))?;
-            client
-                .verify(&topic, &[])
-                .map(|_| found)
-                .map_err(|failure| failure.reason)
+            client.verify(&topic, &[]).map(|_| found).map_err(|failure| failure.reason)
         });
-        let mut commits = request
-            .await
-            .ok_or(NO_THREAD)?
-            .inspect_err(|_| self.close_group_client())?;
+        let mut commits =
+            request.await.ok_or(NO_THREAD)?.inspect_err(|_| self.close_group_client())?;
         let mut offsets = self.bounds(partitions).await?;
         for (partition, found) in &mut offsets {
             found.commit = commits.remove(partition).flatten();
@@ -143,10 +127,8 @@ impl Inspector {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let (shared, is_connected) = (
-            Arc::clone(&self.shared),
-            self.connected.load(Ordering::Relaxed),
-        );
+        let (shared, is_connected) =
+            (Arc::clone(&self.shared), self.connected.load(Ordering::Relaxed));
         let request = self.ask(move |client, topic, timeout| {
             bounds(client, topic, &partitions, timeout).map_err(|error| {
                 if is_connected && client.fetch_metadata(Some(topic), SHORT_TIMEOUT).is_ok() {
@@ -243,11 +225,7 @@ fn bounds(
         if let Some(end) = ends.find_partition(topic, start.partition()) {
             offsets.insert(
                 start.partition(),
-                PartitionOffsets {
-                    start: bound(&start)?,
-                    end: bound(&end)?,
-                    commit: None,
-                },
+                PartitionOffsets { start: bound(&start)?, end: bound(&end)?, commit: None },
             );
         }
     }
@@ -256,10 +234,9 @@ fn bounds(
 
 pub(crate) fn commit_of(found: &TopicPartitionListElem<'_>) -> Option<Commit> {
     match found.offset() {
-        Offset::Offset(offset) => Some(Commit {
-            offset,
-            stamp: OffsetStamp::parse(found.metadata()),
-        }),
+        Offset::Offset(offset) => {
+            Some(Commit { offset, stamp: OffsetStamp::parse(found.metadata()) })
+        }
         _ => None,
     }
 }

@@ -39,11 +39,7 @@ impl Log {
     /// If a line may be written, returns the number dropped since the previous one.
     pub(crate) fn admit(&self, code: &'static str, now: Instant) -> Option<u64> {
         let mut budgets = lock(&self.budgets);
-        let budget = budgets.entry(code).or_insert(Budget {
-            since: now,
-            written: 0,
-            dropped: 0,
-        });
+        let budget = budgets.entry(code).or_insert(Budget { since: now, written: 0, dropped: 0 });
         if now.duration_since(budget.since) >= PERIOD {
             (budget.since, budget.written) = (now, 0);
         }

@@ -50,9 +50,6 @@ impl Member {
     }
 
     pub(crate) fn group(&self) -> &str {
-        self.configuration
-            .group
-            .as_deref()
-            .unwrap_or(self.consumer.id.as_str())
+        self.configuration.group.as_deref().unwrap_or(self.consumer.id.as_str())
     }
 }

@@ -68,13 +68,7 @@ impl Membership {
         self.shared.status.assigned(partition);
         let ready = Arc::default();
         let buffer = self.prefetcher.add(grant, queue, &ready);
-        let worker = Worker::start(
-            &self.runtime,
-            Arc::clone(&self.shared),
-            grant,
-            buffer,
-            ready,
-        );
+        let worker = Worker::start(&self.runtime, Arc::clone(&self.shared), grant, buffer, ready);
         lock(&self.workers).insert(partition, worker);
     }
 
@@ -82,10 +76,9 @@ impl Membership {
     pub(crate) fn end(&self, client: &Client, partitions: Option<&[i32]>, lost: bool) {
         let mut workers = lock(&self.workers);
         let revoked: Vec<_> = match partitions {
-            Some(partitions) => partitions
-                .iter()
-                .filter_map(|partition| workers.remove_entry(partition))
-                .collect(),
+            Some(partitions) => {
+                partitions.iter().filter_map(|partition| workers.remove_entry(partition)).collect()
+            }
             None => std::mem::take(&mut *workers).into_iter().collect(),
         };
         drop(workers);
@@ -96,10 +89,8 @@ impl Membership {
             (false, false) => self.grace,
         };
         let until = Instant::now() + grace;
-        let revoked: Vec<_> = revoked
-            .into_iter()
-            .map(|(partition, worker)| (partition, worker.stop()))
-            .collect();
+        let revoked: Vec<_> =
+            revoked.into_iter().map(|(partition, worker)| (partition, worker.stop())).collect();
         for (_, stopping) in &revoked {
             stopping.wait(until);
         }
@@ -111,14 +102,7 @@ impl Membership {
             }
             // A synchronous commit can block for minutes. Closing the client waits for an asynchronous one.
             let is_closing = self.shared.session.is_ended() || self.shared.watch.is_lost();
-            self.commit(
-                client,
-                if is_closing {
-                    CommitMode::Async
-                } else {
-                    CommitMode::Sync
-                },
-            );
+            self.commit(client, if is_closing { CommitMode::Async } else { CommitMode::Sync });
         }
         for (partition, _) in revoked {
             self.prefetcher.remove(client, partition);
@@ -189,10 +173,7 @@ impl Membership {
             self.shared.session.assign(partition, next);
             let offset = next.map_or_else(|| self.first(partition), Offset::Offset);
             let placed = partitions.set_partition_offset(&self.shared.topic, partition, offset);
-            debug_assert!(
-                placed.is_ok(),
-                "the list has the partitions that were asked for"
-            );
+            debug_assert!(placed.is_ok(), "the list has the partitions that were asked for");
         }
     }
 
@@ -203,10 +184,7 @@ impl Membership {
             let state = lock(&session.state);
             let offsets = committed.iter().map(|found| {
                 let partition = found.partition();
-                (
-                    partition,
-                    state.resume_at(partition, commit_of(found).as_ref()),
-                )
+                (partition, state.resume_at(partition, commit_of(found).as_ref()))
             });
             return Some(offsets.collect());
         }
@@ -223,9 +201,7 @@ impl Membership {
         }
         self.wait_for(RESUME_TIMEOUT, async move {
             let offsets = shared.checkpoints.as_ref()?.resume(&assigned).await;
-            offsets
-                .map_err(|error| shared.checkpoint_failed(error))
-                .ok()
+            offsets.map_err(|error| shared.checkpoint_failed(error)).ok()
         })?
     }
 
@@ -236,13 +212,8 @@ impl Membership {
         call: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let (sender, receiver) = std::sync::mpsc::channel();
-        let task = self
-            .runtime
-            .spawn(async move { sender.send(call.await).is_ok() });
-        receiver
-            .recv_timeout(timeout)
-            .inspect_err(|_| task.abort())
-            .ok()
+        let task = self.runtime.spawn(async move { sender.send(call.await).is_ok() });
+        receiver.recv_timeout(timeout).inspect_err(|_| task.abort()).ok()
     }
 }
 
@@ -258,22 +229,13 @@ impl ClientContext for Membership {
     }
 
     fn stats(&self, statistics: Statistics) {
-        self.shared
-            .status
-            .throttle
-            .record(Throttle::delay_in(&statistics), Instant::now());
+        self.shared.status.throttle.record(Throttle::delay_in(&statistics), Instant::now());
         let topic = statistics.topics.get(&*self.shared.topic);
         for partition in topic.iter().flat_map(|topic| topic.partitions.values()) {
             // The client does not report a rejected asynchronous commit, which is common during a rebalance.
-            self.shared
-                .committable()
-                .committed(partition.partition, partition.committed_offset);
+            self.shared.committable().committed(partition.partition, partition.committed_offset);
             let status = &self.shared.status;
-            status.watermarks(
-                partition.partition,
-                partition.ls_offset,
-                partition.hi_offset,
-            );
+            status.watermarks(partition.partition, partition.ls_offset, partition.hi_offset);
             // A rejected fetch carries no high watermark.
             if partition.hi_offset >= 0 {
                 status.reads(partition.partition);
@@ -295,9 +257,7 @@ impl ClientContext for Membership {
                         | Code::GroupMaxSizeReached
                 );
                 let refused = is_misconfigured || provider_refusal(code, reason).is_some();
-                self.shared
-                    .status
-                    .client_error(format!("{code}: {reason}"), refused);
+                self.shared.status.client_error(format!("{code}: {reason}"), refused);
             }
         }
     }
@@ -310,11 +270,7 @@ impl ConsumerContext for Membership {
         code: RDKafkaRespErr,
         partitions: &mut TopicPartitionList,
     ) {
-        let numbers: Vec<_> = partitions
-            .elements()
-            .iter()
-            .map(|found| found.partition())
-            .collect();
+        let numbers: Vec<_> = partitions.elements().iter().map(|found| found.partition()).collect();
         let cooperative = matches!(client.rebalance_protocol(), RebalanceProtocol::Cooperative);
         let done = if code == RDKafkaRespErr::RD_KAFKA_RESP_ERR__ASSIGN_PARTITIONS {
             self.shared.consume.observer.rebalanced();
@@ -362,9 +318,7 @@ mod tests {
             .create()
             .expect("a client");
         let mut committed = TopicPartitionList::new();
-        committed
-            .add_partition_offset("t", 0, Offset::Invalid)
-            .expect("added");
+        committed.add_partition_offset("t", 0, Offset::Invalid).expect("added");
         assert!(is_complete(&committed), "it has committed nothing");
         // The partition is not assigned, so the client sets an error on its entry.
         client.store_offsets(&committed).expect_err("refused");

@@ -25,12 +25,6 @@ impl ByKey {
     pub(crate) fn start(&self, consume: &Arc<Consume>) -> Arc<Keyed> {
         let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
         let (retries, clock) = (Arc::clone(&self.retries), Arc::new(Uptime::start()));
-        Arc::new(Keyed::new(
-            Arc::clone(consume),
-            retries,
-            clock,
-            self.policy.clone(),
-            seed,
-        ))
+        Arc::new(Keyed::new(Arc::clone(consume), retries, clock, self.policy.clone(), seed))
     }
 }

@@ -89,10 +89,7 @@ impl Member {
 
     fn on_topic(&self, topic: &str) -> Self {
         Self {
-            configuration: Configuration {
-                topic: topic.to_owned(),
-                ..self.configuration.clone()
-            },
+            configuration: Configuration { topic: topic.to_owned(), ..self.configuration.clone() },
             start: crate::Start::Earliest,
             ..self.clone()
         }
@@ -104,9 +101,8 @@ impl Member {
         loop {
             Sleep.sleep(WATCH_INTERVAL).await;
             if changes.any()
-                && let Ok(previous) = moves
-                    .previous_topics(&self.configuration.topic, &self.moved_from)
-                    .await
+                && let Ok(previous) =
+                    moves.previous_topics(&self.configuration.topic, &self.moved_from).await
             {
                 if !previous.is_empty() {
                     return;
@@ -220,9 +216,7 @@ impl TopicEnd {
     ) -> Option<Self> {
         let found = inspector.bounds((0..partitions).collect()).await.ok()?;
         let end = |partition| Some((partition, found.get(&partition)?.end));
-        let offsets = (0..partitions)
-            .map(end)
-            .collect::<Option<BTreeMap<_, _>>>()?;
+        let offsets = (0..partitions).map(end).collect::<Option<BTreeMap<_, _>>>()?;
         (!offsets.is_empty()).then_some(Self { identity, offsets })
     }
 }

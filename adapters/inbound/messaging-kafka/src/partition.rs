@@ -70,33 +70,19 @@ impl Worker {
     ) -> Self {
         let (stop, stopped) = watch::channel(());
         let (ending, ended) = channel();
-        let feed = Mutex::new(Feed::new(
-            Arc::clone(&shared),
-            grant.partition,
-            buffer,
-            &more,
-        ));
+        let feed = Mutex::new(Feed::new(Arc::clone(&shared), grant.partition, buffer, &more));
         let failed = shared.failed.clone();
         let task = runtime.spawn(async move {
             // Dropping this sender signals that the worker has ended. It is dropped last, after the records.
             let _ending: Sender<()> = ending;
             let _on_panic = FailOnPanic(failed.clone());
-            let partition = Partition {
-                shared,
-                grant,
-                feed,
-                stopped,
-            };
+            let partition = Partition { shared, grant, feed, stopped };
             if let Err(error) = partition.work(&more).await {
                 // Without a receiver the consumer is ending anyway.
                 let _ = failed.send(ConsumerError::Store(error));
             }
         });
-        Self {
-            stop,
-            ended,
-            task: task.abort_handle(),
-        }
+        Self { stop, ended, task: task.abort_handle() }
     }
 
     pub(crate) fn stop(self) -> Stopping {
@@ -151,14 +137,9 @@ impl Partition {
             return Ok(());
         }
         if let Mode::ByKey(keyed) = &self.shared.mode {
-            let feed = KeyedFeed {
-                partition: self,
-                more,
-            };
+            let feed = KeyedFeed { partition: self, more };
             let stop = async { drop(stopped.changed().await) };
-            return keyed
-                .run(&self.shared.topic, self.grant.partition, &feed, stop)
-                .await;
+            return keyed.run(&self.shared.topic, self.grant.partition, &feed, stop).await;
         }
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -182,10 +163,7 @@ impl Partition {
             {
                 let begun = Instant::now();
                 let Shared { consume, topic, .. } = &*self.shared;
-                if consume
-                    .retry_released(topic, self.grant.partition, self)
-                    .await?
-                {
+                if consume.retry_released(topic, self.grant.partition, self).await? {
                     idle = false;
                 } else {
                     polled_at = Some(Instant::now());

@@ -79,22 +79,12 @@ impl Member {
         // Statistics show refused commits and quota delays.
         config.set("statistics.interval.ms", "5000");
         // librdkafka requires that a fetch is no smaller than `message.max.bytes`, which limits only producers.
-        for limit in [
-            "fetch.max.bytes",
-            "fetch.message.max.bytes",
-            "message.max.bytes",
-        ] {
+        for limit in ["fetch.max.bytes", "fetch.message.max.bytes", "message.max.bytes"] {
             config.set(limit, share.fetch_bytes().to_string());
         }
-        config.set(
-            "queued.max.messages.kbytes",
-            (share.fetch_bytes() / 1_024).to_string(),
-        );
+        config.set("queued.max.messages.kbytes", (share.fetch_bytes() / 1_024).to_string());
         // A resumed partition waits for the fetch in progress, and batches empty a buffer sooner than single deliveries.
-        config.set(
-            "fetch.wait.max.ms",
-            if self.by_key.is_some() { "250" } else { "100" },
-        );
+        config.set("fetch.wait.max.ms", if self.by_key.is_some() { "250" } else { "100" });
         config
     }
 
@@ -157,9 +147,8 @@ impl Member {
             prefetcher: Prefetcher::new(shared.prefetcher.clone()),
             workers: std::sync::Mutex::default(),
         };
-        let client = connection
-            .create(&config, membership, Client::client)
-            .map_err(client_error)?;
+        let client =
+            connection.create(&config, membership, Client::client).map_err(client_error)?;
         let known = client.context().client.set(Arc::downgrade(&client));
         debug_assert!(known.is_ok(), "it is set once");
         let security = connection.security.clone();
@@ -168,24 +157,17 @@ impl Member {
         let flag = stopping.flag();
         let (ending, ended) = oneshot::channel();
         let (closing, closed) = oneshot::channel::<()>();
-        let outdated = watch.outdated(
-            Arc::downgrade(&client),
-            Client::client,
-            &self.configuration.topic,
-        );
-        let (cleanup, status) = (
-            self.clean_up(Arc::downgrade(&client)),
-            Arc::clone(&self.status),
-        );
+        let outdated =
+            watch.outdated(Arc::downgrade(&client), Client::client, &self.configuration.topic);
+        let (cleanup, status) = (self.clean_up(Arc::downgrade(&client)), Arc::clone(&self.status));
         std::thread::Builder::new()
             .name("kafka-consumer".to_owned())
             .spawn(move || {
                 let _span = tracing::info_span!("consumer", subscription = status.log.subscription)
                     .entered();
                 // This thread owns the client, because closing it blocks.
-                let end = prefetching(&client, || {
-                    keep_membership(&client, &security, &status, &flag)
-                });
+                let end =
+                    prefetching(&client, || keep_membership(&client, &security, &status, &flag));
                 // The receiver is gone if the consumer's future was dropped.
                 let _ = ending.send(end);
                 close(client);
@@ -210,9 +192,7 @@ impl Member {
             never = shared.keep_checkpoints() => match never {},
         };
         drop(stopping);
-        let end = ended
-            .await
-            .unwrap_or(Err("the group membership thread panicked".to_owned()));
+        let end = ended.await.unwrap_or(Err("the group membership thread panicked".to_owned()));
         // A client that cannot leave its group closes in the background.
         if !is_replaced && !watch.is_lost() {
             let _ = tokio::time::timeout(connection.timeout, closed).await;
@@ -227,27 +207,16 @@ impl Member {
 
 /// Runs the prefetcher on a second thread meanwhile, because a rebalance can block this one for many seconds.
 fn prefetching(client: &Client, work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-    let Membership {
-        shared,
-        runtime,
-        prefetcher,
-        ..
-    } = &**client.context();
+    let Membership { shared, runtime, prefetcher, .. } = &**client.context();
     let span = tracing::Span::current();
     std::thread::scope(|scope| {
         let _stop = prefetcher.stop_on_drop();
         let prefetch = || {
-            let _context = (
-                runtime.enter(),
-                span.enter(),
-                FailOnPanic(shared.failed.clone()),
-            );
+            let _context = (runtime.enter(), span.enter(), FailOnPanic(shared.failed.clone()));
             prefetcher.run(client);
         };
         let thread = std::thread::Builder::new().name("kafka-prefetch".to_owned());
-        thread
-            .spawn_scoped(scope, prefetch)
-            .map_err(|error| error.to_string())?;
+        thread.spawn_scoped(scope, prefetch).map_err(|error| error.to_string())?;
         work()
     })
 }
@@ -282,9 +251,7 @@ fn keep_membership(
         if status.needs_probe() && probed_at.elapsed() > PROBE_INTERVAL {
             let found = probe(client, &membership.shared.topic);
             status.probed(found.map_err(|reason| {
-                security
-                    .token_failure()
-                    .map_or(reason, |failure| failure.to_string())
+                security.token_failure().map_or(reason, |failure| failure.to_string())
             }));
             probed_at = Instant::now();
         }
@@ -309,18 +276,8 @@ fn probe(client: &Client, topic: &str) -> Result<(), String> {
     let found = client.fetch_metadata(Some(topic), PROBE_INTERVAL);
     let found = found.map_err(|error| {
         let reason = format!("no Kafka broker answered: {error}");
-        let failure = Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::BrokerUnavailable,
-            reason,
-        );
-        client
-            .context()
-            .shared
-            .status
-            .throttle
-            .explain(failure, Instant::now())
-            .reason
+        let failure = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
+        client.context().shared.status.throttle.explain(failure, Instant::now()).reason
     })?;
     match found.topics().iter().find_map(|found| found.error()) {
         Some(error) => Err(format!("topic {topic}: {}", Code::from(error))),

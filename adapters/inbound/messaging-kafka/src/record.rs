@@ -48,15 +48,10 @@ impl Copied {
 
     pub(crate) fn decode(&mut self, subscription: &Subscription) -> &mut Record {
         if let Some(Raw { headers, is_null }) = self.raw.take() {
-            let headers = headers
-                .iter()
-                .map(|(name, value)| (name.as_bytes(), value.as_deref()));
+            let headers = headers.iter().map(|(name, value)| (name.as_bytes(), value.as_deref()));
             let value = std::mem::take(&mut self.record.value);
             self.record = subscription.capture(
-                Record {
-                    value,
-                    ..self.record.clone()
-                },
+                Record { value, ..self.record.clone() },
                 headers.collect(),
                 is_null,
             );
@@ -109,8 +104,5 @@ pub(crate) fn copy(message: &BorrowedMessage<'_>, origin: &Origin) -> Copied {
         headers.push((ORIGIN_HEADER.to_owned(), Some(position.into_bytes())));
     }
     let is_null = message.payload().is_none();
-    Copied {
-        record,
-        raw: Some(Raw { headers, is_null }),
-    }
+    Copied { record, raw: Some(Raw { headers, is_null }) }
 }

@@ -115,8 +115,7 @@ impl Session for KafkaSession<'_> {
         let guard = StopOnDrop::default();
         let cancelled = guard.flag();
         let subscription = Arc::clone(&self.live.subscription);
-        self.blocking(move |reader| reader.scan(&subscription, &ranges, tally, &cancelled))
-            .await
+        self.blocking(move |reader| reader.scan(&subscription, &ranges, tally, &cancelled)).await
     }
 
     async fn consume(
@@ -155,31 +154,24 @@ impl Session for KafkaSession<'_> {
     }
 
     async fn committed(&self, partitions: Vec<i32>) -> Result<BTreeMap<i32, i64>, String> {
-        let commits = self
-            .blocking(move |reader| reader.committed(&partitions))
-            .await?;
+        let commits = self.blocking(move |reader| reader.committed(&partitions)).await?;
         let checkpoints = match store_of(&*self.live.inbox) {
             Some(store) => store.replay_checkpoints(&self.replay.id).await,
             None => Ok(BTreeMap::new()),
         };
         let checkpoints = checkpoints.map_err(|error| chain(&error))?;
         // After a restore the commits are ahead of the database, and must not finish the replay.
-        let offsets = commits
-            .into_iter()
-            .filter_map(|(partition, offset, origin)| match origin {
-                CommitOrigin::Checkpoint => {
-                    Some((partition, offset.min(*checkpoints.get(&partition)?)))
-                }
-                CommitOrigin::EarlierRelease | CommitOrigin::OtherClient => {
-                    Some((partition, offset))
-                }
-            });
+        let offsets = commits.into_iter().filter_map(|(partition, offset, origin)| match origin {
+            CommitOrigin::Checkpoint => {
+                Some((partition, offset.min(*checkpoints.get(&partition)?)))
+            }
+            CommitOrigin::EarlierRelease | CommitOrigin::OtherClient => Some((partition, offset)),
+        });
         Ok(offsets.collect())
     }
 
     async fn log_start(&self, partition: i32) -> Result<i64, String> {
-        self.blocking(move |reader| reader.log_start(partition))
-            .await
+        self.blocking(move |reader| reader.log_start(partition)).await
     }
 }
 

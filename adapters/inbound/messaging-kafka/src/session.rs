@@ -124,10 +124,7 @@ impl Session {
     pub(crate) fn pass_check(&self, number: u64) {
         let mut checks = lock(&self.checks);
         checks.passed = number;
-        for (_, ready) in checks
-            .waiting
-            .extract_if(.., |(ticket, _)| *ticket <= number)
-        {
+        for (_, ready) in checks.waiting.extract_if(.., |(ticket, _)| *ticket <= number) {
             ready.notify_one();
         }
     }
@@ -164,13 +161,8 @@ mod tests {
     #[test]
     fn a_check_verifies_only_batches_fetched_before_it_started() {
         let stamp = OffsetStamp::parse("countersign:0:t:c").unwrap();
-        let (session, ready) = (
-            Session::new(TopicState {
-                stamp,
-                ..TopicState::default()
-            }),
-            Arc::default(),
-        );
+        let (session, ready) =
+            (Session::new(TopicState { stamp, ..TopicState::default() }), Arc::default());
         let before = session.request_check(&ready, false);
         let check = session.start_check();
         let during = session.request_check(&ready, false);

@@ -75,9 +75,7 @@ impl Shared {
     /// Whether this member may filter a record out, judging only by its header.
     pub(crate) fn may_filter(&self, record: &Record) -> bool {
         let contract = record.headers.contract_id.as_deref();
-        !self
-            .subscription
-            .accepts(contract.unwrap_or(Subscription::ANY))
+        !self.subscription.accepts(contract.unwrap_or(Subscription::ANY))
     }
 
     /// Whether this member would filter out a record that another one accepts. That is assumed of a record without a
@@ -88,18 +86,13 @@ impl Shared {
         }
         let peers = lock(&self.session.peers);
         let is_accepted = match &record.headers.contract_id {
-            Some(id) => peers
-                .contracts
-                .iter()
-                .any(|other| other == id || other == Subscription::ANY),
+            Some(id) => {
+                peers.contracts.iter().any(|other| other == id || other == Subscription::ANY)
+            }
             None => !peers.contracts.is_empty(),
         };
         drop(peers);
-        is_accepted
-            && matches!(
-                self.subscription.read(record.clone()),
-                Reading::NotSubscribed(_)
-            )
+        is_accepted && matches!(self.subscription.read(record.clone()), Reading::NotSubscribed(_))
     }
 
     /// Prepares a fetched or stored record, so that reading it has a final result.
@@ -124,10 +117,7 @@ impl Shared {
 
     /// The offsets that may be committed to Kafka.
     pub(crate) fn committable(&self) -> MutexGuard<'_, Ownership> {
-        let saved = self
-            .checkpoints
-            .as_ref()
-            .map(|checkpoints| &checkpoints.saved);
+        let saved = self.checkpoints.as_ref().map(|checkpoints| &checkpoints.saved);
         lock(saved.unwrap_or(&self.ownership))
     }
 
@@ -154,9 +144,7 @@ impl Shared {
         let Some(checkpoints) = &self.checkpoints else {
             return true;
         };
-        let saved = checkpoints
-            .save(&self.ownership, &self.session.filtered)
-            .await;
+        let saved = checkpoints.save(&self.ownership, &self.session.filtered).await;
         saved.map_err(|error| self.checkpoint_failed(error)).is_ok()
     }
 
@@ -174,11 +162,7 @@ impl Shared {
             }
             // The partitions report an unavailable store.
             CheckpointError::Store(error) => {
-                tracing::debug!(
-                    subscription,
-                    error = chain(&error),
-                    "checkpoint failed; retrying"
-                );
+                tracing::debug!(subscription, error = chain(&error), "checkpoint failed; retrying");
             }
         }
     }

@@ -127,15 +127,9 @@ impl Member {
             (StartState::TopicWasMissing, Start::Latest) => (0..partitions).map(|_| 0).collect(),
             _ => blocking(move || resolver.resolve(&start)).await?,
         };
-        if self
-            .settings_store()?
-            .start_at(topic, self.group(), identity, &first)
-            .await?
-        {
-            let stamp = checkpointed_stamp(&OffsetStamp {
-                identity: identity.clone(),
-                revision: 0,
-            });
+        if self.settings_store()?.start_at(topic, self.group(), identity, &first).await? {
+            let stamp =
+                checkpointed_stamp(&OffsetStamp { identity: identity.clone(), revision: 0 });
             // Kafka refuses this if a replica has joined the group meanwhile. Members commit their checkpoints too.
             blocking(move || Ok(offsets.commit(&first, &stamp)?)).await?;
         }
@@ -162,11 +156,7 @@ impl Member {
         let Some(rule) = self.subscription.id_rule() else {
             return Ok(());
         };
-        match self
-            .settings_store()?
-            .pin_id_rule(&self.configuration.topic, &rule, is_used)
-            .await?
-        {
+        match self.settings_store()?.pin_id_rule(&self.configuration.topic, &rule, is_used).await? {
             Some(stored) if stored.strip_suffix(IGNORES_ID_HEADER) == Some(&rule) => {
                 Err(refused(ID_HEADER_CHANGED.to_owned()))
             }
@@ -196,10 +186,7 @@ impl Member {
 }
 
 fn refused(what: String) -> StoreError {
-    StoreError::Refused {
-        what,
-        unready: false,
-    }
+    StoreError::Refused { what, unready: false }
 }
 
 async fn blocking<T: Send + 'static>(
@@ -207,20 +194,15 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, AttachError> {
     let result =
         tokio::task::spawn_blocking(move || request().map_err(|error| error.to_string())).await;
-    result
-        .unwrap_or_else(|error| Err(error.to_string()))
-        .map_err(AttachError::Transient)
+    result.unwrap_or_else(|error| Err(error.to_string())).map_err(AttachError::Transient)
 }
 
 impl Offsets {
     /// The first offset of each partition.
     fn resolve(&self, start: &Start) -> Result<Vec<i64>, Unresolved> {
         let client = self.client(&self.group)?;
-        let was_started = self
-            .commits(&client)?
-            .iter()
-            .flatten()
-            .any(|commit| commit.stamp.is_some());
+        let was_started =
+            self.commits(&client)?.iter().flatten().any(|commit| commit.stamp.is_some());
         // The client reads committed records, so the end lies before any open transaction.
         let bound = |end| self.lookup(&client, end);
         let (fallback, preferred) = match start {
@@ -231,44 +213,29 @@ impl Offsets {
             Start::Latest => (bound(Offset::End)?, Vec::new()),
             Start::Group(name) => (bound(Offset::Beginning)?, self.final_offsets(name)?),
             Start::Time(time) => {
-                let millis = time
-                    .duration_since(UNIX_EPOCH)
-                    .unwrap_or_default()
-                    .as_millis();
-                (
-                    bound(Offset::End)?,
-                    bound(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?,
-                )
+                let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
+                (bound(Offset::End)?, bound(Offset::Offset(millis.try_into().unwrap_or(i64::MAX)))?)
             }
         };
         let first = fallback
             .into_iter()
             .enumerate()
             .map(|(index, fallback)| preferred.get(index).copied().flatten().or(fallback));
-        Ok(first
-            .collect::<Option<_>>()
-            .ok_or(KafkaError::OffsetFetch(Code::OffsetNotAvailable))?)
+        Ok(first.collect::<Option<_>>().ok_or(KafkaError::OffsetFetch(Code::OffsetNotAvailable))?)
     }
 
     /// The offsets of a group without members.
     fn final_offsets(&self, group: &str) -> Result<Vec<Option<i64>>, Unresolved> {
         let client = self.client(group)?;
         let listed = client.fetch_group_list(Some(group), self.configuration.connection.timeout)?;
-        if listed
-            .groups()
-            .iter()
-            .any(|group| !matches!(group.state(), "Empty" | "Dead"))
-        {
+        if listed.groups().iter().any(|group| !matches!(group.state(), "Empty" | "Dead")) {
             return Err(Unresolved::ActiveGroup(group.to_owned()));
         }
         let commits = self.commits(&client)?;
         if commits.iter().all(Option::is_none) {
             return Err(Unresolved::UnknownGroup(group.to_owned()));
         }
-        Ok(commits
-            .into_iter()
-            .map(|commit| Some(commit?.offset))
-            .collect())
+        Ok(commits.into_iter().map(|commit| Some(commit?.offset)).collect())
     }
 
     fn commit(&self, offsets: &[i64], stamp: &str) -> KafkaResult<()> {
@@ -289,11 +256,7 @@ impl Offsets {
             self.list(Offset::Invalid)?,
             self.configuration.connection.timeout,
         )?;
-        found
-            .elements()
-            .iter()
-            .map(|entry| entry.error().map(|()| commit_of(entry)))
-            .collect()
+        found.elements().iter().map(|entry| entry.error().map(|()| commit_of(entry))).collect()
     }
 
     /// The offsets at a timestamp, or at one end of the log.
@@ -304,9 +267,7 @@ impl Offsets {
             self.configuration.connection.timeout,
         )?;
         let offsets = found.elements().into_iter().map(|entry| {
-            entry
-                .error()
-                .map(|()| entry.offset().to_raw().filter(|offset| *offset >= 0))
+            entry.error().map(|()| entry.offset().to_raw().filter(|offset| *offset >= 0))
         });
         offsets.collect()
     }
@@ -320,9 +281,7 @@ impl Offsets {
     fn client(&self, group: &str) -> KafkaResult<WatchedConsumer> {
         WatchedConsumer::new(
             &self.configuration.connection,
-            self.configuration
-                .consumer(&self.consumer)
-                .set("group.id", group),
+            self.configuration.consumer(&self.consumer).set("group.id", group),
         )
     }
 }

@@ -72,8 +72,7 @@ impl State {
     /// Restarts the no-progress timer of a partition that finished a record, even if a slow key holds its offset back.
     /// Partitions that wait for memory, or for the shared handler if that has a timeout, count as progressing too.
     fn progressed(&mut self, partition: i32) {
-        self.waiting
-            .retain(|other, _| *other != partition && !self.without_memory.contains(other));
+        self.waiting.retain(|other, _| *other != partition && !self.without_memory.contains(other));
         if self.attempt_timeout.is_some() {
             let is_queued = |partition: &i32, next| self.queued_to.get(partition) >= Some(&next);
             (self.waiting).retain(|partition, (next, _)| !is_queued(partition, *next));
@@ -83,13 +82,7 @@ impl State {
     fn set_client(&mut self, status: &ConsumerStatus, reason: Option<String>) {
         match &reason {
             Some(reason) if self.client.as_ref() != Some(reason) => {
-                report!(
-                    status,
-                    warn,
-                    "CONSUMER_WAITS",
-                    reason,
-                    "consumer stalled; retrying"
-                );
+                report!(status, warn, "CONSUMER_WAITS", reason, "consumer stalled; retrying");
             }
             None if self.client.is_some() => {
                 tracing::info!(subscription = status.log.subscription, "consumer resumed")
@@ -114,23 +107,13 @@ impl ConsumerStatus {
         for (partition, reason) in &state.partitions {
             let fetch_error = state.fetch_errors.get(partition).map(|(reason, _)| reason);
             if let Some(reason) = reason.as_ref().or(fetch_error) {
-                stalled
-                    .entry(reason)
-                    .or_default()
-                    .push(partition.to_string());
+                stalled.entry(reason).or_default().push(partition.to_string());
             }
         }
         let waiting = stalled.into_iter().map(|(reason, partitions)| {
-            format!(
-                "consumption is stalled on partition {}: {reason}",
-                partitions.join(", ")
-            )
+            format!("consumption is stalled on partition {}: {reason}", partitions.join(", "))
         });
-        self.topic_reasons()
-            .into_iter()
-            .chain(state.client.clone())
-            .chain(waiting)
-            .collect()
+        self.topic_reasons().into_iter().chain(state.client.clone()).chain(waiting).collect()
     }
 
     /// The longest quota delay on fetches or dead letters in force during the last 15 seconds.
@@ -163,9 +146,7 @@ impl ConsumerStatus {
         let known = state.waiting.remove(&partition);
         if has_work && !is_explained && state.partitions.contains_key(&partition) {
             let unchanged = known.filter(|(offset, _)| *offset == next);
-            state
-                .waiting
-                .insert(partition, unchanged.unwrap_or((next, Instant::now())));
+            state.waiting.insert(partition, unchanged.unwrap_or((next, Instant::now())));
         }
     }
 
@@ -261,9 +242,7 @@ impl ConsumerStatus {
 
     pub(crate) fn probed(&self, found: Result<(), String>) {
         let mut state = self.state();
-        let refused = state
-            .refused
-            .is_some_and(|at| at.elapsed() < REPEATED_WITHIN);
+        let refused = state.refused.is_some_and(|at| at.elapsed() < REPEATED_WITHIN);
         match found {
             Err(reason) if !refused => state.set_client(self, Some(reason)),
             Ok(()) if !refused => {
@@ -280,14 +259,7 @@ impl ConsumerStatus {
             return;
         };
         if known.as_deref() != Some(reason) {
-            report!(
-                self,
-                warn,
-                "CONSUMER_WAITS",
-                partition,
-                reason,
-                "partition stalled; retrying"
-            );
+            report!(self, warn, "CONSUMER_WAITS", partition, reason, "partition stalled; retrying");
             *known = Some(reason.to_owned());
         }
     }
@@ -306,9 +278,7 @@ impl ConsumerStatus {
                 "cannot fetch from the partition; retrying"
             );
         }
-        state
-            .fetch_errors
-            .insert(partition, (reason, Instant::now()));
+        state.fetch_errors.insert(partition, (reason, Instant::now()));
     }
 
     /// Records a recent successful fetch. Clears the partition's fetch error unless that is recent too.

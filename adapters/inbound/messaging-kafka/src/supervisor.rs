@@ -48,9 +48,8 @@ impl Member {
 
     async fn run_sessions(&self, mut stop: Stopped) -> Result<(), ConsumerError> {
         loop {
-            let inspector = self
-                .inspector(&self.configuration.topic)
-                .map_err(ConsumerError::Client)?;
+            let inspector =
+                self.inspector(&self.configuration.topic).map_err(ConsumerError::Client)?;
             let session = tokio::select! {
                 () = &mut stop => return Ok(()),
                 session = self.attach(&inspector) => Arc::new(session.map_err(ConsumerError::Store)?),
@@ -74,8 +73,7 @@ impl Member {
 
     /// Whether the subscription resumes from checkpoints (offsets saved in the database) instead of Kafka's commits.
     fn has_checkpoints(&self) -> bool {
-        self.topic_store()
-            .is_some_and(|store| store.checkpoints().is_some())
+        self.topic_store().is_some_and(|store| store.checkpoints().is_some())
     }
 
     /// Whether the subscription was paused at the last attach or report. The store withholds a paused one's replays.
@@ -127,10 +125,7 @@ impl Member {
             return self.replay_state(observed).await;
         };
         self.start_if_new(&observed, partitions).await?;
-        match store
-            .attach(topic, self.group(), &observed, partitions)
-            .await?
-        {
+        match store.attach(topic, self.group(), &observed, partitions).await? {
             AttachOutcome::Ready(state) => {
                 self.pin_id_rule(false).await?;
                 self.pin_union_format().await?;
@@ -155,11 +150,7 @@ impl Member {
         let mut state = match self.inbox.topics() {
             Some(store) => {
                 store
-                    .checkpoint(
-                        &self.configuration.topic,
-                        self.group(),
-                        &MemberReport::default(),
-                    )
+                    .checkpoint(&self.configuration.topic, self.group(), &MemberReport::default())
                     .await?
             }
             None => TopicState::default(),
@@ -185,21 +176,14 @@ impl Member {
             .filter(|(_, one)| one.truncated)
             .map(|(partition, _)| *partition)
             .collect();
-        for (partition, offsets) in inspector
-            .offsets(truncated)
-            .await
-            .map_err(AttachError::Transient)?
+        for (partition, offsets) in
+            inspector.offsets(truncated).await.map_err(AttachError::Transient)?
         {
             let known = state.partitions.entry(partition).or_default();
-            if let Some(Commit {
-                offset,
-                stamp: None,
-            }) = offsets.commit
+            if let Some(Commit { offset, stamp: None }) = offsets.commit
                 && known.checkpoint != Some(offset)
             {
-                store
-                    .adopt_offset(&self.configuration.topic, partition, offset)
-                    .await?;
+                store.adopt_offset(&self.configuration.topic, partition, offset).await?;
                 (known.truncated, known.checkpoint) = (false, Some(offset));
             }
         }
@@ -214,10 +198,7 @@ impl Member {
             let consult_store = async {
                 if session.is_id_rule_unsaved() {
                     self.pin_id_rule(true).await.map_err(|error| {
-                        format!(
-                            "consumption is stalled until `id` is saved: {}",
-                            chain(&error)
-                        )
+                        format!("consumption is stalled until `id` is saved: {}", chain(&error))
                     })?;
                     session.id_rule_saved();
                 }
@@ -239,9 +220,7 @@ impl Member {
                     if failing_since.take().is_some() {
                         self.status.topic_unavailable(None);
                     }
-                    Sleep
-                        .sleep(CHECK_SPACING.saturating_sub(start.elapsed()))
-                        .await;
+                    Sleep.sleep(CHECK_SPACING.saturating_sub(start.elapsed())).await;
                     let _ =
                         tokio::time::timeout(REPORT_INTERVAL, session.attention.notified()).await;
                 }
@@ -306,9 +285,7 @@ impl Member {
                     let saved = state.partitions.get(&one.partition);
                     let stored = saved.map_or(0, |saved| saved.stored);
                     let checkpoint = saved.and_then(|saved| saved.checkpoint);
-                    let next = checkpoint
-                        .filter(|_| self.has_checkpoints())
-                        .unwrap_or(next);
+                    let next = checkpoint.filter(|_| self.has_checkpoints()).unwrap_or(next);
                     // A wait for another member has its own reason and limit.
                     let waits = lock(&session.waiting_for_peer).contains(&one.partition);
                     self.status.measured(
@@ -316,10 +293,8 @@ impl Member {
                         next,
                         next < end && !waits && !session.is_paused,
                     );
-                    self.status.lags(
-                        one.partition,
-                        (end - next).max(0).saturating_add_unsigned(stored),
-                    );
+                    self.status
+                        .lags(one.partition, (end - next).max(0).saturating_add_unsigned(stored));
                 }
             }
         }

@@ -52,22 +52,13 @@ impl ConsumerStatus {
             ("CONSUMER_WAITS", false, status.waits_for_peer.clone()),
         ]
         .into_iter()
-        .filter_map(|(code, blocking, text)| {
-            Some(TopicIncident {
-                code,
-                blocking,
-                text: text?,
-            })
-        })
+        .filter_map(|(code, blocking, text)| Some(TopicIncident { code, blocking, text: text? }))
         .collect()
     }
 
     pub(crate) fn topic_reasons(&self) -> Vec<String> {
         let registry = self.registry_outage();
-        let blocking = self
-            .topic_incidents()
-            .into_iter()
-            .filter(|incident| incident.blocking);
+        let blocking = self.topic_incidents().into_iter().filter(|incident| incident.blocking);
         blocking
             .map(|incident| incident.text)
             .chain(lock(&self.topic).unavailable.clone())
@@ -107,13 +98,7 @@ impl ConsumerStatus {
 
     pub(crate) fn topic_unavailable(&self, reason: Option<String>) {
         if let Some(reason) = update(&mut lock(&self.topic).unavailable, reason) {
-            report!(
-                self,
-                warn,
-                "CONSUMER_WAITS",
-                reason,
-                "cannot verify the topic; retrying"
-            );
+            report!(self, warn, "CONSUMER_WAITS", reason, "cannot verify the topic; retrying");
         }
     }
 

@@ -60,11 +60,9 @@ impl Client for Caller {
         let builder = Request::builder().header(CONTENT_TYPE, "application/json");
         let (request, path, body) = match request {
             api::Request::Get { path } => (builder, path, Vec::new()),
-            api::Request::Post { path, key, body } => (
-                builder.method("POST").header("idempotency-key", key),
-                path,
-                body.to_vec(),
-            ),
+            api::Request::Post { path, key, body } => {
+                (builder.method("POST").header("idempotency-key", key), path, body.to_vec())
+            }
         };
         let response = match self {
             Self::Here(router) => {
@@ -84,10 +82,7 @@ impl Client for Caller {
                     return Err(CallError::Open(server.clone()));
                 }
                 let response = remote::send(request, MAX_RESPONSE_BYTES).await;
-                response.map_err(|source| CallError::Away {
-                    server: server.clone(),
-                    source,
-                })?
+                response.map_err(|source| CallError::Away { server: server.clone(), source })?
             }
         };
         let status = response.status();
@@ -165,14 +160,8 @@ mod tests {
         let (response, attempts) = act(&[proxy, done]).await;
         assert!(response.is_ok() && attempts == 2, "{response:?}");
         let (response, attempts) = act(&[proxy; 3]).await;
-        assert!(
-            response.is_err_and(|error| error.is_unknown()) && attempts == 3,
-            "{attempts}"
-        );
+        assert!(response.is_err_and(|error| error.is_unknown()) && attempts == 3, "{attempts}");
         let (response, attempts) = act(&[other, done]).await;
-        assert!(
-            response.is_err_and(|error| !error.is_unknown()) && attempts == 1,
-            "{attempts}"
-        );
+        assert!(response.is_err_and(|error| !error.is_unknown()) && attempts == 1, "{attempts}");
     }
 }

@@ -35,10 +35,7 @@ pub fn sockets(folder: &Path) -> io::Result<Vec<PathBuf>> {
     };
     let paths: Result<Vec<_>, _> = entries.map(|entry| Ok(entry?.path())).collect();
     let mut paths: Vec<PathBuf> = paths.map_err(|error: io::Error| error)?;
-    paths.retain(|path| {
-        path.extension()
-            .is_some_and(|extension| extension == "sock")
-    });
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "sock"));
     paths.sort();
     Ok(paths)
 }

@@ -14,10 +14,7 @@ pub struct Installation {
 impl Installation {
     /// `environment` is a name such as `staging`. Anyone who can reach the sign-in page sees it.
     pub fn new(environment: Option<&str>, broker: &'static str) -> Self {
-        Self {
-            environment: environment.map(str::to_owned),
-            broker,
-        }
+        Self { environment: environment.map(str::to_owned), broker }
     }
 
     /// Replaces the broker's name.

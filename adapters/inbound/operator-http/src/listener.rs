@@ -55,10 +55,7 @@ impl OperatorServer {
     /// The address cannot be bound.
     pub async fn start(address: SocketAddr, router: Router) -> io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
-        Ok(Self {
-            address: listener.local_addr()?,
-            task: tokio::spawn(accept(listener, router)),
-        })
+        Ok(Self { address: listener.local_addr()?, task: tokio::spawn(accept(listener, router)) })
     }
 
     /// The bound address.
@@ -93,13 +90,7 @@ async fn accept(mut listener: TcpListener, router: Router) {
         }
         let slot = Arc::new(Slot::new());
         let weak = Arc::downgrade(&slot);
-        let connection = serve(
-            stream,
-            router.clone(),
-            CONNECTION_LIFETIME,
-            slots.clone(),
-            slot,
-        );
+        let connection = serve(stream, router.clone(), CONNECTION_LIFETIME, slots.clone(), slot);
         waiting.push_back((weak, serving.spawn(request_scope::scope(connection))));
     }
 }
@@ -157,9 +148,7 @@ mod tests {
     #[tokio::test]
     async fn disconnects_a_client_that_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap())
-            .await
-            .unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         // Larger than the socket buffers.
         let router = Router::new().route("/", get(async || vec![0_u8; 64 * 1024 * 1024]));

@@ -20,9 +20,7 @@ pub(crate) async fn send(
     request: Request<Vec<u8>>,
     max_bytes: usize,
 ) -> Result<Response<Bytes>, Cause> {
-    Ok(Client::from_environment()?
-        .fetch(request, max_bytes, TIMEOUT)
-        .await?)
+    Ok(Client::from_environment()?.fetch(request, max_bytes, TIMEOUT).await?)
 }
 
 /// Fetches a URL as text.

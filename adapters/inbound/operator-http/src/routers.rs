@@ -30,21 +30,14 @@ pub fn surface(
 
 /// A service's own sessions, open to any valid token.
 pub fn sessions(host: Host, authenticator: Authenticator) -> Router {
-    behind(
-        Guard::new(authenticator, false),
-        crate::sessions::sessions(host),
-    )
+    behind(Guard::new(authenticator, false), crate::sessions::sessions(host))
 }
 
 fn behind(guard: Arc<Guard>, paths: Router) -> Router {
-    paths
-        .layer(from_fn_with_state(guard, admit))
-        .layer(from_fn(assign_request_id))
+    paths.layer(from_fn_with_state(guard, admit)).layer(from_fn(assign_request_id))
 }
 
 /// The operator API for one principal within this process, without authentication.
 pub fn local(operators: Operators, principal: Principal) -> Router {
-    router(operators)
-        .layer(Extension(principal))
-        .layer(from_fn(assign_request_id))
+    router(operators).layer(Extension(principal)).layer(from_fn(assign_request_id))
 }

@@ -50,10 +50,7 @@ impl LocalServer {
     /// # Errors
     /// The directory or socket cannot be created. Socket paths are limited to about 100 bytes.
     pub fn start(folder: &Path, pages: Vec<(&'static str, Page)>) -> io::Result<Self> {
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(folder)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         let path = folder.join(format!("{}.sock", std::process::id()));
         // An existing socket was left by an earlier process with the same PID.
         let _ = std::fs::remove_file(&path);
@@ -83,31 +80,18 @@ impl Drop for LocalServer {
 
 /// A router that serves the pages without authentication.
 pub fn pages(pages: Vec<(&'static str, Page)>) -> Router {
-    pages
-        .into_iter()
-        .fold(Router::new(), |router, (name, page)| {
-            let handler = move || request_scope::scope(async move { answer(page()) });
-            router.route(name, get(handler))
-        })
+    pages.into_iter().fold(Router::new(), |router, (name, page)| {
+        let handler = move || request_scope::scope(async move { answer(page()) });
+        router.route(name, get(handler))
+    })
 }
 
 fn answer(Answer { yes, body }: Answer) -> impl axum::response::IntoResponse {
     let (kind, body) = match body {
         Body::Json(json) => ("application/json", json),
-        Body::Metrics(text) => (
-            "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            text,
-        ),
+        Body::Metrics(text) => ("application/openmetrics-text; version=1.0.0; charset=utf-8", text),
     };
-    let status = if yes {
-        StatusCode::OK
-    } else {
-        StatusCode::SERVICE_UNAVAILABLE
-    };
-    let headers = [
-        (CONTENT_TYPE, kind),
-        (CACHE_CONTROL, "no-store"),
-        (CONNECTION, "close"),
-    ];
+    let status = if yes { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let headers = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (CONNECTION, "close")];
     (status, headers, body).into_response()
 }

@@ -9,9 +9,8 @@ pub(crate) fn explain(
     part: &str,
     bytes: &[u8],
 ) -> DecodeError {
-    let mut headers = ["globalId", "contentId"]
-        .into_iter()
-        .map(|id| format!("apicurio.{part}.{id}"));
+    let mut headers =
+        ["globalId", "contentId"].into_iter().map(|id| format!("apicurio.{part}.{id}"));
     let place = match (&error, headers.find(|name| record.header(name).is_some())) {
         (DecodeError::Unreadable(_), Some(name)) => format!("in the header {name}"),
         // After the magic byte, the upper half of the id reads as Confluent's schema id 0.

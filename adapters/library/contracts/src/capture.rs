@@ -40,11 +40,7 @@ pub(crate) fn pack(
     is_null: bool,
     mapping: &Mapping,
 ) -> Record {
-    headers.retain(|(name, _)| {
-        DERIVED_HEADERS
-            .iter()
-            .all(|derived| derived.as_bytes() != *name)
-    });
+    headers.retain(|(name, _)| DERIVED_HEADERS.iter().all(|derived| derived.as_bytes() != *name));
     let mut keeps_origin = false;
     let mut captured = Captured {
         sha256: Sha256Digest::OF_NOTHING,
@@ -56,14 +52,9 @@ pub(crate) fn pack(
     };
     let (rebuilt, payload);
     let is_encoded = SchemaId::split(&captured).is_some();
-    if let Some(envelope) = rebuild(
-        &captured,
-        if is_encoded {
-            Some(ENCODED_PAYLOAD)
-        } else {
-            captured.value
-        },
-    ) {
+    if let Some(envelope) =
+        rebuild(&captured, if is_encoded { Some(ENCODED_PAYLOAD) } else { captured.value })
+    {
         rebuilt = envelope;
         let document = rebuilt
             .as_ref()
@@ -76,17 +67,10 @@ pub(crate) fn pack(
             Err(reason) => Content::Malformed(reason),
         };
         // Holds and replays identify a record by these headers, which `CloudEvents` do not have.
-        if let Some(envelope) = rebuilt
-            .as_deref()
-            .ok()
-            .and_then(|text| Envelope::read(text).ok())
-        {
-            record.headers.id = EventId::parse(envelope.event_id)
-                .ok()
-                .map(|id| id.to_string());
-            record.headers.contract_id = ContractId::parse(envelope.contract_id)
-                .ok()
-                .map(|id| id.to_string());
+        if let Some(envelope) = rebuilt.as_deref().ok().and_then(|text| Envelope::read(text).ok()) {
+            record.headers.id = EventId::parse(envelope.event_id).ok().map(|id| id.to_string());
+            record.headers.contract_id =
+                ContractId::parse(envelope.contract_id).ok().map(|id| id.to_string());
             record.headers.payload_version = Some(envelope.payload_version.to_string());
         }
     } else if is_envelope(&record) && !Captured::is_packed(&record.value) {
@@ -115,9 +99,7 @@ pub(crate) fn pack(
         captured.sha256 = envelope_sha256(&record.value);
     }
     if !keeps_origin {
-        captured
-            .headers
-            .pop_if(|(name, _)| *name == ORIGIN_HEADER.as_bytes());
+        captured.headers.pop_if(|(name, _)| *name == ORIGIN_HEADER.as_bytes());
     }
     record.value = captured.pack();
     record
@@ -157,12 +139,8 @@ fn is_integer(text: &str) -> bool {
 
 /// Whether the fields have an outbox's syntax. One damaged field does not make the record another producer's.
 fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
-    let integers = [
-        metadata::PAYLOAD_VERSION,
-        metadata::SEQUENCE,
-        metadata::EVENT_INDEX,
-    ]
-    .map(|field| get(field).is_some_and(|text| is_integer(&text)));
+    let integers = [metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX]
+        .map(|field| get(field).is_some_and(|text| is_integer(&text)));
     match get(metadata::CONTRACT_ID).is_some_and(|id| is_contract_id(&id)) {
         true => integers.contains(&true),
         false => !integers.contains(&false),
@@ -181,9 +159,7 @@ pub(crate) fn rebuild(
         return Some(envelope(attribute, |field| field.attribute, value));
     }
     // An adopted table may have headers of its own with some of these names.
-    if [metadata::CONTRACT_ID, metadata::SEQUENCE]
-        .into_iter()
-        .all(|field| header(field).is_some())
+    if [metadata::CONTRACT_ID, metadata::SEQUENCE].into_iter().all(|field| header(field).is_some())
         && has_outbox_syntax(header)
     {
         return Some(envelope(header, |field| field.header, value));
@@ -221,19 +197,12 @@ fn envelope(
         quoted[1..quoted.len() - 1].to_owned()
     };
     let text = |field| raw(field).map(escaped);
-    let not_a_number = |field| {
-        format!(
-            "the record's `{}` is not an integer within its range",
-            name(field)
-        )
-    };
+    let not_a_number =
+        |field| format!("the record's `{}` is not an integer within its range", name(field));
     let payload = std::str::from_utf8(payload.unwrap_or(b"{}")).ok();
     let payload = payload.filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
-    let (version, sequence, index) = (
-        metadata::PAYLOAD_VERSION,
-        metadata::SEQUENCE,
-        metadata::EVENT_INDEX,
-    );
+    let (version, sequence, index) =
+        (metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX);
     Ok(Envelope {
         event_id: &text(metadata::ID)?,
         contract_id: &text(metadata::CONTRACT_ID)?,

@@ -47,10 +47,9 @@ pub fn add_type_to(
         .read_to_string(source)
         .map_err(|error| file_error(source, error))?;
     let mut draft = from_source(&text, type_name)?;
-    for (name, declared, given) in [
-        ("to", &mut draft.destination, to),
-        ("aggregate", &mut draft.aggregate, aggregate),
-    ] {
+    for (name, declared, given) in
+        [("to", &mut draft.destination, to), ("aggregate", &mut draft.aggregate, aggregate)]
+    {
         let Some(given) = given else { continue };
         let value = declared.get_or_insert_with(|| given.to_owned());
         if value != given {
@@ -75,10 +74,7 @@ pub fn add_sample(
     to: Option<&str>,
     aggregate: Option<&str>,
 ) -> Result<String, Findings> {
-    let origin = Origin::Samples {
-        files: samples,
-        open: false,
-    };
+    let origin = Origin::Samples { files: samples, open: false };
     add(folder, origin, name, version, to, aggregate)
 }
 
@@ -114,9 +110,8 @@ pub fn add(
     let stem = format!("{name}.v{version}");
     let mut draft = match origin {
         Origin::Schema { file, open } => {
-            let bytes = library_input::SCHEMA
-                .read(file)
-                .map_err(|error| file_error(file, error))?;
+            let bytes =
+                library_input::SCHEMA.read(file).map_err(|error| file_error(file, error))?;
             from_schema(stem, file, &bytes, open).map_err(|Findings(found)| {
                 let located = found.iter().map(|one| format!("{}: {one}", file.display()));
                 Findings(located.collect())
@@ -151,10 +146,7 @@ pub fn add_registered(
 ) -> Result<String, Findings> {
     let file = folder.join(format!("{stem}{REGISTRY}"));
     let mut draft = match derived {
-        Some(schema) => Draft {
-            schema: format!("{schema:#}\n"),
-            ..Draft::without_schema(stem)
-        },
+        Some(schema) => Draft { schema: format!("{schema:#}\n"), ..Draft::without_schema(stem) },
         None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
     };
     (draft.destination, draft.aggregate) = (to, aggregate);
@@ -247,18 +239,12 @@ pub fn check(folder: &Path) -> Result<String, Findings> {
 pub fn check_with(folder: &Path, rules: Option<EncodingRules>) -> Result<String, Findings> {
     let contracts = load(folder)?;
     let lock = Lock::read(folder)?;
-    let changed = contracts
-        .iter()
-        .flat_map(|contract| lock.differences(folder, contract))
-        .collect();
+    let changed =
+        contracts.iter().flat_map(|contract| lock.differences(folder, contract)).collect();
     let verdicts = versions::compare(folder, &contracts, rules)?;
     let report = contracts.iter().map(|contract| {
         let stem = contract.stem();
-        let status = if lock.has(&stem) {
-            "locked"
-        } else {
-            "not locked yet"
-        };
+        let status = if lock.has(&stem) { "locked" } else { "not locked yet" };
         let verdicts = verdicts.get(&stem).into_iter().flatten();
         let compatibility: String = verdicts.map(|verdict| format!("\n  {verdict}")).collect();
         format!("{stem} → {}: {status}{compatibility}", contract.destination)
@@ -299,9 +285,7 @@ pub fn require_compatibility_with(
     rules: Option<EncodingRules>,
 ) -> Result<(), Findings> {
     let contracts = load(folder)?;
-    let unknown = allowed
-        .iter()
-        .filter(|stem| contracts.iter().all(|one| one.stem() != **stem));
+    let unknown = allowed.iter().filter(|stem| contracts.iter().all(|one| one.stem() != **stem));
     let mut found: Vec<String> = unknown
         .map(|stem| {
             format!(
@@ -364,40 +348,24 @@ fn write(
     let mut output = Vec::new();
     // Listing the folder keeps a version such as 2000000000 from probing every number below it.
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let names: Vec<String> = entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect();
+    let names: Vec<String> =
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     let earlier = |ending: &str| {
-        let stems = names
-            .iter()
-            .filter_map(|name| parse_stem(name.strip_suffix(ending)?).ok());
-        let numbers = stems
-            .filter(|(other, _)| *other == id)
-            .map(|(_, number)| number.value());
+        let stems = names.iter().filter_map(|name| parse_stem(name.strip_suffix(ending)?).ok());
+        let numbers = stems.filter(|(other, _)| *other == id).map(|(_, number)| number.value());
         let newest = numbers.filter(|number| *number < version.value()).max();
-        newest
-            .map(|number| read(folder, &format!("{id}.v{number}"), ending))
-            .transpose()
+        newest.map(|number| read(folder, &format!("{id}.v{number}"), ending)).transpose()
     };
     let (earlier_terms, earlier_schema) = (earlier(TERMS)?, earlier(SCHEMA)?);
-    let current = terms
-        .exists()
-        .then(|| read(folder, stem, TERMS))
-        .transpose()?;
-    let text = settings::render(
-        draft,
-        current.as_deref().or(earlier_terms.as_deref()),
-        &lock,
-    )?;
+    let current = terms.exists().then(|| read(folder, stem, TERMS)).transpose()?;
+    let text = settings::render(draft, current.as_deref().or(earlier_terms.as_deref()), &lock)?;
     fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
     if current.as_ref() != Some(&text) {
         fs::write(&terms, &text).map_err(|error| file_error(&terms, error))?;
         output.push(match current {
-            Some(before) => format!(
-                "Updated {}: {}",
-                terms.display(),
-                settings::changes(draft, &before, &text)
-            ),
+            Some(before) => {
+                format!("Updated {}: {}", terms.display(), settings::changes(draft, &before, &text))
+            }
             None => format!("Wrote {}", terms.display()),
         });
     }
@@ -405,15 +373,10 @@ fn write(
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
     output.extend(replace(&file, registry.as_deref())?);
-    output.extend(
-        draft
-            .notes
-            .iter()
-            .map(|note| match note.starts_with(WARNING) {
-                true => note.clone(),
-                false => format!("Review {note}"),
-            }),
-    );
+    output.extend(draft.notes.iter().map(|note| match note.starts_with(WARNING) {
+        true => note.clone(),
+        false => format!("Review {note}"),
+    }));
     output.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();
     if let Some(earlier) = earlier_schema {
@@ -442,10 +405,7 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
         let copy = copies.find(|copy| !copy.exists()).unwrap_or_default();
         fs::copy(file, &copy).map_err(|error| file_error(&copy, error))?;
         let verb = text.map_or("Removed", |_| "Overwrote");
-        format!(
-            "{verb} {name}; its previous contents are in {}",
-            copy.display()
-        )
+        format!("{verb} {name}; its previous contents are in {}", copy.display())
     };
     write().map_err(|error| file_error(file, error))?;
     Ok(Some(report))
@@ -456,9 +416,7 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
 fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String>) {
     for (name, field) in before["properties"].as_object().into_iter().flatten() {
         let requires = |schema: &Value| {
-            schema["required"]
-                .as_array()
-                .is_some_and(|names| names.iter().any(|one| one == name))
+            schema["required"].as_array().is_some_and(|names| names.iter().any(|one| one == name))
         };
         let at = format!("{at}/{name}");
         if requires(now) && !requires(before) {

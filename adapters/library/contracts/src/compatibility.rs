@@ -43,13 +43,7 @@ pub(crate) fn incompatibilities(
         Direction::Backward => (previous, next, &BACKWARD),
         Direction::Forward => (next, previous, &FORWARD),
     };
-    let mut comparison = Comparison {
-        old,
-        new,
-        wording,
-        assumed: BTreeSet::new(),
-        steps: 0,
-    };
+    let mut comparison = Comparison { old, new, wording, assumed: BTreeSet::new(), steps: 0 };
     let mut found = comparison.compare(old, new, "");
     found.dedup();
     found
@@ -122,10 +116,7 @@ impl Comparison<'_> {
             });
         }
         if let Some(branches) = branches(old) {
-            return branches
-                .iter()
-                .flat_map(|branch| self.compare(branch, new, at))
-                .collect();
+            return branches.iter().flat_map(|branch| self.compare(branch, new, at)).collect();
         }
         let kinds = types(old);
         let [kind] = kinds[..] else {
@@ -166,12 +157,8 @@ impl Comparison<'_> {
         if exclusive && candidates.len() > 1 {
             return vec![problem(at, "may match several alternatives of `oneOf`")];
         }
-        let results = candidates
-            .into_iter()
-            .map(|branch| self.compare(old, branch, at));
-        results
-            .min_by_key(Vec::len)
-            .unwrap_or_else(|| vec![problem(at, self.wording.alternative)])
+        let results = candidates.into_iter().map(|branch| self.compare(old, branch, at));
+        results.min_by_key(Vec::len).unwrap_or_else(|| vec![problem(at, self.wording.alternative)])
     }
 
     fn keyword(
@@ -192,11 +179,7 @@ impl Comparison<'_> {
         let holds = match keyword {
             _ if keyword == "type" || is_annotation(keyword) || !applies(keyword, kind) => true,
             "required" => {
-                let names = value
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str);
+                let names = value.as_array().into_iter().flatten().filter_map(Value::as_str);
                 let added = names.filter(|name| !requires(old, name));
                 return added
                     .map(|name| problem(&format!("{at}/{name}"), self.wording.required))
@@ -205,10 +188,7 @@ impl Comparison<'_> {
             "properties" => {
                 let fields = value.as_object().into_iter().flatten();
                 let before = |name: &str| {
-                    old["properties"]
-                        .get(name)
-                        .cloned()
-                        .unwrap_or_else(|| further(old))
+                    old["properties"].get(name).cloned().unwrap_or_else(|| further(old))
                 };
                 return fields
                     .flat_map(|(name, field)| {
@@ -222,9 +202,7 @@ impl Comparison<'_> {
                 let fields = old["properties"].as_object().into_iter().flatten();
                 let removed = fields.filter(|(name, _)| new["properties"].get(name).is_none());
                 let others = ("*", old.get(keyword).unwrap_or(&any));
-                let all = removed
-                    .map(|(name, field)| (name.as_str(), field))
-                    .chain([others]);
+                let all = removed.map(|(name, field)| (name.as_str(), field)).chain([others]);
                 return all
                     .flat_map(|(name, field)| self.compare(field, value, &format!("{at}/{name}")))
                     .collect();
@@ -276,10 +254,7 @@ impl Comparison<'_> {
 }
 
 fn problem(at: &str, reason: &str) -> String {
-    format!(
-        "{} {reason}",
-        if at.is_empty() { "the payload" } else { at }
-    )
+    format!("{} {reason}", if at.is_empty() { "the payload" } else { at })
 }
 
 fn is_annotation(keyword: &str) -> bool {
@@ -322,37 +297,24 @@ fn allows(schema: &Value, kind: &str) -> bool {
 }
 
 fn requires(schema: &Value, name: &str) -> bool {
-    schema["required"]
-        .as_array()
-        .is_some_and(|names| names.iter().any(|one| one == name))
+    schema["required"].as_array().is_some_and(|names| names.iter().any(|one| one == name))
 }
 
 fn listed(schema: &Value) -> Option<&[Value]> {
-    schema
-        .get("const")
-        .map(std::slice::from_ref)
-        .or_else(|| Some(schema.get("enum")?.as_array()?))
+    schema.get("const").map(std::slice::from_ref).or_else(|| Some(schema.get("enum")?.as_array()?))
 }
 
 /// Whether no value can satisfy both: their types differ, or a required field tells them apart.
 fn disjoint(one: &Value, other: &Value) -> bool {
     let meets = |a: &Value, b: &Value| types(a).iter().any(|kind| allows(b, kind));
     let tells_apart = |a: &Value, b: &Value| {
-        let mut required = a["required"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str);
-        required.any(
-            |name| match (listed(&a["properties"][name]), b["properties"].get(name)) {
-                (Some(ours), Some(theirs)) => listed(theirs)
-                    .is_some_and(|theirs| !ours.iter().any(|value| theirs.contains(value))),
-                (_, None) => {
-                    b["additionalProperties"] == false && b.get("patternProperties").is_none()
-                }
-                _ => false,
-            },
-        )
+        let mut required = a["required"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        required.any(|name| match (listed(&a["properties"][name]), b["properties"].get(name)) {
+            (Some(ours), Some(theirs)) => listed(theirs)
+                .is_some_and(|theirs| !ours.iter().any(|value| theirs.contains(value))),
+            (_, None) => b["additionalProperties"] == false && b.get("patternProperties").is_none(),
+            _ => false,
+        })
     };
     let objects = types(one) == ["object"];
     !(meets(one, other) || meets(other, one))
@@ -371,15 +333,11 @@ fn merged(beside: &Value, schema: &Value) -> Option<Value> {
         return Some(false.into());
     }
     let mut keywords: Map<_, _> = schema.as_object().cloned().unwrap_or_default();
-    for (keyword, value) in beside
-        .as_object()?
-        .iter()
-        .filter(|(keyword, _)| !is_annotation(keyword))
+    for (keyword, value) in
+        beside.as_object()?.iter().filter(|(keyword, _)| !is_annotation(keyword))
     {
         if keyword != "type"
-            || keywords
-                .insert(keyword.clone(), value.clone())
-                .is_some_and(|own| own != *value)
+            || keywords.insert(keyword.clone(), value.clone()).is_some_and(|own| own != *value)
         {
             return None;
         }
@@ -389,24 +347,17 @@ fn merged(beside: &Value, schema: &Value) -> Option<Value> {
 
 fn resolved(root: &Value, schema: &Value) -> Option<Value> {
     match schema.get("$ref") {
-        Some(target) => merged(
-            &without(schema, "$ref"),
-            root.pointer(target.as_str()?.strip_prefix('#')?)?,
-        ),
+        Some(target) => {
+            merged(&without(schema, "$ref"), root.pointer(target.as_str()?.strip_prefix('#')?)?)
+        }
         None => Some(schema.clone()),
     }
 }
 
 fn branches(schema: &Value) -> Option<Vec<Value>> {
-    let keyword = ["anyOf", "oneOf"]
-        .into_iter()
-        .find(|keyword| schema.get(keyword).is_some())?;
+    let keyword = ["anyOf", "oneOf"].into_iter().find(|keyword| schema.get(keyword).is_some())?;
     let beside = without(schema, keyword);
-    schema[keyword]
-        .as_array()?
-        .iter()
-        .map(|branch| merged(&beside, branch))
-        .collect()
+    schema[keyword].as_array()?.iter().map(|branch| merged(&beside, branch)).collect()
 }
 
 fn accepts(root: &Value, schema: &Value, value: &Value) -> bool {
@@ -448,11 +399,7 @@ mod tests {
                 r#"{"anyOf":[{"type":"string"},{"type":"null"}]}"#,
                 "/x no longer accepts the type null",
             ),
-            (
-                r#"{"enum":["a"]}"#,
-                r#"{"enum":["a","b"]}"#,
-                "/x no longer accepts \"b\"",
-            ),
+            (r#"{"enum":["a"]}"#, r#"{"enum":["a","b"]}"#, "/x no longer accepts \"b\""),
             (
                 r#"{"type":"string","maxLength":3}"#,
                 r#"{"type":"string","maxLength":4}"#,
@@ -498,10 +445,7 @@ mod tests {
                     "{old} to {new}"
                 );
             }
-            assert_eq!(
-                incompatibilities(&wide, &narrow, Direction::Backward),
-                [reason]
-            );
+            assert_eq!(incompatibilities(&wide, &narrow, Direction::Backward), [reason]);
         }
     }
 
@@ -512,14 +456,8 @@ mod tests {
                 r#"{"type":"integer"}"#,
                 r#"{"oneOf":[{"type":"integer"},{"type":"number","minimum":5}]}"#,
             ),
-            (
-                r#"{"type":"string","pattern":"^a"}"#,
-                r#"{"type":"string","pattern":"^a|^b"}"#,
-            ),
-            (
-                r#"{"type":"string"}"#,
-                r#"{"type":"string","not":{"const":"a"}}"#,
-            ),
+            (r#"{"type":"string","pattern":"^a"}"#, r#"{"type":"string","pattern":"^a|^b"}"#),
+            (r#"{"type":"string"}"#, r#"{"type":"string","not":{"const":"a"}}"#),
             (r#"{"type":"string"}"#, r#"{"type":"string","enum":["a"]}"#),
         ] {
             assert_eq!(

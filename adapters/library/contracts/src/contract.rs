@@ -58,11 +58,7 @@ impl Contract {
         let name = parse_stem(stem).map_err(|finding| found.push(format!("{stem}: {finding}")));
         let reviewed = Schema::compile(&schema).and_then(|_| review(&schema));
         if let Err(Findings(findings)) = reviewed {
-            found.extend(
-                findings
-                    .iter()
-                    .map(|finding| format!("{stem}.schema.json: {finding}")),
-            );
+            found.extend(findings.iter().map(|finding| format!("{stem}.schema.json: {finding}")));
         }
         let mut terms = Terms::parse(terms);
         let destination = terms.take("destination", None, str::parse::<LogicalDestinationId>);
@@ -78,11 +74,7 @@ impl Contract {
                 "{stem}.schema.json: must accept `{{}}`, because consumers receive a tombstone without its payload"
             ));
         }
-        found.extend(
-            terms
-                .findings()
-                .map(|finding| format!("{stem}.toml: {finding}")),
-        );
+        found.extend(terms.findings().map(|finding| format!("{stem}.toml: {finding}")));
         let contract = || {
             let (id, version) = name.ok()?;
             Some(Self {
@@ -113,10 +105,7 @@ impl Contract {
         [
             ("destination", self.destination.to_string()),
             ("aggregate", self.aggregate.to_string()),
-            (
-                "ordering",
-                if self.ordered { "aggregate" } else { "none" }.to_owned(),
-            ),
+            ("ordering", if self.ordered { "aggregate" } else { "none" }.to_owned()),
             ("requeue-horizon", render_horizon(self.requeue_horizon)),
             ("sensitivity", self.sensitivity.0.to_owned()),
             ("schema-sha256", self.schema_sha256.clone()),
@@ -183,9 +172,7 @@ fn parse_ordering(text: &str) -> Result<bool, &'static str> {
 
 fn parse_sensitivity(text: &str) -> Result<Sensitivity, &'static str> {
     let known = SENSITIVITIES.into_iter().find(|word| *word == text);
-    known
-        .map(Sensitivity)
-        .ok_or("must be `public`, `internal`, `confidential` or `restricted`")
+    known.map(Sensitivity).ok_or("must be `public`, `internal`, `confidential` or `restricted`")
 }
 
 fn parse_horizon(text: &str) -> Result<Duration, &'static str> {
@@ -203,10 +190,7 @@ fn parse_retention(text: &str) -> Result<Duration, &'static str> {
 fn parse_duration(text: &str, longest: Duration) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1))?;
     let unit = UNITS.into_iter().find(|(name, _)| unit == name.to_string());
-    let number = digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then(|| digits.parse::<u64>());
+    let number = digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<u64>());
     match (number, unit) {
         (Some(Ok(number)), Some((_, seconds))) => number
             .checked_mul(seconds)
@@ -219,9 +203,7 @@ fn parse_duration(text: &str, longest: Duration) -> Option<Duration> {
 /// Uses the largest unit that divides the duration, so that `168h` and `7d` compare equal.
 fn render_horizon(horizon: Duration) -> String {
     let seconds = horizon.as_secs();
-    let unit = UNITS
-        .into_iter()
-        .find(|(_, size)| seconds.is_multiple_of(*size));
+    let unit = UNITS.into_iter().find(|(_, size)| seconds.is_multiple_of(*size));
     let (name, size) = unit.unwrap_or(('s', 1));
     format!("{}{name}", seconds / size)
 }
@@ -243,14 +225,8 @@ struct Terms {
 impl Terms {
     fn parse(text: &str) -> Self {
         match text.parse() {
-            Ok(table) => Self {
-                table: Some(table),
-                findings: Vec::new(),
-            },
-            Err(error) => Self {
-                table: None,
-                findings: vec![toml_error(text, &error)],
-            },
+            Ok(table) => Self { table: Some(table), findings: Vec::new() },
+            Err(error) => Self { table: None, findings: vec![toml_error(text, &error)] },
         }
     }
 
@@ -264,8 +240,7 @@ impl Terms {
             (Some(toml::Value::String(text)), _) => parse(&text),
             (None, Some(default)) => parse(default),
             (Some(_), _) => {
-                self.findings
-                    .push(format!("`{key}` must be a quoted string"));
+                self.findings.push(format!("`{key}` must be a quoted string"));
                 return None;
             }
             (None, None) => {
@@ -273,9 +248,7 @@ impl Terms {
                 return None;
             }
         };
-        parsed
-            .map_err(|error| self.findings.push(format!("`{key}`: {error}")))
-            .ok()
+        parsed.map_err(|error| self.findings.push(format!("`{key}`: {error}"))).ok()
     }
 
     fn take_retention(&mut self) -> Option<Duration> {
@@ -300,14 +273,11 @@ impl Terms {
         };
         let tombstone = table.remove("tombstone").map(|value| value.as_bool());
         if tombstone == Some(None) {
-            self.findings
-                .push("`tombstone` must be true or false, without quotes".to_owned());
+            self.findings.push("`tombstone` must be true or false, without quotes".to_owned());
         }
         let named = table.contains_key("event-type");
         ContractFormat {
-            event_type: named
-                .then(|| self.take("event-type", None, parse_event_type))
-                .flatten(),
+            event_type: named.then(|| self.take("event-type", None, parse_event_type)).flatten(),
             tombstone: tombstone == Some(Some(true)),
         }
     }
@@ -366,42 +336,21 @@ mod tests {
 
     #[test]
     fn reports_the_line_of_a_toml_error() {
-        let Findings(found) = Contract::read(
-            "a.b.v1",
-            "destination = \"a\"\naggregate = order",
-            SCHEMA.to_owned(),
-        )
-        .expect_err("no quotes");
+        let Findings(found) =
+            Contract::read("a.b.v1", "destination = \"a\"\naggregate = order", SCHEMA.to_owned())
+                .expect_err("no quotes");
         assert!(found[0].starts_with("a.b.v1.toml: line 2: "), "{found:?}");
         assert_eq!(found.len(), 1, "{found:?}");
     }
 
     #[test]
     fn horizons_have_one_form_in_the_lock() {
-        for (text, rendered) in [
-            ("168h", "7d"),
-            ("90s", "90s"),
-            ("3600s", "1h"),
-            ("720h", "30d"),
-        ] {
-            assert_eq!(
-                parse_horizon(text).map(render_horizon),
-                Ok(rendered.to_owned())
-            );
+        for (text, rendered) in [("168h", "7d"), ("90s", "90s"), ("3600s", "1h"), ("720h", "30d")] {
+            assert_eq!(parse_horizon(text).map(render_horizon), Ok(rendered.to_owned()));
         }
-        for bad in [
-            "",
-            "7",
-            "d",
-            "0d",
-            "-1d",
-            "1.5d",
-            "7 d",
-            "7w",
-            "31d",
-            "99999999999999999999d",
-            "7é",
-        ] {
+        for bad in
+            ["", "7", "d", "0d", "-1d", "1.5d", "7 d", "7w", "31d", "99999999999999999999d", "7é"]
+        {
             assert!(parse_horizon(bad).is_err(), "{bad}");
         }
     }

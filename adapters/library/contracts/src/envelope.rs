@@ -66,25 +66,16 @@ pub(crate) fn decode_with_payload(document: &[u8]) -> Result<(Event<'_>, Value),
         return Err("the envelope is not a JSON object".to_owned().into());
     };
     if !members.get("payload").is_some_and(Value::is_object) {
-        return Err("/payload: is required and must be an object"
-            .to_owned()
-            .into());
+        return Err("/payload: is required and must be an object".to_owned().into());
     }
-    let payload = serde_json::from_slice::<Split<'_>>(document)
-        .map_err(refused)?
-        .payload
-        .get();
+    let payload = serde_json::from_slice::<Split<'_>>(document).map_err(refused)?.payload.get();
 
     let mut envelope = Members::new("", members);
     envelope.number("envelopeVersion", |version| {
-        (version == 1)
-            .then_some(())
-            .ok_or("unsupported version; must be 1")
+        (version == 1).then_some(()).ok_or("unsupported version; must be 1")
     });
     envelope.text("contentType", |kind| {
-        (kind == "application/json")
-            .then_some(())
-            .ok_or("must be application/json")
+        (kind == "application/json").then_some(()).ok_or("must be application/json")
     });
     let value = envelope.0.remove("payload").unwrap_or_default();
     let event_id = envelope.text("eventId", str::parse::<EventId>);
@@ -129,9 +120,7 @@ fn instant(text: &str) -> Result<OccurredAt, &'static str> {
     const RULE: &str = "must be a timestamp of the form YYYY-MM-DDThh:mm:ss.sssZ";
     let form =
         format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z");
-    let moment = PrimitiveDateTime::parse(text, form)
-        .map_err(|_| RULE)?
-        .assume_utc();
+    let moment = PrimitiveDateTime::parse(text, form).map_err(|_| RULE)?.assume_utc();
     // The parser is more lenient than the format. For example, it accepts a sign.
     if text.len() != 24 || moment.year() < 1 {
         return Err(RULE);
@@ -172,10 +161,7 @@ impl Members {
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
-        self.0
-            .contains_key(name)
-            .then(|| self.text(name, parse))
-            .flatten()
+        self.0.contains_key(name).then(|| self.text(name, parse)).flatten()
     }
 
     /// Rejects `1.0`, `1e2` and `-0`, which parsers in other languages may not read as integers.

@@ -115,9 +115,7 @@ impl<'a> CloudEvent<'a> {
 
     /// Many producers omit the content type, so the required attributes decide.
     fn structured(value: &'a [u8]) -> Option<Self> {
-        serde_json::from_slice(value)
-            .ok()
-            .filter(|_| value.trim_ascii_start().starts_with(b"{"))
+        serde_json::from_slice(value).ok().filter(|_| value.trim_ascii_start().starts_with(b"{"))
     }
 }
 
@@ -126,10 +124,9 @@ pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
     let value = record.value.unwrap_or(b"null");
     let payload =
         match CloudEvent::structured(value).filter(|_| CloudEvent::binary(record).is_none()) {
-            Some(CloudEvent {
-                data_base64: Some(_),
-                ..
-            }) => return Err("the CloudEvent has data_base64; only JSON data can be delivered"),
+            Some(CloudEvent { data_base64: Some(_), .. }) => {
+                return Err("the CloudEvent has data_base64; only JSON data can be delivered");
+            }
             Some(CloudEvent { data, .. }) => data.map_or_else(|| "{}".to_owned(), unwrap_payload),
             None => unwrap_payload(serde_json::from_slice(value).map_err(|_| NOT_JSON)?),
         };
@@ -144,9 +141,7 @@ pub(crate) fn unwrap_payload(value: &RawValue) -> String {
     let value = unwrap_converter(value).get();
     // Unless the router expands the payload, `JsonConverter` writes its text as a JSON string.
     let inner = serde_json::from_str::<String>(value).ok();
-    let inner = inner
-        .as_deref()
-        .and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
+    let inner = inner.as_deref().and_then(|text| serde_json::from_str::<&RawValue>(text).ok());
     let payload = Some(inner.map_or(value, RawValue::get)).filter(|payload| *payload != "null");
     payload.unwrap_or_default().to_owned()
 }
@@ -192,8 +187,6 @@ pub(crate) fn missing_id(rule: Option<&IdRule>) -> String {
 
 /// The text itself if it is a valid event id, and otherwise its hash.
 fn event_id(text: &[u8]) -> Option<String> {
-    let valid = std::str::from_utf8(text)
-        .ok()
-        .filter(|text| EventId::parse(*text).is_ok());
+    let valid = std::str::from_utf8(text).ok().filter(|text| EventId::parse(*text).is_ok());
     (!text.is_empty()).then(|| valid.map_or_else(|| Sha256Digest::of(text).to_hex(), str::to_owned))
 }

@@ -21,9 +21,9 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
         let texts = (read(folder, stem, TERMS), read(folder, stem, SCHEMA));
         let contract = match texts {
             (Ok(terms), Ok(schema)) => Contract::read(stem, &terms, schema),
-            (terms, schema) => Err(Findings(
-                [terms.err(), schema.err()].into_iter().flatten().collect(),
-            )),
+            (terms, schema) => {
+                Err(Findings([terms.err(), schema.err()].into_iter().flatten().collect()))
+            }
         };
         match contract {
             Ok(contract) => contracts.push(contract),
@@ -35,16 +35,8 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
     for contract in &contracts {
         let first = *firsts.entry(contract.id.as_str()).or_insert(contract);
         for (what, ours, theirs) in [
-            (
-                "aggregate",
-                contract.aggregate.as_str(),
-                first.aggregate.as_str(),
-            ),
-            (
-                "destination",
-                contract.destination.as_str(),
-                first.destination.as_str(),
-            ),
+            ("aggregate", contract.aggregate.as_str(), first.aggregate.as_str()),
+            ("destination", contract.destination.as_str(), first.destination.as_str()),
         ] {
             if ours != theirs {
                 let (stem, other) = (contract.stem(), first.stem());
@@ -81,12 +73,8 @@ pub fn formats(
     folder: &Path,
     contracts: &[Contract],
 ) -> Result<BTreeMap<(String, u32), ContractFormat>, Findings> {
-    let entry = |one: &Contract| {
-        Ok((
-            (one.id.to_string(), one.version.value()),
-            format(folder, one)?,
-        ))
-    };
+    let entry =
+        |one: &Contract| Ok(((one.id.to_string(), one.version.value()), format(folder, one)?));
     contracts.iter().map(entry).collect()
 }
 
@@ -123,11 +111,12 @@ pub(crate) fn read(folder: &Path, stem: &str, ending: &str) -> Result<String, St
     };
     let text = limit.read_to_string(folder.join(&name));
     // Normalize the byte order mark and line endings, so that the published text does not depend on the checkout.
-    text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
-        .map_err(|error| match error.kind() {
+    text.map(|text| text.trim_start_matches('\u{feff}').replace("\r\n", "\n")).map_err(|error| {
+        match error.kind() {
             std::io::ErrorKind::NotFound => {
                 format!("{name} is missing; create it with `countersign contracts add`")
             }
             _ => format!("{name}: {error}"),
-        })
+        }
+    })
 }

@@ -73,9 +73,7 @@ impl Mapping {
     pub fn forward_header(mut self, name: &str) -> Self {
         match forwarding::check_name(name, &self.forwarded_headers) {
             Ok(()) => self.forwarded_headers.push(name.to_owned()),
-            Err(rule) => self
-                .findings
-                .push(format!("cannot forward the header {name:?}: {rule}")),
+            Err(rule) => self.findings.push(format!("cannot forward the header {name:?}: {rule}")),
         }
         self
     }
@@ -86,9 +84,8 @@ impl Mapping {
         if let Some(target) = self.target(contract)
             && self.types.insert(event_type.to_owned(), target).is_some()
         {
-            self.findings.push(format!(
-                "event type {event_type} is mapped twice; keep one mapping"
-            ));
+            self.findings
+                .push(format!("event type {event_type} is mapped twice; keep one mapping"));
         }
         self
     }
@@ -111,9 +108,7 @@ impl Mapping {
     /// `offset`. The inbox stores the rule, and refuses another one later.
     #[must_use]
     pub fn id(mut self, rule: &str) -> Self {
-        self.id_rule = IdRule::parse(rule)
-            .map_err(|error| self.findings.push(error))
-            .ok();
+        self.id_rule = IdRule::parse(rule).map_err(|error| self.findings.push(error)).ok();
         self
     }
 
@@ -145,11 +140,7 @@ impl Mapping {
 
     /// The mapped contracts with their versions.
     pub fn contracts(&self) -> impl Iterator<Item = (&str, u32)> {
-        let targets = self
-            .types
-            .values()
-            .chain(&self.tombstones)
-            .chain(&self.default);
+        let targets = self.types.values().chain(&self.tombstones).chain(&self.default);
         targets.map(|(id, version)| (id.as_str(), version.value()))
     }
 
@@ -158,9 +149,7 @@ impl Mapping {
     /// # Errors
     /// Every malformed entry, and every mapped contract whose events would be skipped.
     pub fn check(&self, subscribed: impl Fn(&str, u32) -> bool) -> Result<(), Findings> {
-        let missing = self
-            .contracts()
-            .filter(|(id, version)| !subscribed(id, *version));
+        let missing = self.contracts().filter(|(id, version)| !subscribed(id, *version));
         let missing = missing.map(|(id, version)| {
             format!("{id} version {version} is mapped, but the consumer does not subscribe to it")
         });
@@ -168,21 +157,14 @@ impl Mapping {
             .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
         let two_sources = (self.reads_schema_type && self.type_header.is_some())
             .then(|| "the event type cannot come from both the schema and a type header; remove one setting".to_owned());
-        let findings = self
-            .findings
-            .iter()
-            .cloned()
-            .chain(missing)
-            .chain(no_rule)
-            .chain(two_sources);
+        let findings =
+            self.findings.iter().cloned().chain(missing).chain(no_rule).chain(two_sources);
         Findings(findings.collect()).or(())
     }
 
     fn target(&mut self, contract: &str) -> Option<Target> {
         let target = parse_stem(contract).or_else(|_| parse_stem(&format!("{contract}.v1")));
-        target
-            .map_err(|error| self.findings.push(format!("{contract}: {error}")))
-            .ok()
+        target.map_err(|error| self.findings.push(format!("{contract}: {error}"))).ok()
     }
 
     /// Gives the remaining records the contracts `external.record` and `external.tombstone`, if either is accepted.
@@ -204,13 +186,8 @@ impl Mapping {
         payload: &str,
     ) -> (Option<String>, bool) {
         let header = header_id(captured).filter(|_| !self.ignores_id_header);
-        let attribute = || {
-            cloud_event_id(
-                self.framed_cloud_event(captured)
-                    .as_ref()
-                    .unwrap_or(captured),
-            )
-        };
+        let attribute =
+            || cloud_event_id(self.framed_cloud_event(captured).as_ref().unwrap_or(captured));
         if let Some(id) = header.or_else(attribute) {
             return (Some(id), false);
         }
@@ -244,11 +221,8 @@ impl Mapping {
             .part(captured.value.unwrap_or_default())
             .finish();
         Some(
-            [
-                &Sha256Digest::of(configured.as_bytes()).as_bytes()[..4],
-                &hash.as_bytes()[..],
-            ]
-            .concat(),
+            [&Sha256Digest::of(configured.as_bytes()).as_bytes()[..4], &hash.as_bytes()[..]]
+                .concat(),
         )
     }
 
@@ -275,10 +249,7 @@ impl Mapping {
             self.default.is_none() && !self.types.is_empty() && !self.reads_schema_type;
         let is_framed = value.map(<[u8]>::len) != captured.value.map(<[u8]>::len);
         (needs_type && is_framed && self.header_type(captured).is_none())
-            .then(|| Captured {
-                value,
-                ..captured.clone()
-            })
+            .then(|| Captured { value, ..captured.clone() })
             .filter(CloudEvent::is_structured)
     }
 
@@ -304,9 +275,7 @@ impl Mapping {
         }
         let attribute = || {
             let unframed = self.framed_cloud_event(captured);
-            let raw = CloudEvent::of(unframed.as_ref().unwrap_or(captured))?
-                .kind
-                .into_bytes();
+            let raw = CloudEvent::of(unframed.as_ref().unwrap_or(captured))?.kind.into_bytes();
             // A mapping may spell out the quotes.
             let kind = match self.mapped(Some(&raw)) {
                 Some(_) => raw,

@@ -91,10 +91,7 @@ impl Lock {
             .map(|(name, now)| {
                 let next = contract.version.value() + 1;
                 let now = now.as_deref().unwrap_or(UNSET);
-                let unset = optional
-                    .iter()
-                    .any(|(other, _)| *other == name)
-                    .then_some(UNSET);
+                let unset = optional.iter().any(|(other, _)| *other == name).then_some(UNSET);
                 let Some(was) = entry.get(name).map(String::as_str).or(unset) else {
                     return format!(
                         "{FILE}: {stem} has no `{name}`; restore the file from version control"
@@ -122,10 +119,7 @@ impl Lock {
         folder: &Path,
         contracts: &[Contract],
     ) -> Result<Vec<String>, Findings> {
-        let new: Vec<_> = contracts
-            .iter()
-            .filter(|contract| !self.has(&contract.stem()))
-            .collect();
+        let new: Vec<_> = contracts.iter().filter(|contract| !self.has(&contract.stem())).collect();
         for contract in &new {
             let optional = optional_terms(folder, contract)?.into_iter();
             let terms = contract.terms().into_iter();
@@ -191,12 +185,7 @@ fn optional_terms(
     Ok([
         ("event-type", format.event_type),
         ("tombstone", tombstone),
-        (
-            REGISTRY_HASH,
-            registry_schema(folder, contract)?
-                .as_ref()
-                .and_then(registry_hash),
-        ),
+        (REGISTRY_HASH, registry_schema(folder, contract)?.as_ref().and_then(registry_hash)),
     ])
 }
 
@@ -215,9 +204,7 @@ pub fn locked(folder: &Path) -> Result<Vec<Contract>, Findings> {
         let stem = contract.stem();
         let missing = (!lock.has(&stem))
             .then(|| format!("{stem} is not in {FILE}: run `countersign contracts lock`"));
-        missing
-            .into_iter()
-            .chain(lock.differences(folder, contract))
+        missing.into_iter().chain(lock.differences(folder, contract))
     });
     Findings(found.collect()).or(contracts)
 }

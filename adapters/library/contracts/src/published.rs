@@ -49,10 +49,7 @@ struct Known {
 impl Published {
     /// Starts empty. The relay refreshes it when it meets an unknown contract.
     pub fn new(source: Source) -> Self {
-        Self {
-            source,
-            known: RwLock::default(),
-        }
+        Self { source, known: RwLock::default() }
     }
 
     /// Reads the contracts from a store's catalog.
@@ -82,13 +79,9 @@ impl Contracts for Published {
             .ok_or("this contract version is not published; run `countersign contracts publish`")?;
         let payload = json::read(payload.as_bytes(), json::MAXIMUM_DEPTH)
             .map_err(|error| error.to_string())?;
-        let compiled = known
-            .compiled
-            .get_or_init(|| Schema::compile(&known.schema));
+        let compiled = known.compiled.get_or_init(|| Schema::compile(&known.schema));
         let schema = compiled.as_ref().map_err(ToString::to_string)?;
-        schema
-            .check(&payload)
-            .map_err(|findings| findings.to_string())
+        schema.check(&payload).map_err(|findings| findings.to_string())
     }
 
     async fn refresh(&self) -> Result<(), StoreError> {
@@ -138,14 +131,8 @@ mod tests {
         };
         let published = Published::new(Box::new(source));
         assert_eq!(published.requeue_horizon("shop.order.placed", 1), None);
-        published
-            .refresh()
-            .now_or_never()
-            .expect("at once")
-            .expect("refreshed");
-        let horizon = published
-            .requeue_horizon("shop.order.placed", 1)
-            .expect("known");
+        published.refresh().now_or_never().expect("at once").expect("refreshed");
+        let horizon = published.requeue_horizon("shop.order.placed", 1).expect("known");
         assert_eq!(horizon, Duration::from_secs(60));
         assert_eq!(published.requeue_horizon("shop.order.placed", 2), None);
         let check = |payload| published.check("shop.order.placed", 1, payload);

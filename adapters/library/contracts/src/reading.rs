@@ -79,10 +79,7 @@ impl Subscription {
         {
             return Err(wait);
         }
-        if record
-            .captured()
-            .is_some_and(|captured| self.filters_out(&captured))
-        {
+        if record.captured().is_some_and(|captured| self.filters_out(&captured)) {
             return Ok(None);
         }
         // The key comes first, so that erasure also finds a record that is held for its value.
@@ -107,9 +104,8 @@ impl Subscription {
 
     /// Looks up the type name of a record that has a registry schema id, and saves it in a captured header.
     fn look_up_type(&self, record: &mut Record) -> Result<(), DecodeError> {
-        let Some(captured) = record
-            .captured()
-            .filter(|captured| captured.header(SCHEMA_TYPE_HEADER).is_none())
+        let Some(captured) =
+            record.captured().filter(|captured| captured.header(SCHEMA_TYPE_HEADER).is_none())
         else {
             return Ok(());
         };
@@ -175,10 +171,8 @@ impl Subscription {
             }
         };
         if matches!(captured.content, Content::Foreign(_))
-            && let Some(found) = self
-                .mapping
-                .framed_cloud_event(&captured)
-                .map(|event| external::payload(&event))
+            && let Some(found) =
+                self.mapping.framed_cloud_event(&captured).map(|event| external::payload(&event))
         {
             data = found.map_err(malformed)?;
             captured.content = Content::Foreign(data.as_bytes());
@@ -191,9 +185,8 @@ impl Subscription {
             (record.headers.id, is_by_rule) = self.mapping.identify(record, &captured, &payload);
         }
         let lacks_twin_hash = is_by_rule && captured.header(TWIN_HASH_HEADER).is_none();
-        let twin_hash = lacks_twin_hash
-            .then(|| self.mapping.twin_hash(record, &captured))
-            .flatten();
+        let twin_hash =
+            lacks_twin_hash.then(|| self.mapping.twin_hash(record, &captured)).flatten();
         if is_changed {
             record.value = captured.pack();
         }
@@ -207,9 +200,9 @@ impl Subscription {
     }
 
     fn check_size(&self, record: &Record) -> Result<(), DecodeError> {
-        let bytes = record.captured().map_or(record.value.len(), |captured| {
-            captured.value.map_or(0, <[u8]>::len)
-        });
+        let bytes = record
+            .captured()
+            .map_or(record.value.len(), |captured| captured.value.map_or(0, <[u8]>::len));
         match bytes > self.max_bytes {
             true => Err(DecodeError::Unreadable(format!(
                 "the record has {bytes} bytes, which exceeds the consumer's limit of {}",
@@ -317,10 +310,7 @@ impl Subscription {
                     if self.mapping.unwraps_unions {
                         payload = union_branch(&captured, payload).unwrap_or(payload);
                     }
-                    (
-                        self.mapping.event(record, &captured, target, payload)?,
-                        None,
-                    )
+                    (self.mapping.event(record, &captured, target, payload)?, None)
                 }
             },
         };
@@ -408,9 +398,9 @@ fn source_topic<'a>(record: &'a Record, captured: &Captured<'a>) -> &'a str {
 /// The schema id and body of a record whose content still lacks its payload.
 fn encoded_body<'a>(captured: &Captured<'a>) -> Option<(SchemaId, [&'a [u8]; 2])> {
     let lacks_payload = match captured.content {
-        Content::Envelope(envelope) => envelope
-            .strip_suffix(b"}")
-            .is_some_and(|rest| rest.ends_with(ENCODED_PAYLOAD)),
+        Content::Envelope(envelope) => {
+            envelope.strip_suffix(b"}").is_some_and(|rest| rest.ends_with(ENCODED_PAYLOAD))
+        }
         Content::Malformed(_) => true,
         Content::Foreign(_) => false,
     };
@@ -422,11 +412,7 @@ fn check_headers(headers: &Headers, event: &Event<'_>) -> Result<(), Trouble> {
     let version = event.payload_version.to_string();
     for (name, header, expected) in [
         ("id", &headers.id, event.event_id.as_str()),
-        (
-            "contract-id",
-            &headers.contract_id,
-            event.contract_id.as_str(),
-        ),
+        ("contract-id", &headers.contract_id, event.contract_id.as_str()),
         ("payload-version", &headers.payload_version, &version),
     ] {
         if header.as_deref().is_some_and(|header| header != expected) {

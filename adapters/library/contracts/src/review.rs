@@ -23,12 +23,8 @@ pub(crate) const ONE: [&str; 11] = [
     "unevaluatedProperties",
 ];
 pub(crate) const LIST: [&str; 4] = ["allOf", "anyOf", "oneOf", "prefixItems"];
-pub(crate) const NAMED: [&str; 4] = [
-    "$defs",
-    "dependentSchemas",
-    "patternProperties",
-    "properties",
-];
+pub(crate) const NAMED: [&str; 4] =
+    ["$defs", "dependentSchemas", "patternProperties", "properties"];
 /// All others of Draft 2020-12.
 const PLAIN: &str = "\
     $anchor $comment $dynamicAnchor $dynamicRef $id $ref $schema $vocabulary const contentEncoding \
@@ -112,10 +108,7 @@ pub(crate) fn nearest_keyword(name: &str) -> Option<&'static str> {
     let (name, edits) = (name.to_lowercase(), if name.len() > 5 { 2 } else { 1 });
     let similar = keywords().filter(|word| word.len().abs_diff(name.len()) <= edits);
     let distances = similar.map(|word| (strsim::osa_distance(&name, &word.to_lowercase()), word));
-    distances
-        .min()
-        .filter(|(distance, _)| *distance <= edits)
-        .map(|(_, word)| word)
+    distances.min().filter(|(distance, _)| *distance <= edits).map(|(_, word)| word)
 }
 
 fn keywords() -> impl Iterator<Item = &'static str> {
@@ -127,10 +120,7 @@ fn is_open(keywords: &Map<String, Value>) -> bool {
         || keywords.get("type").is_some_and(|kind| kind == "object");
     // With these keywords, each alternative or target is checked separately.
     let settled = ["additionalProperties", "oneOf", "anyOf", "$ref"];
-    object
-        && !settled
-            .iter()
-            .any(|keyword| keywords.contains_key(*keyword))
+    object && !settled.iter().any(|keyword| keywords.contains_key(*keyword))
 }
 
 #[cfg(test)]
@@ -152,10 +142,7 @@ mod tests {
             "/properties/b:",
             "/properties/c:",
         ] {
-            assert!(
-                found.iter().any(|one| one.starts_with(place)),
-                "{place}: {found:#?}"
-            );
+            assert!(found.iter().any(|one| one.starts_with(place)), "{place}: {found:#?}");
         }
         assert_eq!(found.len(), 6, "{found:#?}");
     }

@@ -28,12 +28,7 @@ impl Subscription {
 
     /// A subscription without contracts, for records of at most `max_bytes` bytes.
     pub fn new(max_bytes: usize) -> Self {
-        Self {
-            max_bytes,
-            contracts: BTreeMap::new(),
-            mapping: Mapping::default(),
-            decoder: None,
-        }
+        Self { max_bytes, contracts: BTreeMap::new(), mapping: Mapping::default(), decoder: None }
     }
 
     /// Accepts one version of a contract.
@@ -109,9 +104,7 @@ impl Subscription {
     }
 
     pub(crate) fn versions(&self, contract_id: &str) -> Option<&BTreeMap<u32, Check>> {
-        self.contracts
-            .get(contract_id)
-            .or_else(|| self.contracts.get(Self::ANY))
+        self.contracts.get(contract_id).or_else(|| self.contracts.get(Self::ANY))
     }
 
     /// Reads the records of a schema registry's formats as JSON.
@@ -192,20 +185,10 @@ mod tests {
         let mut torn = good.clone();
         torn.value.truncate(100);
         for (record, class) in [
+            (record("shop.order.placed", 2, "{}"), TroubleClass::UnknownContract),
+            (record("shop.order.placed", 1, r#"{"total":1}"#), TroubleClass::InvalidPayload),
             (
-                record("shop.order.placed", 2, "{}"),
-                TroubleClass::UnknownContract,
-            ),
-            (
-                record("shop.order.placed", 1, r#"{"total":1}"#),
-                TroubleClass::InvalidPayload,
-            ),
-            (
-                record(
-                    "shop.order.placed",
-                    1,
-                    &format!("{{\"a\":\"{}\"}}", "x".repeat(2_000)),
-                ),
+                record("shop.order.placed", 1, &format!("{{\"a\":\"{}\"}}", "x".repeat(2_000))),
                 TroubleClass::Unreadable,
             ),
             (lying, TroubleClass::Unreadable),

@@ -60,16 +60,9 @@ pub(crate) fn compare(
                     Direction::Forward => rules(new, old),
                 });
             }
-            Verdict {
-                direction,
-                previous: pair[0].version.value(),
-                reasons,
-            }
+            Verdict { direction, previous: pair[0].version.value(), reasons }
         };
-        Ok((
-            pair[1].stem(),
-            [Direction::Backward, Direction::Forward].map(verdict),
-        ))
+        Ok((pair[1].stem(), [Direction::Backward, Direction::Forward].map(verdict)))
     });
     verdicts.collect()
 }

@@ -79,10 +79,7 @@ impl Connector {
     async fn connect(self, url: Uri) -> Result<Transport, BoxError> {
         let Some(proxy) = self.proxies.select(&url) else {
             let stream = tcp().oneshot(url).await?.into();
-            return Ok(Transport {
-                stream,
-                forwarding: false,
-            });
+            return Ok(Transport { stream, forwarding: false });
         };
         let forwarding = url.scheme_str() == Some("http");
         let connecting = async {
@@ -99,10 +96,7 @@ impl Connector {
         let stream = timeout(CONNECT_TIMEOUT, connecting)
             .await
             .unwrap_or_else(|_| Err(format!("timed out after {CONNECT_TIMEOUT:?}").into()))
-            .map_err(|source| ProxyError {
-                proxy: proxy.uri().clone(),
-                source,
-            })?;
+            .map_err(|source| ProxyError { proxy: proxy.uri().clone(), source })?;
         Ok(Transport { stream, forwarding })
     }
 }
@@ -123,10 +117,7 @@ impl Service<Uri> for Connector {
 
 impl Connection for Transport {
     fn connected(&self) -> Connected {
-        let usage = Usage {
-            opened: Instant::now(),
-            has_responded: Arc::default(),
-        };
+        let usage = Usage { opened: Instant::now(), has_responded: Arc::default() };
         self.stream.connected().proxy(self.forwarding).extra(usage)
     }
 }

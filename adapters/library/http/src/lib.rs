@@ -91,10 +91,7 @@ impl Client {
 
     fn new(load_tls: impl TlsSource, proxies: Proxies) -> Result<Self, Error> {
         let proxies = Arc::new(proxies);
-        let pool = Arc::new(Pool::new(
-            LoadTls(Box::new(load_tls)),
-            Arc::clone(&proxies),
-        )?);
+        let pool = Arc::new(Pool::new(LoadTls(Box::new(load_tls)), Arc::clone(&proxies))?);
         Ok(Self { proxies, pool })
     }
 
@@ -117,9 +114,7 @@ impl Client {
         let request = Arc::<tls::CertificateRequest>::default();
         let connector = self.pool.connector(Arc::clone(&request));
         let connected = timeout(time_limit, connector.oneshot(url.clone())).await;
-        let stream = connected
-            .map_err(|_| Error::Timeout(time_limit))?
-            .map_err(connect_error)?;
+        let stream = connected.map_err(|_| Error::Timeout(time_limit))?.map_err(connect_error)?;
         match timeout(ALERT_WAIT, TokioIo::new(stream).read_u8()).await {
             Ok(Err(error)) if is_tls_error(&error) => Err(Error::Connect(error.into())),
             _ if request.0.get().is_some() => Err(Error::CertificateRequested),
@@ -166,23 +161,16 @@ impl Client {
             && let Some(proxy) = self.proxies.select(request.uri())
             && let Some(credentials) = proxy.basic_auth()
         {
-            request
-                .headers_mut()
-                .insert(header::PROXY_AUTHORIZATION, credentials.clone());
+            request.headers_mut().insert(header::PROXY_AUTHORIZATION, credentials.clone());
         }
         let is_idempotent =
             request.method().is_idempotent() || request.extensions().get::<Idempotent>().is_some();
         let copy = is_idempotent.then(|| request.clone());
         let (started, connections) = (Instant::now(), self.pool.connections());
-        let mut outcome = Outcome {
-            pool: &self.pool,
-            has_failed: true,
-        };
+        let mut outcome = Outcome { pool: &self.pool, has_failed: true };
         let mut result = connections.request(request).await;
         if let Some(copy) = copy
-            && result
-                .as_ref()
-                .is_err_and(|error| was_reused(error, started))
+            && result.as_ref().is_err_and(|error| was_reused(error, started))
         {
             result = self.pool.unpooled().request(copy).await;
         }
@@ -237,9 +225,7 @@ impl Error {
 fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
     // The `source` of an I/O error skips the error that it wraps.
     let cause = match error.downcast_ref::<std::io::Error>() {
-        Some(error) => error
-            .get_ref()
-            .map(|inner| inner as &(dyn std::error::Error + 'static)),
+        Some(error) => error.get_ref().map(|inner| inner as &(dyn std::error::Error + 'static)),
         None => error.source(),
     };
     error.is::<rustls::Error>()
@@ -248,11 +234,7 @@ fn is_tls_error(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn classify(error: legacy::Error) -> Error {
-    if error.is_connect() {
-        connect_error(error.into())
-    } else {
-        Error::Exchange(error.into())
-    }
+    if error.is_connect() { connect_error(error.into()) } else { Error::Exchange(error.into()) }
 }
 
 fn connect_error(cause: BoxError) -> Error {

@@ -59,11 +59,7 @@ struct Expiring<T> {
 
 impl<T> Expiring<T> {
     fn new(value: T) -> Self {
-        Self {
-            value,
-            created: Instant::now(),
-            has_failed: false,
-        }
+        Self { value, created: Instant::now(), has_failed: false }
     }
 
     fn has_expired(&self) -> bool {
@@ -79,11 +75,7 @@ impl Pool {
             connections: Expiring::new(connections(&tls, &proxies, usize::MAX)),
             tls: Expiring::new(tls),
         };
-        Ok(Self {
-            load_tls,
-            proxies,
-            state: Mutex::new(state),
-        })
+        Ok(Self { load_tls, proxies, state: Mutex::new(state) })
     }
 
     /// The connections for the next request.

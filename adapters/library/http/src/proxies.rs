@@ -27,11 +27,7 @@ impl Proxies {
     pub(crate) fn read(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let read = |name: &str| {
             let values = [lookup(name), lookup(&name.to_lowercase())];
-            values
-                .into_iter()
-                .flatten()
-                .find(|value| !value.is_empty())
-                .unwrap_or_default()
+            values.into_iter().flatten().find(|value| !value.is_empty()).unwrap_or_default()
         };
         let proxy = |variable: &str| {
             let value = read(variable);
@@ -104,20 +100,14 @@ mod tests {
             (both, "http://169.254.1.1", None),
             ("HTTPS_PROXY=p:1", "http://a.test", None),
             ("HTTPS_PROXY= https_proxy=p:1", "https://a.test", Some("p")),
-            (
-                "HTTPS_PROXY=p:1 https_proxy=q:1",
-                "https://a.test",
-                Some("p"),
-            ),
+            ("HTTPS_PROXY=p:1 https_proxy=q:1", "https://a.test", Some("p")),
             ("HTTPS_PROXY=p:1 NO_PROXY=*", "https://192.0.2.7", None),
             ("HTTPS_PROXY=socks5://p:1", "https://a.test", None),
             ("HTTPS_PROXY=http://u:a@b@p:1", "https://a.test", None),
         ] {
             let proxies = Proxies::read(|name| {
                 let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
-                pairs
-                    .find(|pair| pair.0 == name)
-                    .map(|pair| pair.1.to_owned())
+                pairs.find(|pair| pair.0 == name).map(|pair| pair.1.to_owned())
             });
             let proxy = proxies.select(&url.parse().unwrap());
             let host = proxy.as_ref().and_then(|proxy| proxy.uri().host());

@@ -65,10 +65,7 @@ async fn reuses_a_working_connection_until_its_lifetime_ends() {
 
 #[tokio::test]
 async fn drops_connections_after_an_error_status_but_not_after_throttling() {
-    let (client, (url, _)) = (
-        client(),
-        serve(|connection, _| Some([503, 404, 429][connection])),
-    );
+    let (client, (url, _)) = (client(), serve(|connection, _| Some([503, 404, 429][connection])));
     for connection in ["0", "1", "2", "2"] {
         assert_eq!(post(&client, &url, false).await.unwrap(), connection);
         client.pool.advance(SHORTEST_LIFETIME);
@@ -110,13 +107,11 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
     let load = || match BUNDLE.load(Ordering::SeqCst) {
         SERVER_CA => trusted(),
         UNREADABLE => Err(Error::Roots("half written".into())),
-        _ => Ok(
-            ClientConfig::builder_with_provider(Arc::clone(TLS.0.crypto_provider()))
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_root_certificates(RootCertStore::empty())
-                .with_no_client_auth(),
-        ),
+        _ => Ok(ClientConfig::builder_with_provider(Arc::clone(TLS.0.crypto_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth()),
     };
     let client = Client::new(load, Proxies::read(|_| None)).unwrap();
     for (bundle, age, is_trusted) in [

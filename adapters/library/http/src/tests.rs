@@ -10,10 +10,7 @@ use std::thread::JoinHandle;
 
 const CREDENTIALS: &str = "authorization: basic ywrhomh1bnrlcji=";
 
-#[expect(
-    deprecated,
-    reason = "the alternative would link a third cryptography library"
-)]
+#[expect(deprecated, reason = "the alternative would link a third cryptography library")]
 pub(crate) static TLS: LazyLock<(ClientConfig, Arc<ServerConfig>)> = LazyLock::new(|| {
     let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -54,11 +51,7 @@ pub(crate) fn listen<T: Send + 'static>(
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let serve = move || {
-        listener
-            .incoming()
-            .take(connections)
-            .map(|stream| script(stream.unwrap()))
-            .collect()
+        listener.incoming().take(connections).map(|stream| script(stream.unwrap())).collect()
     };
     (address, std::thread::spawn(serve))
 }
@@ -82,19 +75,13 @@ pub(crate) fn respond(mut stream: impl Read + Write, status: u16, body: &str) ->
 
 pub(crate) async fn get(client: &Client, url: String) -> Result<Bytes, Error> {
     let request = Request::get(url).body("").unwrap();
-    Ok(client
-        .fetch(request, 16, Duration::from_secs(60))
-        .await?
-        .into_body())
+    Ok(client.fetch(request, 16, Duration::from_secs(60)).await?.into_body())
 }
 
 #[tokio::test]
 async fn tunnels_https_and_keeps_proxy_credentials_from_the_server() {
     fn tunnel(mut stream: impl Read + Write) -> (String, String) {
-        (
-            respond(&mut stream, 200, ""),
-            respond(secure(stream), 200, "tunnelled"),
-        )
+        (respond(&mut stream, 200, ""), respond(secure(stream), 200, "tunnelled"))
     }
     for scheme in ["http", "https"] {
         let (server, _) = listen(1, drop);
@@ -118,15 +105,9 @@ async fn forwards_plain_http_in_absolute_form() {
     let body = get(&client("http", &proxy), format!("http://{server}/a")).await;
     assert_eq!(body.unwrap(), "forwarded");
     let route = client("http", &proxy).route(&Uri::from_static("http://a.test/secret"));
-    assert_eq!(
-        route,
-        format!("a.test (through the proxy http://{proxy}/; see NO_PROXY)")
-    );
+    assert_eq!(route, format!("a.test (through the proxy http://{proxy}/; see NO_PROXY)"));
     let head = seen.join().unwrap().remove(0);
-    assert!(
-        head.starts_with(&format!("get http://{server}/a ")),
-        "{head}"
-    );
+    assert!(head.starts_with(&format!("get http://{server}/a ")), "{head}");
     assert!(head.contains(CREDENTIALS), "{head}");
 }
 
@@ -134,21 +115,13 @@ async fn forwards_plain_http_in_absolute_form() {
 async fn reports_a_proxy_refusal_without_secrets_and_does_not_bypass_it() {
     let (server, _) = listen(1, |stream| respond(secure(stream), 200, "direct"));
     let (proxy, _) = listen(1, |stream| respond(stream, 407, ""));
-    let error = get(
-        &client("http", &proxy),
-        format!("https://{server}/?token=hunter2"),
-    )
-    .await
-    .unwrap_err();
+    let error =
+        get(&client("http", &proxy), format!("https://{server}/?token=hunter2")).await.unwrap_err();
     assert!(matches!(error, Error::Connect(_)));
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| {
-        error.source()
-    });
+    let causes =
+        std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let text: String = causes.map(ToString::to_string).collect();
-    assert!(
-        text.contains(&proxy) && text.contains("authorization required"),
-        "{text}"
-    );
+    assert!(text.contains(&proxy) && text.contains("authorization required"), "{text}");
     assert!(!format!("{text}{error:?}").contains("hunter2"), "{text}");
 }
 
@@ -161,8 +134,6 @@ async fn bounds_response_size_and_time() {
 
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let request = Request::get(format!("http://{}/", silent.local_addr().unwrap()));
-    let late = client
-        .fetch(request.body("").unwrap(), 16, Duration::from_millis(10))
-        .await;
+    let late = client.fetch(request.body("").unwrap(), 16, Duration::from_millis(10)).await;
     assert!(matches!(late, Err(Error::Timeout(_))), "{late:?}");
 }

@@ -45,19 +45,14 @@ impl Roots {
         }
     }
 
-    #[expect(
-        deprecated,
-        reason = "the alternative would link a third cryptography library"
-    )]
+    #[expect(deprecated, reason = "the alternative would link a third cryptography library")]
     pub(crate) fn load(&self) -> Result<Builder, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports the default TLS versions");
         match self {
-            Self::System => builder
-                .with_native_roots()
-                .map_err(|error| Error::Roots(error.into())),
+            Self::System => builder.with_native_roots().map_err(|error| Error::Roots(error.into())),
             Self::Private(roots) => Ok(builder.with_root_certificates(roots.clone())),
         }
     }
@@ -76,9 +71,7 @@ pub(crate) fn present(builder: Builder, chain: &str, key: &str) -> Result<Client
     }
     let key = PrivateKeyDer::from_pem_slice(pem::separate(key).as_bytes())
         .map_err(|_| "its key must be an unencrypted PEM private key")?;
-    builder
-        .with_client_auth_cert(chain, key)
-        .map_err(|error| explain("the client", error.into()))
+    builder.with_client_auth_cert(chain, key).map_err(|error| explain("the client", error.into()))
 }
 
 /// A configuration for another protocol's client. `identity` is a certificate chain with its key. All are PEM.
@@ -95,12 +88,8 @@ pub fn tls_config(ca: Option<&str>, identity: Option<(&str, &str)>) -> Result<Cl
 }
 
 fn certificates(text: &str) -> impl Iterator<Item = (usize, Option<CertificateDer<'static>>)> {
-    pem::certificates(text).map(|(number, block)| {
-        (
-            number,
-            CertificateDer::from_pem_slice(block.as_bytes()).ok(),
-        )
-    })
+    pem::certificates(text)
+        .map(|(number, block)| (number, CertificateDer::from_pem_slice(block.as_bytes()).ok()))
 }
 
 /// The other blocks may be all that a deployment needs, so this is no error.

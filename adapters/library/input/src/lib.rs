@@ -98,9 +98,7 @@ impl Limit {
     /// Those of the stream and of [`Self::admit`].
     pub fn read_from(self, stream: impl Read) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        stream
-            .take(self.bytes() as u64 + 1)
-            .read_to_end(&mut bytes)?;
+        stream.take(self.bytes() as u64 + 1).read_to_end(&mut bytes)?;
         self.admit(bytes.len()).map(|()| bytes)
     }
 

@@ -17,27 +17,19 @@ pub fn needs_separating(text: &str) -> bool {
 
 /// The certificate blocks, each with its number among all blocks, from 1.
 pub fn certificates(text: &str) -> impl Iterator<Item = (usize, String)> {
-    (1..)
-        .zip(blocks(text))
-        .filter(|(_, block)| block.contains("CERTIFICATE-----"))
+    (1..).zip(blocks(text)).filter(|(_, block)| block.contains("CERTIFICATE-----"))
 }
 
 fn blocks(text: &str) -> impl Iterator<Item = String> {
     let starts = text.match_indices(BEGIN).zip(text.split(BEGIN).skip(1));
     // A certificate that was commented out must stay untrusted.
-    let is_comment = |at: usize| {
-        text[..at]
-            .trim_end_matches([' ', '\t'])
-            .ends_with(['#', ';', '/'])
-    };
-    starts
-        .filter(move |((at, _), _)| !is_comment(*at))
-        .map(|(_, rest)| {
-            let end = rest
-                .find("-----END ")
-                .and_then(|end| Some(end + 10 + rest[end + 5..].find("-----")?));
-            format!("{BEGIN}{}\n", &rest[..end.unwrap_or(rest.len())])
-        })
+    let is_comment =
+        |at: usize| text[..at].trim_end_matches([' ', '\t']).ends_with(['#', ';', '/']);
+    starts.filter(move |((at, _), _)| !is_comment(*at)).map(|(_, rest)| {
+        let end =
+            rest.find("-----END ").and_then(|end| Some(end + 10 + rest[end + 5..].find("-----")?));
+        format!("{BEGIN}{}\n", &rest[..end.unwrap_or(rest.len())])
+    })
 }
 
 #[cfg(test)]
@@ -56,11 +48,7 @@ mod tests {
             ("\n# ", 1, false),
         ] {
             let text = [block, between, block].concat();
-            assert_eq!(
-                separate(&text),
-                format!("{block}\n").repeat(blocks),
-                "{between:?}"
-            );
+            assert_eq!(separate(&text), format!("{block}\n").repeat(blocks), "{between:?}");
             assert_eq!(needs_separating(&text), is_needed, "{between:?}");
         }
     }

@@ -25,10 +25,7 @@ impl Source {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         // A blocking open of a named pipe returns only once it has a writer. Regular files ignore the flag.
         let flags = OFlags::NONBLOCK.bits().cast_signed();
-        let file = OpenOptions::new()
-            .read(true)
-            .custom_flags(flags)
-            .open(path)?;
+        let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
         Ok(Self {
             awaits_writer: file.metadata()?.file_type().is_fifo(),
             file,

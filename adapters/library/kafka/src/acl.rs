@@ -63,11 +63,7 @@ impl Connection {
 fn may_write<'a>(principal: &str, acls: impl Iterator<Item = &'a WriteAcl>) -> bool {
     let applies = |acl: &&WriteAcl| acl.principal == principal || acl.principal == "User:*";
     let (allows, denies): (Vec<_>, Vec<_>) = acls.filter(applies).partition(|acl| acl.allows);
-    let denied = |host: &str| {
-        denies
-            .iter()
-            .any(|deny| deny.host == "*" || deny.host == host)
-    };
+    let denied = |host: &str| denies.iter().any(|deny| deny.host == "*" || deny.host == host);
     allows.iter().any(|allow| !denied(&allow.host))
 }
 
@@ -99,22 +95,10 @@ mod tests {
             (&[("User:other", "*", true)], false),
             (&[("User:connect", "*", true)], true),
             (&[("User:*", "*", true)], true),
-            (
-                &[("User:*", "*", true), ("User:connect", "*", false)],
-                false,
-            ),
-            (
-                &[("User:connect", "*", true), ("User:other", "*", false)],
-                true,
-            ),
-            (
-                &[("User:connect", "*", true), ("User:connect", "a", false)],
-                true,
-            ),
-            (
-                &[("User:connect", "a", true), ("User:*", "a", false)],
-                false,
-            ),
+            (&[("User:*", "*", true), ("User:connect", "*", false)], false),
+            (&[("User:connect", "*", true), ("User:other", "*", false)], true),
+            (&[("User:connect", "*", true), ("User:connect", "a", false)], true),
+            (&[("User:connect", "a", true), ("User:*", "a", false)], false),
         ];
         for (acls, expected) in cases {
             let owned = acls.iter().map(|(principal, host, allows)| WriteAcl {
@@ -123,11 +107,7 @@ mod tests {
                 allows: *allows,
             });
             let owned: Vec<_> = owned.collect();
-            assert_eq!(
-                may_write("User:connect", owned.iter()),
-                expected,
-                "{acls:?}"
-            );
+            assert_eq!(may_write("User:connect", owned.iter()), expected, "{acls:?}");
         }
     }
 }

@@ -19,11 +19,8 @@ pub enum Phase {
 
 /// The failure of one record. `detail` is the client's explanation, if it gave one.
 pub fn failure(code: Code, phase: Phase, detail: Option<&str>) -> Failure {
-    let certainty = if proves_absence(code, phase) {
-        Certainty::NotAccepted
-    } else {
-        Certainty::Indeterminate
-    };
+    let certainty =
+        if proves_absence(code, phase) { Certainty::NotAccepted } else { Certainty::Indeterminate };
     if code == Code::PolicyViolation {
         return Failure::policy_violation(certainty);
     }
@@ -69,12 +66,8 @@ pub fn names_record(code: Code) -> bool {
 /// librdkafka uses the same code for a rejected handshake and an interrupted one, so `message` decides. An
 /// unrecognized message counts as a rejection.
 pub fn provider_refusal(code: Code, message: &str) -> Option<Failure> {
-    const INTERRUPTED: [&str; 4] = [
-        "unexpected eof",
-        "Disconnected",
-        "Local: Broker transport failure",
-        "Local: Timed out",
-    ];
+    const INTERRUPTED: [&str; 4] =
+        ["unexpected eof", "Disconnected", "Local: Broker transport failure", "Local: Timed out"];
     // In TLS 1.3 a broker rejects a client certificate after the client's handshake, so the alert fails a read.
     let rejected_certificate = message
         .split_once(" alert ")
@@ -215,13 +208,7 @@ mod tests {
     fn an_interrupted_handshake_is_not_a_rejection() {
         let refused = provider_refusal(Code::SSL, "certificate verify failed").expect("refused");
         assert_eq!(refused.class, FailureClass::TlsFailed);
-        assert_eq!(
-            provider_refusal(Code::SSL, "unexpected eof while reading"),
-            None
-        );
-        assert_eq!(
-            provider_refusal(Code::AllBrokersDown, "1/1 brokers are down"),
-            None
-        );
+        assert_eq!(provider_refusal(Code::SSL, "unexpected eof while reading"), None);
+        assert_eq!(provider_refusal(Code::AllBrokersDown, "1/1 brokers are down"), None);
     }
 }

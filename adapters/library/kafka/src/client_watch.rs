@@ -92,9 +92,7 @@ impl ClientWatch {
     /// The thread that watches the cluster could not be started.
     pub fn new(connection: &Connection, config: &mut ClientConfig) -> KafkaResult<Arc<Self>> {
         // Only its log shows that a client has opened a connection.
-        config
-            .set("debug", "broker")
-            .set_log_level(RDKafkaLogLevel::Debug);
+        config.set("debug", "broker").set_log_level(RDKafkaLogLevel::Debug);
         let login = Arc::new(connection.clone());
         Ok(Arc::new(Self {
             cluster: ClusterWatch::of(&login)?,
@@ -135,16 +133,11 @@ impl ClientWatch {
 
     /// Whether the client has ever reached another cluster. It may then send nothing, and its results do not count.
     pub fn is_foreign<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        let (listed, actual) = (
-            self.cluster.id(Duration::ZERO).flatten(),
-            cluster_id(client, Duration::ZERO),
-        );
+        let (listed, actual) =
+            (self.cluster.id(Duration::ZERO).flatten(), cluster_id(client, Duration::ZERO));
         let mut state = lock(&self.state);
         if actual.is_some_and(|actual| {
-            listed
-                .iter()
-                .chain(&state.pinned)
-                .any(|expected| *expected != actual)
+            listed.iter().chain(&state.pinned).any(|expected| *expected != actual)
         }) {
             self.mark_foreign(&mut state);
         }
@@ -184,11 +177,7 @@ impl ClientWatch {
             }
             None => "no listed Kafka broker has named its cluster yet".to_owned(),
         };
-        Err(Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::BrokerUnavailable,
-            reason,
-        ))
+        Err(Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason))
     }
 
     /// Completes when the client must be replaced, or has been closed. The checks ask for `topic`, which need not exist.
@@ -205,9 +194,7 @@ impl ClientWatch {
             turn.tick().await;
             let (watch, owner, topic) = (Arc::clone(self), owner.clone(), topic.to_owned());
             let check = move || {
-                owner
-                    .upgrade()
-                    .is_none_or(|owner| watch.is_outdated(client(&owner), &topic))
+                owner.upgrade().is_none_or(|owner| watch.is_outdated(client(&owner), &topic))
             };
             if self.is_due() && on_thread(check).await.unwrap_or(false) {
                 return;
@@ -219,9 +206,7 @@ impl ClientWatch {
         let state = lock(&self.state);
         state.foreign_at.or(state.moved_at).is_some()
             || state.failing.is_some()
-            || state
-                .answered_at
-                .is_none_or(|at| at.elapsed() >= CHECK_INTERVAL)
+            || state.answered_at.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL)
     }
 
     /// Checks the client, which blocks for a second or two, and returns whether it must be replaced.
@@ -234,15 +219,10 @@ impl ClientWatch {
             (.., Some((at, _))) => (at, "it cannot fetch metadata, although the cluster answers"),
             _ => return false,
         };
-        let failed_at = state
-            .failing
-            .filter(|_| state.foreign_at.or(state.moved_at).is_none());
+        let failed_at = state.failing.filter(|_| state.foreign_at.or(state.moved_at).is_none());
         drop(state);
         self.cluster.alert();
-        let reachable = self
-            .cluster
-            .reachable()
-            .filter(|series| series.asked_at >= since);
+        let reachable = self.cluster.reachable().filter(|series| series.asked_at >= since);
         let is_outdated = reachable.is_some_and(|series| match failed_at {
             Some((_, latest)) => latest >= since.max(series.since) + RECONNECT_GRACE + self.jitter,
             None => since.elapsed() >= self.jitter,
@@ -261,20 +241,15 @@ impl ClientWatch {
         let mut state = lock(&self.state);
         if brokers.is_empty() {
             // The request was sent, and may wait behind a fetch or a quota. librdkafka closes a connection that stays silent.
-            let is_slow = matches!(
-                metadata,
-                Err(KafkaError::MetadataFetch(Code::OperationTimedOut))
-            );
+            let is_slow =
+                matches!(metadata, Err(KafkaError::MetadataFetch(Code::OperationTimedOut)));
             let first = state.failing.map_or(start, |(first, _)| first);
             state.failing = (!is_slow).then_some((first, now));
             return;
         }
         state.failing = None;
         for broker in brokers {
-            if *state
-                .addresses
-                .entry(broker.id())
-                .or_insert_with(|| address(broker))
+            if *state.addresses.entry(broker.id()).or_insert_with(|| address(broker))
                 != address(broker)
             {
                 state.moved_at.get_or_insert(now);
@@ -283,8 +258,7 @@ impl ClientWatch {
         let is_first = state.answered_at.replace(now).is_none();
         drop(state);
         if !is_foreign {
-            self.cluster
-                .advertise(brokers.iter().map(address).collect());
+            self.cluster.advertise(brokers.iter().map(address).collect());
             if is_first {
                 self.cluster.prefer(&self.login);
             }
@@ -375,10 +349,7 @@ impl ClientWatch {
         let known = || lock(&self.state).leaders.get(topic).cloned();
         known().or_else(|| {
             let (config, context) = (self.login.client_config(), Diagnostics::default());
-            let fresh = self
-                .login
-                .create(&config, context, BaseConsumer::client)
-                .ok()?;
+            let fresh = self.login.create(&config, context, BaseConsumer::client).ok()?;
             self.metadata(fresh.client(), topic, LEADER_TIMEOUT).ok()?;
             let is_foreign = self.is_foreign(fresh.client());
             known().filter(|_| !is_foreign)
@@ -392,12 +363,8 @@ impl ClientWatch {
         timeout: Duration,
     ) -> KafkaResult<Metadata> {
         let found = client.fetch_metadata(Some(topic), timeout)?;
-        let leader = |broker| {
-            (
-                address(broker),
-                led_by(&found, MetadataBroker::id(broker)).collect(),
-            )
-        };
+        let leader =
+            |broker| (address(broker), led_by(&found, MetadataBroker::id(broker)).collect());
         let leaders = found.brokers().iter().map(leader).collect();
         lock(&self.state).leaders.insert(topic.to_owned(), leaders);
         Ok(found)
@@ -414,37 +381,25 @@ impl ClientWatch {
         let mut state = lock(&self.state);
         // A broker that has answered and then disconnected cannot be asked, and its address may have changed hands since. That
         // counts only while another cluster is known to be present, or every unstable network would cause duplicates.
-        let was_lost = state
-            .disconnected_at
-            .is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
+        let was_lost = state.disconnected_at.is_some_and(|at| at + LEADER_TIMEOUT >= answered_at);
         if was_lost && self.cluster.has_foreign_address() {
             state.foreign_at.get_or_insert_with(Instant::now);
         }
         if state.connections == connections {
-            state
-                .confirmed
-                .entry(topic.to_owned())
-                .or_default()
-                .extend(partitions);
+            state.confirmed.entry(topic.to_owned()).or_default().extend(partitions);
         }
     }
 
     fn is_confirmed(&self, topic: &str, partitions: &[i32]) -> bool {
         let state = lock(&self.state);
         let confirmed = state.confirmed.get(topic);
-        partitions
-            .iter()
-            .all(|one| confirmed.is_some_and(|all| all.contains(one)))
+        partitions.iter().all(|one| confirmed.is_some_and(|all| all.contains(one)))
     }
 }
 
 fn led_by(metadata: &Metadata, broker: i32) -> impl Iterator<Item = i32> {
-    let all = metadata
-        .topics()
-        .iter()
-        .flat_map(|topic| topic.partitions());
-    all.filter(move |one| one.leader() == broker)
-        .map(|one| one.id())
+    let all = metadata.topics().iter().flat_map(|topic| topic.partitions());
+    all.filter(move |one| one.leader() == broker).map(|one| one.id())
 }
 
 /// Host names are case-insensitive.

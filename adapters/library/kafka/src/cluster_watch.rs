@@ -93,10 +93,7 @@ impl ClusterWatch {
         if !watches.contains_key(&login.brokers) {
             let watch = Arc::new(Self {
                 listed: login.brokers.clone(),
-                state: Mutex::new(State {
-                    verified: login.brokers.clone(),
-                    ..State::default()
-                }),
+                state: Mutex::new(State { verified: login.brokers.clone(), ..State::default() }),
                 changed: Condvar::new(),
             });
             let running = Arc::clone(&watch);
@@ -130,9 +127,8 @@ impl ClusterWatch {
         if state.id.is_none() && !within.is_zero() {
             state.is_awaited = true;
             self.changed.notify_all();
-            let answered = self
-                .changed
-                .wait_timeout_while(state, within, |state| state.id.is_none());
+            let answered =
+                self.changed.wait_timeout_while(state, within, |state| state.id.is_none());
             state = answered.unwrap_or_else(PoisonError::into_inner).0;
         }
         state.id.clone()
@@ -154,9 +150,7 @@ impl ClusterWatch {
 
     /// Whether any client has recently reached another cluster.
     pub(crate) fn has_foreign_address(&self) -> bool {
-        lock(&self.state)
-            .foreign_at
-            .is_some_and(|at| at.elapsed() < FOREIGN_PRESENCE)
+        lock(&self.state).foreign_at.is_some_and(|at| at.elapsed() < FOREIGN_PRESENCE)
     }
 
     /// Makes the next probe use this login, because the brokers have just accepted it.
@@ -218,11 +212,7 @@ impl ClusterWatch {
             return listed;
         }
         // During an outage, try one address per round. Before accepting another cluster's id, try them all.
-        let tries = if listed.is_some() {
-            advertised.len()
-        } else {
-            1
-        };
+        let tries = if listed.is_some() { advertised.len() } else { 1 };
         let mut addresses = advertised.into_iter().take(tries);
         addresses
             .find_map(|address| probe_addresses(login, &[address]).filter(is_same_cluster))
@@ -236,9 +226,7 @@ impl ClusterWatch {
             // The address or the login may be at fault, so rotate both for the next round.
             let tried = state.advertised.pop_front();
             state.advertised.extend(tried);
-            let tried = state
-                .logins
-                .pop_front_if(|first| first.as_ptr() == Arc::as_ptr(login));
+            let tried = state.logins.pop_front_if(|first| first.as_ptr() == Arc::as_ptr(login));
             state.logins.extend(tried);
             return;
         };
@@ -253,9 +241,7 @@ impl ClusterWatch {
             );
         }
         state.verified.clone_from(through);
-        let since = state
-            .reachable
-            .map_or_else(Instant::now, |series| series.since);
+        let since = state.reachable.map_or_else(Instant::now, |series| series.since);
         state.reachable = Some(Reachable { since, asked_at });
         self.changed.notify_all();
     }
@@ -275,32 +261,19 @@ fn probe_addresses(login: &Connection, addresses: &[String]) -> Option<Answer> {
 fn probe_within(login: &Connection, addresses: &[String], limit: Duration) -> Option<Answer> {
     let mut config = login.client_config();
     config.set("reconnect.backoff.ms", "500");
-    let client = login
-        .create_at(
-            addresses,
-            &config,
-            Diagnostics::default(),
-            BaseConsumer::client,
-        )
-        .ok()?;
+    let client =
+        login.create_at(addresses, &config, Diagnostics::default(), BaseConsumer::client).ok()?;
     let start = Instant::now();
     while start.elapsed() < limit {
         let asked_at = Instant::now();
         let id = cluster_id(client.client(), POLL);
         // It returns early without an id only if the metadata has none.
         if id.is_some() || asked_at.elapsed() < POLL / 2 {
-            return Some(Answer {
-                id,
-                through: addresses.to_vec(),
-                _client: client,
-            });
+            return Some(Answer { id, through: addresses.to_vec(), _client: client });
         }
         let mut errors = std::iter::from_fn(|| client.poll(Duration::from_millis(1))?.err());
         if errors.any(|error| {
-            matches!(
-                error.rdkafka_error_code(),
-                Some(Code::AllBrokersDown | Code::Authentication)
-            )
+            matches!(error.rdkafka_error_code(), Some(Code::AllBrokersDown | Code::Authentication))
         }) {
             break;
         }

@@ -48,10 +48,7 @@ impl Connection {
             }
         }
         if !(Duration::from_secs(1)..=Duration::from_mins(2)).contains(&self.timeout) {
-            findings.push(format!(
-                "timeout is {:?}; it must be between 1s and 2m",
-                self.timeout
-            ));
+            findings.push(format!("timeout is {:?}; it must be between 1s and 2m", self.timeout));
         }
         findings
     }
@@ -61,10 +58,7 @@ impl Connection {
     pub fn is_same(&self, other: &Self) -> bool {
         let (one, two) = (self.client_config(), other.client_config());
         // The map masks secrets, so only its keys are used.
-        let mut keys = one
-            .config_map()
-            .into_keys()
-            .chain(two.config_map().into_keys());
+        let mut keys = one.config_map().into_keys().chain(two.config_map().into_keys());
         keys.all(|key| one.get(key) == two.get(key))
             && self.security.has_same_tokens(&other.security)
     }
@@ -130,10 +124,7 @@ mod tests {
         };
         let findings = connection.findings();
         assert_eq!(findings.len(), 4, "{findings:?}");
-        for (finding, what) in findings
-            .iter()
-            .zip(["entry 2", "entry 4", "entry 5", "timeout"])
-        {
+        for (finding, what) in findings.iter().zip(["entry 2", "entry 4", "entry 5", "timeout"]) {
             assert!(finding.contains(what), "{finding}");
         }
     }

@@ -26,12 +26,7 @@ impl Connection {
         Context: ClientContext,
         Inner: ClientContext + 'static,
     {
-        self.create_at(
-            &ClusterWatch::bootstrap(&self.brokers),
-            config,
-            context,
-            client,
-        )
+        self.create_at(&ClusterWatch::bootstrap(&self.brokers), config, context, client)
     }
 
     pub(crate) fn create_at<T, Context, Inner>(

@@ -93,27 +93,18 @@ mod tests {
     use crate::metadata::Partition;
 
     fn topic(settings: &str, replicas: usize) -> Topic {
-        let partition = |replicas| Partition {
-            has_leader: true,
-            replicas,
-            in_sync: replicas,
-        };
+        let partition = |replicas| Partition { has_leader: true, replicas, in_sync: replicas };
         let settings = settings.split(' ').filter_map(|one| one.split_once('='));
         Topic {
             partitions: [(0, partition(3)), (1, partition(replicas))].into(),
             may_write: true,
-            settings: settings
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+            settings: settings.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         }
     }
 
     #[test]
     fn warns_by_default_and_rejects_below_a_minimum() {
-        let default = Durability {
-            advised_replicas: 3,
-            ..Durability::default()
-        };
+        let default = Durability { advised_replicas: 3, ..Durability::default() };
         let configured = Durability {
             minimum_retention: Some(Duration::from_hours(1)),
             minimum_replicas: Some(2),
@@ -140,17 +131,11 @@ mod tests {
         for (settings, replicas, warning, violation) in table {
             let topic = topic(settings, replicas);
             assert!(is_only(default.warnings(&topic), warning), "{topic:?}");
-            assert!(
-                is_only(configured.violations(&topic).collect(), violation),
-                "{topic:?}"
-            );
+            assert!(is_only(configured.violations(&topic).collect(), violation), "{topic:?}");
             assert_eq!(default.violations(&topic).count(), 0, "{topic:?}");
             assert_eq!(configured.warnings(&topic), [""; 0], "{topic:?}");
         }
         let small = topic("retention.ms=-1 retention.bytes=1000", 3);
-        assert!(is_only(
-            configured.warnings(&small),
-            "retention.bytes is 1000,"
-        ));
+        assert!(is_only(configured.warnings(&small), "retention.bytes is 1000,"));
     }
 }

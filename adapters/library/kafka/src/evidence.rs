@@ -76,9 +76,8 @@ impl Evidence {
         trusted: &[String],
         environment: &str,
     ) -> Result<Self, EvidenceError> {
-        let keys = (1..)
-            .zip(trusted)
-            .map(|(number, line)| key(line).ok_or(EvidenceError::Key(number)));
+        let keys =
+            (1..).zip(trusted).map(|(number, line)| key(line).ok_or(EvidenceError::Key(number)));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
         let signed =
             |key: &Vec<u8>| UnparsedPublicKey::new(&ED25519, key).verify(document, signature);
@@ -92,23 +91,17 @@ impl Evidence {
         })?;
         let mut findings = Vec::new();
         if document.environment != environment {
-            findings.push(format!(
-                "environment is {}, expected {environment}",
-                document.environment
-            ));
+            findings
+                .push(format!("environment is {}, expected {environment}", document.environment));
         }
         if document.auto_create_topics {
             findings.push("autoCreateTopics is true, but must be false".to_owned());
         }
-        let missing = REFUSED
-            .iter()
-            .filter(|one| !document.refused.iter().any(|found| found == *one));
+        let missing =
+            REFUSED.iter().filter(|one| !document.refused.iter().any(|found| found == *one));
         findings.extend(missing.map(|one| format!("`refused` must list {one}")));
         if findings.is_empty() {
-            Ok(Self {
-                document,
-                expires_at,
-            })
+            Ok(Self { document, expires_at })
         } else {
             Err(EvidenceError::Refused(findings))
         }
@@ -140,14 +133,9 @@ impl Evidence {
                 ));
             }
         };
-        compare(
-            "clusterId".to_owned(),
-            &self.document.cluster_id,
-            cluster_id,
-        );
-        for (name, topic) in topics
-            .iter()
-            .filter_map(|(name, topic)| Some((name, topic.as_ref().ok()?)))
+        compare("clusterId".to_owned(), &self.document.cluster_id, cluster_id);
+        for (name, topic) in
+            topics.iter().filter_map(|(name, topic)| Some((name, topic.as_ref().ok()?)))
         {
             let Some(stated) = self.document.topics.get(name) else {
                 compare(format!("topic {name}"), "missing", "in use");
@@ -160,24 +148,12 @@ impl Evidence {
                 &partitions,
             );
             // Use the minimum: during a reassignment, a partition lists both its old and its new replicas.
-            let least = topic
-                .partitions
-                .values()
-                .map(|one| one.replicas)
-                .min()
-                .unwrap_or(0);
+            let least = topic.partitions.values().map(|one| one.replicas).min().unwrap_or(0);
             let replicas = least.min(stated.replication_factor).to_string();
             let factor = stated.replication_factor.to_string();
-            compare(
-                format!("topic {name}: replicationFactor"),
-                &factor,
-                &replicas,
-            );
+            compare(format!("topic {name}: replicationFactor"), &factor, &replicas);
             for (setting, value) in &stated.settings {
-                let found = topic
-                    .settings
-                    .get(setting)
-                    .map_or("unknown", String::as_str);
+                let found = topic.settings.get(setting).map_or("unknown", String::as_str);
                 compare(format!("topic {name}: {setting}"), value, found);
             }
         }
@@ -188,11 +164,7 @@ impl Evidence {
             "the provisioning evidence is not valid for this deployment: {}",
             findings.join("; ")
         );
-        Err(Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::EvidenceRefused,
-            reason,
-        ))
+        Err(Failure::new(Certainty::NotAccepted, FailureClass::EvidenceRefused, reason))
     }
 }
 
@@ -230,23 +202,11 @@ mod tests {
         let verify = |document, keys: &[String], environment| {
             Evidence::verify(document, SIGNATURE, keys, environment).expect_err("refused")
         };
-        assert_eq!(
-            verify(&changed, &trusted(), "production"),
-            EvidenceError::Untrusted
-        );
-        assert_eq!(
-            verify(DOCUMENT, &[], "production"),
-            EvidenceError::Untrusted
-        );
-        assert_eq!(
-            verify(DOCUMENT, &["AAAA".to_owned()], "production"),
-            EvidenceError::Key(1)
-        );
+        assert_eq!(verify(&changed, &trusted(), "production"), EvidenceError::Untrusted);
+        assert_eq!(verify(DOCUMENT, &[], "production"), EvidenceError::Untrusted);
+        assert_eq!(verify(DOCUMENT, &["AAAA".to_owned()], "production"), EvidenceError::Key(1));
         let elsewhere = verify(DOCUMENT, &trusted(), "staging").to_string();
-        assert!(
-            elsewhere.contains("environment is production, expected staging"),
-            "{elsewhere}"
-        );
+        assert!(elsewhere.contains("environment is production, expected staging"), "{elsewhere}");
     }
 
     #[test]
@@ -254,11 +214,7 @@ mod tests {
         let evidence =
             Evidence::verify(DOCUMENT, SIGNATURE, &trusted(), "production").expect("signed");
         let topic = |partitions, replicas, cleanup: &str| {
-            let partition = Partition {
-                has_leader: true,
-                replicas,
-                in_sync: replicas,
-            };
+            let partition = Partition { has_leader: true, replicas, in_sync: replicas };
             let settings = [("cleanup.policy", cleanup), ("min.insync.replicas", "2")];
             let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let topic = Topic {
@@ -272,23 +228,14 @@ mod tests {
         let (before, after) = (at("2099-12-31T00:00:00Z"), at("2100-01-02T00:00:00Z"));
         // A partition has extra replicas during a reassignment.
         for replicas in [3, 5] {
-            let checked = evidence.check(
-                "MkU3OEVBNTcwNTJENDM2Qg",
-                &topic(12, replicas, "delete"),
-                before,
-            );
+            let checked =
+                evidence.check("MkU3OEVBNTcwNTJENDM2Qg", &topic(12, replicas, "delete"), before);
             assert_eq!(checked, Ok(()));
         }
         let failure = evidence.check("another", &topic(11, 2, "compact"), after);
         let failure = failure.expect_err("everything differs");
         assert_eq!(failure.class, FailureClass::EvidenceRefused);
-        for field in [
-            "expired",
-            "clusterId",
-            "partitions",
-            "replicationFactor",
-            "cleanup.policy",
-        ] {
+        for field in ["expired", "clusterId", "partitions", "replicationFactor", "cleanup.policy"] {
             assert!(failure.reason.contains(field), "{field}: {failure}");
         }
     }

@@ -102,11 +102,7 @@ fn checked(code: rd_kafka_resp_err_t) -> Result<(), Code> {
 /// `pointer` is null, or points to a live NUL-terminated string.
 unsafe fn text(pointer: *const c_char) -> Option<String> {
     // SAFETY: guaranteed by the caller.
-    (!pointer.is_null()).then(|| {
-        unsafe { CStr::from_ptr(pointer) }
-            .to_string_lossy()
-            .into_owned()
-    })
+    (!pointer.is_null()).then(|| unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned())
 }
 
 /// Borrows a C array. librdkafka returns null for an empty one.
@@ -174,11 +170,7 @@ impl AdminRequest {
                 0,
             ))?;
             let queue = rd_kafka_queue_new(client.native_ptr());
-            Ok(Self {
-                options,
-                queue: Owned::take(queue, rd_kafka_queue_destroy)?,
-                timeout,
-            })
+            Ok(Self { options, queue: Owned::take(queue, rd_kafka_queue_destroy)?, timeout })
         }
     }
 
@@ -299,11 +291,7 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
             let leader = rd_kafka_TopicPartitionInfo_leader(partition);
             let has_leader = !leader.is_null() && rd_kafka_Node_id(leader) >= 0;
             let id = rd_kafka_TopicPartitionInfo_partition(partition);
-            let facts = Partition {
-                has_leader,
-                replicas,
-                in_sync,
-            };
+            let facts = Partition { has_leader, replicas, in_sync };
             (id, facts)
         });
         let partitions = partitions.collect();
@@ -316,10 +304,7 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
             may_write: allows(rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_WRITE),
             settings: BTreeMap::new(),
         };
-        Ok((
-            topic,
-            allows(rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_READ),
-        ))
+        Ok((topic, allows(rd_kafka_AclOperation_t::RD_KAFKA_ACL_OPERATION_READ)))
     }
 }
 

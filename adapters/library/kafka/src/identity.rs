@@ -22,11 +22,5 @@ pub fn identify<C: ClientContext>(
         .map_err(|code| refused(code, format!("topic {topic}: {code}")))?;
     // The same response has refreshed the cluster id.
     let cluster_id = cluster_id(client, Duration::ZERO);
-    Ok((
-        TopicIdentity {
-            cluster_id,
-            topic_id,
-        },
-        partitions,
-    ))
+    Ok((TopicIdentity { cluster_id, topic_id }, partitions))
 }

@@ -59,10 +59,7 @@ impl Options {
     /// Adds the settings declared for topic `name` that the brokers did not report.
     pub fn fill_unreported(&self, name: &str, topic: &mut Topic) {
         for (setting, value) in self.declared_settings.get(name).into_iter().flatten() {
-            topic
-                .settings
-                .entry(setting.clone())
-                .or_insert_with(|| value.clone());
+            topic.settings.entry(setting.clone()).or_insert_with(|| value.clone());
         }
     }
 }

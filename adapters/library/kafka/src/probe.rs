@@ -33,11 +33,7 @@ pub struct Diagnostics {
 impl Diagnostics {
     /// Records quota delays in `throttle`.
     pub fn new(throttle: Arc<Throttle>) -> Self {
-        Self {
-            rejection: Arc::default(),
-            throttle,
-            watch: None,
-        }
+        Self { rejection: Arc::default(), throttle, watch: None }
     }
 
     /// Passes the client's log lines to its watch.
@@ -50,14 +46,8 @@ impl Diagnostics {
 
     /// The latest TLS, authentication or authorization failure at or after `since`.
     pub fn rejection(&self, since: Instant) -> Option<Failure> {
-        let latest = self
-            .rejection
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        latest
-            .filter(|(at, _)| *at >= since)
-            .map(|(_, failure)| failure)
+        let latest = self.rejection.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        latest.filter(|(at, _)| *at >= since).map(|(_, failure)| failure)
     }
 }
 
@@ -72,19 +62,15 @@ impl ClientContext for Diagnostics {
     }
 
     fn stats(&self, statistics: Statistics) {
-        self.throttle
-            .record(Throttle::delay_in(&statistics), Instant::now());
+        self.throttle.record(Throttle::delay_in(&statistics), Instant::now());
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        if let Some(failure) = error
-            .rdkafka_error_code()
-            .and_then(|code| provider_refusal(code, reason))
+        if let Some(failure) =
+            error.rdkafka_error_code().and_then(|code| provider_refusal(code, reason))
         {
-            *self
-                .rejection
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), failure));
+            *self.rejection.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some((Instant::now(), failure));
         }
     }
 }
@@ -104,9 +90,7 @@ impl Connection {
     /// The rejected login, the missing topic or ACL, or `BROKER_UNAVAILABLE`.
     pub fn probe(&self, topic: &str, access: Access) -> Result<(), Failure> {
         let (start, diagnostics) = (Instant::now(), Diagnostics::default());
-        let producer = self
-            .admin(diagnostics.clone())
-            .map_err(|error| creation_failure(&error))?;
+        let producer = self.admin(diagnostics.clone()).map_err(|error| creation_failure(&error))?;
         while let Err(error) = producer.client().fetch_metadata(Some(topic), ATTEMPT) {
             if let Some(rejection) = diagnostics.rejection(start) {
                 return Err(rejection);

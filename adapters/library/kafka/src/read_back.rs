@@ -69,10 +69,7 @@ pub fn read_back_topic(
         .set("allow.auto.create.topics", "false")
         .create()?;
     let metadata = consumer.fetch_metadata(Some(topic), left())?;
-    let partitions = metadata
-        .topics()
-        .first()
-        .map_or(&[][..], |found| found.partitions());
+    let partitions = metadata.topics().first().map_or(&[][..], |found| found.partitions());
     if partitions.is_empty() {
         return Err(ReadBackError::Deadline);
     }

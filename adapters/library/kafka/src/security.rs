@@ -152,15 +152,9 @@ pub(crate) fn certificates(text: &str) -> Option<Vec<String>> {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once(BEGIN) {
         let (body, behind) = after.split_once(END)?;
-        let body: Vec<u8> = body
-            .bytes()
-            .filter(|byte| !byte.is_ascii_whitespace())
-            .collect();
+        let body: Vec<u8> = body.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
         let lines = body.chunks(64).map(String::from_utf8_lossy);
-        blocks.push(format!(
-            "{BEGIN}\n{}\n{END}\n",
-            lines.collect::<Vec<_>>().join("\n")
-        ));
+        blocks.push(format!("{BEGIN}\n{}\n{END}\n", lines.collect::<Vec<_>>().join("\n")));
         rest = behind;
     }
     (text.matches("-----BEGIN ").count() == blocks.len()).then_some(blocks)
@@ -191,10 +185,7 @@ mod tests {
     #[test]
     fn accepts_a_bundle_with_one_valid_ca_and_drops_other_text() {
         let (expired, valid) = (certificate(-9 * DAY, -DAY), certificate(-DAY, 2 * DAY));
-        let body: String = valid
-            .lines()
-            .filter(|line| !line.starts_with('-'))
-            .collect();
+        let body: String = valid.lines().filter(|line| !line.starts_with('-')).collect();
         let odd = format!(
             "subject=/CN=somebody\r\n-----BEGIN CERTIFICATE-----\r\n{body}\r\n-----END CERTIFICATE-----\r\nend"
         );
@@ -213,22 +204,14 @@ mod tests {
         let broken = "-----BEGIN CERTIFICATE-----\nMIIB*\n-----END CERTIFICATE-----\n";
         for (pem, expected) in [
             (String::new(), MaterialError::NotCertificates),
-            (
-                valid.replace("-----END", "END"),
-                MaterialError::NotCertificates,
-            ),
+            (valid.replace("-----END", "END"), MaterialError::NotCertificates),
             (format!("{valid}{key}"), MaterialError::NotCertificates),
             (format!("{valid}{broken}"), MaterialError::Malformed(2)),
         ] {
             assert_eq!(parse(&pem).map(|_| ()), Err(expected), "{pem}");
         }
-        let expired = parse(&certificate(-9 * DAY, -1))
-            .map(|_| ())
-            .expect_err("over");
-        assert!(
-            expired.to_string().contains("to 2027-01-15T07:59:59Z)"),
-            "{expired}"
-        );
+        let expired = parse(&certificate(-9 * DAY, -1)).map(|_| ()).expect_err("over");
+        assert!(expired.to_string().contains("to 2027-01-15T07:59:59Z)"), "{expired}");
     }
 
     #[test]
@@ -241,22 +224,10 @@ mod tests {
             )
         };
         let rejection = |name, password| build(name, password).map(|_| ()).expect_err("refused");
-        assert_eq!(
-            rejection("", "hunter2"),
-            MaterialError::Credential("username")
-        );
-        assert_eq!(
-            rejection("user", "hunter2\n"),
-            MaterialError::Credential("password")
-        );
-        assert_eq!(
-            rejection("user", &"p".repeat(1_025)),
-            MaterialError::Credential("password")
-        );
-        let shown = format!(
-            "{:?}",
-            Security::Scram(build("a-user", "hunter2").expect("fine"))
-        );
+        assert_eq!(rejection("", "hunter2"), MaterialError::Credential("username"));
+        assert_eq!(rejection("user", "hunter2\n"), MaterialError::Credential("password"));
+        assert_eq!(rejection("user", &"p".repeat(1_025)), MaterialError::Credential("password"));
+        let shown = format!("{:?}", Security::Scram(build("a-user", "hunter2").expect("fine")));
         for secret in ["a-user", "hunter2", "BEGIN"] {
             assert!(!shown.contains(secret), "{shown}");
         }

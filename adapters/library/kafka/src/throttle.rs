@@ -24,10 +24,8 @@ pub struct Throttle(Mutex<Vec<(Duration, Instant)>>);
 impl Throttle {
     /// The longest delay in a client's statistics.
     pub fn delay_in(statistics: &Statistics) -> Duration {
-        let delays = statistics
-            .brokers
-            .values()
-            .filter_map(|broker| Some(broker.throttle.as_ref()?.max));
+        let delays =
+            statistics.brokers.values().filter_map(|broker| Some(broker.throttle.as_ref()?.max));
         Duration::from_millis(delays.max().unwrap_or(0).max(0).unsigned_abs())
     }
 
@@ -59,11 +57,7 @@ impl Throttle {
     }
 
     fn longest(&self, now: Instant, margin: Duration) -> Option<Duration> {
-        self.delays()
-            .iter()
-            .filter(|(_, end)| now < *end + margin)
-            .map(|(delay, _)| *delay)
-            .max()
+        self.delays().iter().filter(|(_, end)| now < *end + margin).map(|(delay, _)| *delay).max()
     }
 
     fn delays(&self) -> MutexGuard<'_, Vec<(Duration, Instant)>> {
@@ -82,10 +76,8 @@ mod tests {
         let (throttle, start) = (Throttle::default(), Instant::now());
         let at = |second| start + Duration::from_secs(second);
         let code = |class, second| {
-            let failure = throttle.explain(
-                Failure::new(Certainty::Indeterminate, class, ""),
-                at(second),
-            );
+            let failure =
+                throttle.explain(Failure::new(Certainty::Indeterminate, class, ""), at(second));
             assert_eq!(failure.certainty, Certainty::Indeterminate);
             failure.code()
         };

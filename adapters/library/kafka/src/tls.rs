@@ -36,22 +36,14 @@ pub struct Sasl(Method);
 
 #[derive(Debug, Clone)]
 enum Method {
-    Password {
-        mechanism: &'static str,
-        username: SecretString,
-        password: SecretString,
-    },
+    Password { mechanism: &'static str, username: SecretString, password: SecretString },
     Token(Arc<TokenSource>),
 }
 
 impl Tls {
     /// Trusts only these CAs.
     pub fn with_cas(cas: Authorities) -> Self {
-        Self {
-            cas,
-            certificate: None,
-            sasl: None,
-        }
+        Self { cas, certificate: None, sasl: None }
     }
 
     /// Trusts the operating system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` when either is set.
@@ -118,11 +110,7 @@ impl Tls {
         }
         match &self.sasl {
             None => config.set("security.protocol", "ssl"),
-            Some(Sasl(Method::Password {
-                mechanism,
-                username,
-                password,
-            })) => config
+            Some(Sasl(Method::Password { mechanism, username, password })) => config
                 .set("security.protocol", "sasl_ssl")
                 .set("sasl.mechanism", *mechanism)
                 .set("sasl.username", username.expose_secret())
@@ -155,13 +143,8 @@ impl ClientCertificate {
     /// [`LoginError::Certificate`], [`LoginError::CertificateValidity`] or [`LoginError::Key`].
     pub fn parse(chain: &str, key: SecretString, now: DatabaseInstant) -> Result<Self, LoginError> {
         let blocks = certificates(chain).unwrap_or_default();
-        let leaf = blocks
-            .first()
-            .and_then(|pem| Certificate::from_pem(pem).ok());
-        let validity = leaf
-            .ok_or(LoginError::Certificate)?
-            .tbs_certificate
-            .validity;
+        let leaf = blocks.first().and_then(|pem| Certificate::from_pem(pem).ok());
+        let validity = leaf.ok_or(LoginError::Certificate)?.tbs_certificate.validity;
         if now.plus(Authorities::CLOCK_BOUND) < instant(&validity.not_before)
             || instant(&validity.not_after) < now
         {
@@ -175,10 +158,7 @@ impl ClientCertificate {
         if encrypted || !pem.contains("PRIVATE KEY-----") {
             return Err(LoginError::Key);
         }
-        Ok(Self {
-            chain: blocks.concat().into(),
-            key: library_input::pem::separate(pem).into(),
-        })
+        Ok(Self { chain: blocks.concat().into(), key: library_input::pem::separate(pem).into() })
     }
 }
 
@@ -215,9 +195,7 @@ impl Sasl {
 
     /// `OAUTHBEARER` with tokens from an OAuth 2.0 token endpoint.
     pub fn oauth(credentials: ClientCredentials) -> Self {
-        Self(Method::Token(TokenSource::new(Provider::OAuth(
-            credentials,
-        ))))
+        Self(Method::Token(TokenSource::new(Provider::OAuth(credentials))))
     }
 
     /// `OAUTHBEARER` with tokens signed for Amazon MSK's IAM access control.
@@ -247,9 +225,7 @@ mod tests {
     #[test]
     fn librdkafka_loads_the_system_trust_store() {
         let tls = Tls::with_system_cas().unwrap();
-        let client = tls
-            .configure(&mut ClientConfig::new())
-            .create::<BaseProducer>();
+        let client = tls.configure(&mut ClientConfig::new()).create::<BaseProducer>();
         assert_eq!(client.err(), None);
     }
 
@@ -281,10 +257,7 @@ mod tests {
         let long = plain(&"hunter2".repeat(600)).unwrap();
         assert!(!format!("{long:?}").contains("hunter2"));
         for password in ["", "a\0b", &"p".repeat(MAX_CREDENTIAL_BYTES + 1)] {
-            assert_eq!(
-                plain(password).err(),
-                Some(LoginError::Credential("password"))
-            );
+            assert_eq!(plain(password).err(), Some(LoginError::Credential("password")));
         }
     }
 }

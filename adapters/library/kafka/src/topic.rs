@@ -73,29 +73,22 @@ fn describe<C: ClientContext>(
     let request_failed = |code: Code| refused(code, format!("no Kafka broker answered: {code}"));
     let mut found =
         describe_topics(client, topics, timeout, with_permissions).map_err(request_failed)?;
-    let existing: Vec<_> = topics
-        .iter()
-        .copied()
-        .filter(|name| matches!(found.get(*name), Some(Ok(_))))
-        .collect();
+    let existing: Vec<_> =
+        topics.iter().copied().filter(|name| matches!(found.get(*name), Some(Ok(_)))).collect();
     let mut settings = match existing.as_slice() {
         [] => BTreeMap::new(),
         existing => match describe_settings(client, existing, timeout) {
             // A service without DescribeConfigs reports no setting.
-            Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => existing
-                .iter()
-                .map(|name| ((*name).to_owned(), Ok(BTreeMap::new())))
-                .collect(),
+            Err(Code::UnsupportedFeature | Code::UnsupportedVersion) => {
+                existing.iter().map(|name| ((*name).to_owned(), Ok(BTreeMap::new()))).collect()
+            }
             described => described.map_err(request_failed)?,
         },
     };
     let facts = topics.iter().map(|name| {
-        let topic = found
-            .remove(*name)
-            .unwrap_or(Err(Code::UnknownTopicOrPartition));
-        let topic = topic
-            .map_err(|code| refused(code, format!("topic {name}: {code}")))
-            .and_then(|(mut topic, _)| {
+        let topic = found.remove(*name).unwrap_or(Err(Code::UnknownTopicOrPartition));
+        let topic = topic.map_err(|code| refused(code, format!("topic {name}: {code}"))).and_then(
+            |(mut topic, _)| {
                 let settings = settings.remove(*name).unwrap_or(Err(Code::Fail));
                 let unread = |code| {
                     format!(
@@ -105,7 +98,8 @@ fn describe<C: ClientContext>(
                 };
                 topic.settings = settings.map_err(|code| refused(code, unread(code)))?;
                 Ok(topic)
-            });
+            },
+        );
         ((*name).to_owned(), topic)
     });
     Ok(facts.collect())
@@ -140,18 +134,12 @@ impl TopicBinding {
         let name = &self.topic;
         if !topic.may_write && !options.write_optional {
             let reason = format!("topic {name}: the principal lacks the Write ACL");
-            return Err(Failure::new(
-                Certainty::NotAccepted,
-                FailureClass::Unauthorized,
-                reason,
-            ));
+            return Err(Failure::new(Certainty::NotAccepted, FailureClass::Unauthorized, reason));
         }
         let value = |name: &str| topic.settings.get(name);
         let at_least = |name: &str, least: u32| {
             let value = value(name)?;
-            let enough = value
-                .parse::<u64>()
-                .is_ok_and(|found| found >= u64::from(least));
+            let enough = value.parse::<u64>().is_ok_and(|found| found >= u64::from(least));
             (!enough).then(|| format!("{name} is {value}, but must be at least {least}"))
         };
         let exactly = |name: &str, needed: &str, why: &str| {
@@ -194,11 +182,7 @@ impl TopicBinding {
             return Ok(());
         }
         let reason = format!("topic {name}: {}", findings.join("; "));
-        Err(Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::DestinationChanged,
-            reason,
-        ))
+        Err(Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason))
     }
 
     /// Checks that a partition currently accepts records.
@@ -209,10 +193,7 @@ impl TopicBinding {
         let needed = topic.settings.get("min.insync.replicas");
         let needed = needed.and_then(|needed| needed.parse().ok()).unwrap_or(1);
         let (class, problem) = match topic.partitions.get(&partition) {
-            None => (
-                FailureClass::DestinationChanged,
-                "no longer exists".to_owned(),
-            ),
+            None => (FailureClass::DestinationChanged, "no longer exists".to_owned()),
             Some(found) if !found.has_leader => {
                 (FailureClass::BrokerUnavailable, "has no leader".to_owned())
             }
@@ -247,11 +228,7 @@ mod tests {
         for (name, value) in changes {
             settings.insert((*name).to_owned(), (*value).to_owned());
         }
-        let partition = |has_leader, in_sync| Partition {
-            has_leader,
-            replicas: 3,
-            in_sync,
-        };
+        let partition = |has_leader, in_sync| Partition { has_leader, replicas: 3, in_sync };
         Topic {
             partitions: [
                 (0, partition(true, 2)),
@@ -289,18 +266,13 @@ mod tests {
     #[test]
     fn a_declaration_covers_an_unreported_setting_but_not_an_unsafe_one() {
         let mut options = Options::default();
-        options
-            .declared_settings
-            .insert("t".to_owned(), topic(&[]).settings);
+        options.declared_settings.insert("t".to_owned(), topic(&[]).settings);
         for name in topic(&[]).settings.keys() {
             let mut unreported = topic(&[]);
             unreported.settings.remove(name);
             options.fill_unreported("another", &mut unreported);
             let reason = BINDING().check(&unreported).unwrap_err().reason;
-            assert!(
-                reason.contains(&format!("do not report {name};")),
-                "{reason}"
-            );
+            assert!(reason.contains(&format!("do not report {name};")), "{reason}");
             options.fill_unreported("t", &mut unreported);
             assert_eq!(BINDING().check(&unreported), Ok(()));
 
@@ -314,14 +286,7 @@ mod tests {
     #[test]
     fn a_partition_without_listed_replicas_needs_only_a_leader() {
         let mut topic = topic(&[]);
-        topic.partitions.insert(
-            0,
-            Partition {
-                has_leader: true,
-                replicas: 0,
-                in_sync: 0,
-            },
-        );
+        topic.partitions.insert(0, Partition { has_leader: true, replicas: 0, in_sync: 0 });
         assert_eq!(BINDING().check_partition(&topic, 0), Ok(()));
     }
 

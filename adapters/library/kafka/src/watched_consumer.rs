@@ -53,8 +53,7 @@ impl WatchedConsumer {
     /// Those of [`ClientWatch::verify`].
     pub fn verify(&self, topic: &str, partitions: &[i32]) -> Result<Option<String>, Failure> {
         self.serve_events();
-        self.watch
-            .confirm_leaders(self.client(), topic, partitions, Instant::now());
+        self.watch.confirm_leaders(self.client(), topic, partitions, Instant::now());
         self.watch.verify(self.client())
     }
 

@@ -135,8 +135,6 @@ impl FailedAttempts {
                 excerpt: text("excerpt"),
             }
         });
-        Self {
-            attempts: attempts.collect(),
-        }
+        Self { attempts: attempts.collect() }
     }
 }

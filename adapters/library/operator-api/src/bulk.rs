@@ -90,9 +90,8 @@ impl fmt::Display for EventSelection {
 
 /// The members that are present, as `name value, name value`.
 pub(crate) fn describe_filter(members: &[(&str, &Option<String>)]) -> String {
-    let present = members
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
+    let present =
+        members.iter().filter_map(|(name, value)| Some(format!("{name} {}", value.as_ref()?)));
     present.collect::<Vec<_>>().join(", ")
 }
 

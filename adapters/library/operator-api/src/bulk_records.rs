@@ -92,13 +92,7 @@ pub struct BulkList {
 
 impl From<Option<RecordFilter>> for BulkTarget {
     fn from(records: Option<RecordFilter>) -> Self {
-        Self {
-            records,
-            republish: None,
-            requested: None,
-            listed: None,
-            to_version: None,
-        }
+        Self { records, republish: None, requested: None, listed: None, to_version: None }
     }
 }
 
@@ -152,9 +146,7 @@ impl BulkDetails {
             ("aggregate", events.aggregate.as_ref()),
             ("before", events.before.as_ref().or(requested_at)),
         ];
-        let present = members
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?.as_str())));
+        let present = members.into_iter().filter_map(|(name, value)| Some((name, value?.as_str())));
         let is_preview = self.state == BulkState::Previewed.as_str();
         (is_preview
             && extra.records.is_none()
@@ -175,10 +167,7 @@ impl BulkDetails {
 
     /// The plural noun for the selected items.
     pub fn noun(&self) -> &'static str {
-        self.extra
-            .records
-            .as_ref()
-            .map_or("events", |_| "held records")
+        self.extra.records.as_ref().map_or("events", |_| "held records")
     }
 }
 

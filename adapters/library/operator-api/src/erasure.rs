@@ -163,11 +163,8 @@ query_parameters!(ErasureQuery);
 
 impl From<port::Erasure> for Erasure {
     fn from(erasure: port::Erasure) -> Self {
-        let matched = |(tenant, aggregate_type, events)| ErasureMatch {
-            tenant,
-            aggregate_type,
-            events,
-        };
+        let matched =
+            |(tenant, aggregate_type, events)| ErasureMatch { tenant, aggregate_type, events };
         Self {
             erasure_id: erasure.id.to_string(),
             state: erasure.state.to_string(),
@@ -215,10 +212,7 @@ impl ErasureOffsets {
             offset: record.offset,
             event_id: record.event_id,
         };
-        Self {
-            offsets: records.into_iter().map(offset).collect(),
-            next_cursor,
-        }
+        Self { offsets: records.into_iter().map(offset).collect(), next_cursor }
     }
 }
 

@@ -307,10 +307,8 @@ impl HistoryLine {
     fn new(event: FoundEvent, outcomes: &[ConsumerOutcome]) -> Self {
         let own = outcomes.iter().filter(|one| one.position == event.position);
         // A requeued event keeps its former failure, which no longer describes it.
-        let sent_again = matches!(
-            event.state,
-            State::Ready | State::Claimed | State::DeliveryRecorded
-        );
+        let sent_again =
+            matches!(event.state, State::Ready | State::Claimed | State::DeliveryRecorded);
         let failure = event.failure.filter(|_| !sent_again);
         Self {
             event_id: event.event_id.to_string(),
@@ -389,9 +387,7 @@ impl EventTimeline {
         outcomes: &[ConsumerOutcome],
     ) -> Self {
         let (notes, records) = (EventNotes::default(), BTreeMap::new());
-        Self::with_failures(
-            event_id, details, history, approvals, outcomes, notes, records,
-        )
+        Self::with_failures(event_id, details, history, approvals, outcomes, notes, records)
     }
 
     /// Like [`Self::new`], with the event's failures and the attempts of its stored `records`, which are keyed by id.

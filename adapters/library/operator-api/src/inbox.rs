@@ -76,27 +76,17 @@ pub struct HeldExtra {
 impl HeldDetails {
     /// Combines a record and its details.
     pub fn new(hold: Hold, details: Option<RecordDetails>) -> Self {
-        Self {
-            base: hold.into(),
-            extra: HeldExtra { details },
-        }
+        Self { base: hold.into(), extra: HeldExtra { details } }
     }
 }
 
 impl From<Vec<HeldDetails>> for HeldList {
     /// Keeps only each record's latest attempt, which bounds the size of the response.
     fn from(mut records: Vec<HeldDetails>) -> Self {
-        for details in records
-            .iter_mut()
-            .filter_map(|one| one.extra.details.as_mut())
-        {
+        for details in records.iter_mut().filter_map(|one| one.extra.details.as_mut()) {
             details.failures = Vec::from_iter(details.failures.pop());
         }
-        Self {
-            records,
-            next_cursor: None,
-            counts: RecordCounts::default(),
-        }
+        Self { records, next_cursor: None, counts: RecordCounts::default() }
     }
 }
 

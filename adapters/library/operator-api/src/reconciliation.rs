@@ -147,12 +147,8 @@ impl From<port::Account> for ReconciliationAccount {
         };
         let counted = |count: u64, text: &str| (count > 0).then(|| format!("{text}: {count}"));
         let not_checked = [
-            account
-                .not_checked
-                .map(|reason| reason.describe().to_owned()),
-            account
-                .topic_error
-                .map(|error| format!("the topic: {error}")),
+            account.not_checked.map(|reason| reason.describe().to_owned()),
+            account.topic_error.map(|error| format!("the topic: {error}")),
             counted(account.undecidable, "events without usable evidence"),
             counted(account.expired, "events that retention deleted first"),
         ];
@@ -188,10 +184,7 @@ impl DiscrepancyList {
             found_at: timestamp::format(item.found_at),
             resent_at: item.resent_at.map(timestamp::format),
         };
-        Self {
-            discrepancies: items.into_iter().map(item).collect(),
-            next_cursor,
-        }
+        Self { discrepancies: items.into_iter().map(item).collect(), next_cursor }
     }
 }
 

@@ -44,10 +44,7 @@ extended! {
 impl From<ReplayStatus> for ReplayDetails {
     fn from(status: ReplayStatus) -> Self {
         let requested_by = Some(status.asked_by.clone());
-        Self {
-            base: status.into(),
-            extra: ReplayRequester { requested_by },
-        }
+        Self { base: status.into(), extra: ReplayRequester { requested_by } }
     }
 }
 

@@ -87,10 +87,7 @@ impl From<ScheduledQuery> for ScheduleFilter {
         (filter.event, filter.aggregate, filter.contract) =
             (query.event, query.aggregate, query.contract);
         filter.key = query.schedule_key;
-        let after = query
-            .cursor
-            .as_deref()
-            .and_then(|cursor| cursor.split_once('~'));
+        let after = query.cursor.as_deref().and_then(|cursor| cursor.split_once('~'));
         filter.after = after.and_then(|(due, number)| due.parse().ok().zip(number.parse().ok()));
         filter
     }
@@ -98,10 +95,7 @@ impl From<ScheduledQuery> for ScheduleFilter {
 
 impl From<SchedulePage> for ScheduledList {
     fn from(page: SchedulePage) -> Self {
-        let last = page
-            .events
-            .last()
-            .filter(|_| page.count > page.events.len() as u64);
+        let last = page.events.last().filter(|_| page.count > page.events.len() as u64);
         let next_cursor = last.map(|last| format!("{}~{}", last.due_micros, last.number));
         Self {
             count: page.count,

@@ -7,10 +7,7 @@ use utoipa::openapi::{RefOr, Required};
 
 /// A string enum.
 pub(crate) fn one_of(values: impl IntoIterator<Item = &'static str>) -> Schema {
-    ObjectBuilder::new()
-        .schema_type(Type::String)
-        .enum_values(Some(values))
-        .into()
+    ObjectBuilder::new().schema_type(Type::String).enum_values(Some(values)).into()
 }
 
 /// Implements `IntoParams` for a query type, with [`parameters`].

@@ -158,9 +158,8 @@ pub struct AdoptedTableLine {
 
 impl From<Status> for DeploymentStatus {
     fn from(Status { snapshot, problems }: Status) -> Self {
-        let (notices, problems): (Vec<_>, Vec<_>) = problems
-            .into_iter()
-            .partition(|one| one.severity == Severity::Notice);
+        let (notices, problems): (Vec<_>, Vec<_>) =
+            problems.into_iter().partition(|one| one.severity == Severity::Notice);
         let destinations = snapshot.deployment.inventory.destinations.iter();
         let destinations = destinations.map(|one| destination(one, &snapshot));
         let destinations = destinations.collect();
@@ -214,10 +213,10 @@ impl From<Status> for DeploymentStatus {
 impl From<Problem> for StatusProblem {
     fn from(problem: Problem) -> Self {
         let finding = problem.finding;
-        let next = problem.next.into_iter().map(|step| NextStep {
-            command: step.command,
-            purpose: step.purpose.to_owned(),
-        });
+        let next = problem
+            .next
+            .into_iter()
+            .map(|step| NextStep { command: step.command, purpose: step.purpose.to_owned() });
         Self {
             runbook: crate::findings::runbook(&finding.code),
             code: finding.code,

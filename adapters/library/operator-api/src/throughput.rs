@@ -57,9 +57,7 @@ impl From<BTreeMap<String, DeliveryHistory>> for SubscriptionThroughput {
         let minute = |(applied, failed)| DeliveryMinute { applied, failed };
         let all = all.into_iter();
         Self {
-            subscriptions: all
-                .map(|(name, history)| (name, history.map(minute).into()))
-                .collect(),
+            subscriptions: all.map(|(name, history)| (name, history.map(minute).into())).collect(),
         }
     }
 }

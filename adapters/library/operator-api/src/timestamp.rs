@@ -7,9 +7,7 @@ use time::format_description::well_known::Rfc3339;
 /// Formats an instant. Returns an empty string if RFC 3339 cannot express it.
 pub fn format(at: DatabaseInstant) -> String {
     let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(at.epoch_micros()) * 1_000);
-    at.ok()
-        .and_then(|at| at.format(&Rfc3339).ok())
-        .unwrap_or_default()
+    at.ok().and_then(|at| at.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
 /// Parses a timestamp with any UTC offset, truncating it to microseconds.

@@ -188,18 +188,13 @@ impl From<port::Verification> for Verification {
 impl From<Verification> for VerificationDetails {
     fn from(base: Verification) -> Self {
         let unknown = base.unknown();
-        Self {
-            base,
-            extra: VerificationCounts { unknown },
-        }
+        Self { base, extra: VerificationCounts { unknown } }
     }
 }
 
 impl FromIterator<Verification> for VerificationResults {
     fn from_iter<I: IntoIterator<Item = Verification>>(reports: I) -> Self {
-        Self {
-            verifications: reports.into_iter().map(Into::into).collect(),
-        }
+        Self { verifications: reports.into_iter().map(Into::into).collect() }
     }
 }
 

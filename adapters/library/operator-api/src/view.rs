@@ -244,45 +244,31 @@ impl From<Attempt> for HistoryEntry {
             AttemptEnd::Acknowledged { offset, late } => {
                 let at_offset =
                     offset.map_or_else(String::new, |offset| format!(" at offset {offset}"));
-                let late = if late {
-                    ", but too late to be recorded, so it was sent again"
-                } else {
-                    ""
-                };
+                let late =
+                    if late { ", but too late to be recorded, so it was sent again" } else { "" };
                 format!("sent; acknowledged by the broker{at_offset}{late}")
             }
-            AttemptEnd::NotAcknowledged {
-                failure: Some(failure),
-                others: others @ 1..,
-            } if failure.class.is_of_a_record() => {
+            AttemptEnd::NotAcknowledged { failure: Some(failure), others: others @ 1.. }
+                if failure.class.is_of_a_record() =>
+            {
                 let together = others + 1;
                 format!(
                     "sent; the broker rejected one of {together} events in the batch: {failure}"
                 )
             }
-            AttemptEnd::NotAcknowledged {
-                failure: Some(failure),
-                ..
-            } => format!("sent; not acknowledged: {failure}"),
+            AttemptEnd::NotAcknowledged { failure: Some(failure), .. } => {
+                format!("sent; not acknowledged: {failure}")
+            }
             AttemptEnd::NotAcknowledged { failure: None, .. } => {
                 "not sent; deferred to a later batch".to_owned()
             }
         };
-        Self {
-            at: timestamp::format(attempt.sent_at),
-            what,
-            by: None,
-            why: None,
-        }
+        Self { at: timestamp::format(attempt.sent_at), what, by: None, why: None }
     }
 }
 
 impl From<AuditRow> for HistoryEntry {
-    fn from(
-        AuditRow {
-            acted_at, entry, ..
-        }: AuditRow,
-    ) -> Self {
+    fn from(AuditRow { acted_at, entry, .. }: AuditRow) -> Self {
         let unverified = |text| format!(", unverified approval reference \"{text}\"");
         let approval = entry.approval.map_or_else(String::new, unverified);
         let why = entry.reason.zip(entry.reference);
@@ -357,10 +343,7 @@ impl PauseLine {
 impl From<&Fence> for PauseLine {
     fn from(fence: &Fence) -> Self {
         let (kind, name) = fence.parts();
-        Self {
-            kind: kind.to_owned(),
-            name: name.to_owned(),
-        }
+        Self { kind: kind.to_owned(), name: name.to_owned() }
     }
 }
 

@@ -256,10 +256,7 @@ fn record_dispositions() -> Schema {
 /// `COMPENSATE` is excluded because each event needs its own replacement.
 fn bulk_dispositions() -> Schema {
     let all = Disposition::ALL.iter().copied();
-    one_of(
-        all.filter(|one| *one != Disposition::Compensate)
-            .map(Disposition::as_str),
-    )
+    one_of(all.filter(|one| *one != Disposition::Compensate).map(Disposition::as_str))
 }
 
 fn steps() -> Schema {
@@ -341,10 +338,7 @@ pub struct Current {
 impl Current {
     /// Reports only the state.
     pub fn in_state(state: &str) -> Self {
-        Self {
-            state: Some(state.to_owned()),
-            ..Self::default()
-        }
+        Self { state: Some(state.to_owned()), ..Self::default() }
     }
 }
 

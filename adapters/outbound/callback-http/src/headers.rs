@@ -46,16 +46,9 @@ pub(crate) fn defaults(url: Uri) -> Option<(Uri, HeaderMap)> {
 
 /// Sets Basic authentication (RFC 7617). Credentials without a colon have an empty password.
 pub(crate) fn basic(headers: &mut HeaderMap, credentials: &[u8]) {
-    let colon: &[u8] = if credentials.contains(&b':') {
-        b""
-    } else {
-        b":"
-    };
+    let colon: &[u8] = if credentials.contains(&b':') { b"" } else { b":" };
     let value = format!("Basic {}", STANDARD.encode([credentials, colon].concat()));
-    headers.insert(
-        AUTHORIZATION,
-        secret(&value).expect("base64 is a valid header value"),
-    );
+    headers.insert(AUTHORIZATION, secret(&value).expect("base64 is a valid header value"));
 }
 
 /// Parses one `Name: value` per line.
@@ -70,9 +63,7 @@ pub(crate) fn parse(text: &str) -> Result<HeaderMap, HeaderError> {
         .lines()
         .zip(1..)
         .filter(|(text, _)| !text.trim().is_empty());
-    lines
-        .map(|(text, line)| header(text).ok_or(HeaderError::Line(line)))
-        .collect()
+    lines.map(|(text, line)| header(text).ok_or(HeaderError::Line(line))).collect()
 }
 
 fn secret(value: &str) -> Option<HeaderValue> {
@@ -90,9 +81,7 @@ mod tests {
         let callback =
             crate::Callback::new("http://a:b@localhost/", &"A".repeat(32).into()).unwrap();
         assert_eq!(
-            callback
-                .with_headers(&"Authorization: Bearer t".into())
-                .err(),
+            callback.with_headers(&"Authorization: Bearer t".into()).err(),
             Some(HeaderError::Authorization)
         );
     }
@@ -100,10 +89,7 @@ mod tests {
     #[test]
     fn parses_header_lines_and_names_a_bad_one() {
         let headers = parse("\u{feff}X-Key: a:b \r\n\r\nAuthorization: Bearer t\r\n").unwrap();
-        assert_eq!(
-            [&headers["x-key"], &headers["authorization"]],
-            ["a:b", "Bearer t"]
-        );
+        assert_eq!([&headers["x-key"], &headers["authorization"]], ["a:b", "Bearer t"]);
         for bad in ["hunter2", "Webhook-Id: 1", "a b: c"] {
             assert_eq!(parse(&format!("A: b\n{bad}")), Err(HeaderError::Line(2)));
         }

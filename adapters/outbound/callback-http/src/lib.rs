@@ -145,13 +145,11 @@ impl Callback {
     /// # Errors
     /// [`Later`] if the receiver is unreachable or busy, and otherwise its rejection.
     pub async fn deliver(&self, event: &Received) -> Result<(), Cause> {
-        self.send(event)
-            .await
-            .map_err(|failure| match failure.error {
-                ApplyError::Later(later) => Cause::from(later),
-                ApplyError::Failed(trouble) => trouble.reason.into(),
-                other => other.into(),
-            })
+        self.send(event).await.map_err(|failure| match failure.error {
+            ApplyError::Later(later) => Cause::from(later),
+            ApplyError::Failed(trouble) => trouble.reason.into(),
+            other => other.into(),
+        })
     }
 
     fn request(&self, event: &Received) -> Request<Vec<u8>> {
@@ -221,9 +219,7 @@ impl Endpoint for Callback {
 fn key(secret: &str) -> Option<hmac::Key> {
     let secret = secret.strip_prefix("whsec_").unwrap_or(secret);
     let bytes = STANDARD.decode(secret).ok()?;
-    (24..=64)
-        .contains(&bytes.len())
-        .then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+    (24..=64).contains(&bytes.len()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
 }
 
 fn sign(key: &hmac::Key, id: &str, time: u64, body: &[u8]) -> String {
@@ -234,10 +230,7 @@ fn sign(key: &hmac::Key, id: &str, time: u64, body: &[u8]) -> String {
 }
 
 /// The wall-clock time, which the receiver compares with its own clock to reject replayed requests.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the timestamp is sent to another machine"
-)]
+#[expect(clippy::disallowed_methods, reason = "the timestamp is sent to another machine")]
 fn now() -> Duration {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.unwrap_or_default()
@@ -257,12 +250,8 @@ mod tests {
     #[test]
     fn signature_matches_the_reference_vector() {
         let key = key(SECRET).expect("a key");
-        let signed = sign(
-            &key,
-            "msg_p5jXN8AQM9LWM0D4loKWxJek",
-            1_614_265_330,
-            br#"{"test": 2432232314}"#,
-        );
+        let signed =
+            sign(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, br#"{"test": 2432232314}"#);
         assert_eq!(signed, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
         for (url, secret, wrong) in [
             ("billing", SECRET, CallbackError::Url),
@@ -290,10 +279,7 @@ mod tests {
     #[tokio::test]
     async fn classifies_responses_and_connection_failures() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!(
-            "http://{}/events?token=hunter2",
-            listener.local_addr().expect("bound")
-        );
+        let url = format!("http://{}/events?token=hunter2", listener.local_addr().expect("bound"));
         let callback = Callback::new(&url, &SECRET.into()).expect("a callback");
         let event = event("e-1", "k", 1);
         for (status, done, is_later) in [
@@ -341,16 +327,10 @@ mod tests {
         let expected = "127.0.0.1 closed the connection without a response";
         assert_eq!(closed.to_string(), expected);
         drop(listener);
-        let gone = callback
-            .deliver(&event)
-            .await
-            .expect_err("the port is closed");
+        let gone = callback.deliver(&event).await.expect_err("the port is closed");
         assert!(gone.is::<Later>(), "{gone}");
         let gone = gone.to_string();
         assert!(gone.starts_with("127.0.0.1 cannot be reached: "), "{gone}");
-        assert!(
-            gone.contains("refused") && !gone.contains("hunter2"),
-            "{gone}"
-        );
+        assert!(gone.contains("refused") && !gone.contains("hunter2"), "{gone}");
     }
 }

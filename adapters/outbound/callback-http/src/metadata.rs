@@ -12,16 +12,8 @@ const MAX_BYTES: usize = 4_096;
 /// As in the HTTP binding of `CloudEvents`. Bytes outside ASCII are always encoded.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
 const FRAGILE: [char; 2] = ['.', '_'];
-const STANDARD_ATTRIBUTES: [&str; 8] = [
-    "id",
-    "source",
-    "specversion",
-    "type",
-    "datacontenttype",
-    "dataschema",
-    "subject",
-    "time",
-];
+const STANDARD_ATTRIBUTES: [&str; 8] =
+    ["id", "source", "specversion", "type", "datacontenttype", "dataschema", "subject", "time"];
 
 /// Adds the event's schema type, its standard attributes, and the `forwarded` headers and extensions.
 ///
@@ -30,28 +22,19 @@ pub(crate) fn add(headers: &mut HeaderMap, event: &Received, forwarded: &[String
     let mut room = MAX_BYTES;
     let mut insert = |name: String, value: &str| {
         let left = room.checked_sub(name.len() + value.len())?;
-        headers.insert(
-            name.parse::<HeaderName>().ok()?,
-            value.parse::<HeaderValue>().ok()?,
-        );
+        headers.insert(name.parse::<HeaderName>().ok()?, value.parse::<HeaderValue>().ok()?);
         room = left;
         Some(())
     };
     let (sent, omitted): (Vec<_>, Vec<_>) =
-        fields(event, forwarded)
-            .into_iter()
-            .partition(|(kind, name, value)| {
-                insert(format!("countersign-{kind}-{name}"), value).is_some()
-            });
+        fields(event, forwarded).into_iter().partition(|(kind, name, value)| {
+            insert(format!("countersign-{kind}-{name}"), value).is_some()
+        });
     let not_repeated = sent
         .iter()
         .filter(|(_, name, _)| needs_escaping(name, forwarded))
         .filter(|(kind, name, value)| {
-            insert(
-                format!("countersign-escaped-{kind}-{}", escape(name)),
-                value,
-            )
-            .is_none()
+            insert(format!("countersign-escaped-{kind}-{}", escape(name)), value).is_none()
         })
         .count();
     for (name, count) in [
@@ -74,9 +57,7 @@ fn needs_escaping(name: &str, forwarded: &[String]) -> bool {
 
 /// Percent-encodes all but letters and digits, with a hyphen in place of the percent sign.
 fn escape(name: &str) -> String {
-    percent_encode(name.as_bytes(), NON_ALPHANUMERIC)
-        .to_string()
-        .replace('%', "-")
+    percent_encode(name.as_bytes(), NON_ALPHANUMERIC).to_string().replace('%', "-")
 }
 
 /// The kind, name and encoded value of each header, in the order of their priority.
@@ -96,9 +77,7 @@ fn fields<'a>(event: &Received, forwarded: &'a [String]) -> Vec<(&'static str, &
         }
     }
     for name in forwarded {
-        let prefixed = name
-            .strip_prefix(ATTRIBUTE_PREFIX)
-            .filter(|_| is_cloud_event);
+        let prefixed = name.strip_prefix(ATTRIBUTE_PREFIX).filter(|_| is_cloud_event);
         let extension = prefixed.unwrap_or(name);
         if let Some(value) = attributes.remove(extension) {
             add("ce", extension, value.as_bytes());

@@ -15,10 +15,8 @@ pub(crate) async fn read(
     now: Duration,
 ) -> Response {
     let status = response.status().as_u16();
-    let retry_after = response
-        .headers()
-        .get(header::RETRY_AFTER)
-        .and_then(|value| value.to_str().ok());
+    let retry_after =
+        response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
     let kind = classify(status, retry_after, now);
     let mut excerpt = Vec::new();
     let read = async {
@@ -32,22 +30,13 @@ pub(crate) async fn read(
     // A slow body is cut short.
     let _ = timeout(EXCERPT.1, read).await;
     let excerpt = String::from_utf8_lossy(&excerpt).replace('\0', "\u{fffd}");
-    Response {
-        status,
-        kind,
-        excerpt,
-    }
+    Response { status, kind, excerpt }
 }
 
 /// `Retry-After` is a number of seconds or an HTTP date (RFC 9110, section 10.2.3); `now` is the Unix time.
 fn classify(status: u16, retry_after: Option<&str>, now: Duration) -> FailureKind {
     let pause = retry_after.and_then(|text| {
-        let until = || {
-            httpdate::parse_http_date(text)
-                .ok()?
-                .duration_since(UNIX_EPOCH + now)
-                .ok()
-        };
+        let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH + now).ok();
         text.parse().map(Duration::from_secs).ok().or_else(until)
     });
     match (status, pause) {
@@ -71,11 +60,7 @@ mod tests {
         for (status, header, expected) in [
             (429, Some("20"), pause(20)),
             (503, Some("Thu, 01 Jan 1970 00:02:00 GMT"), pause(60)),
-            (
-                503,
-                Some("Thu, 01 Jan 1970 00:00:01 GMT"),
-                FailureKind::Transient,
-            ),
+            (503, Some("Thu, 01 Jan 1970 00:00:01 GMT"), FailureKind::Transient),
             (429, Some("soon"), pause(0)),
             (429, None, pause(0)),
             (410, None, FailureKind::Gone),

@@ -40,10 +40,7 @@ impl Callback {
     ) -> Result<Self, Cause> {
         let client = match identity {
             Some((certificate, key)) => Some(Client::presenting(ca, move || {
-                Ok((
-                    certificate.expose_secret().to_owned(),
-                    key.expose_secret().to_owned(),
-                ))
+                Ok((certificate.expose_secret().to_owned(), key.expose_secret().to_owned()))
             })),
             None => ca.map(Client::trusting),
         };

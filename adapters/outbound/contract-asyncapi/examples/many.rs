@@ -19,15 +19,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let between = processor()?;
         let proof = bundle.check(&Options::default())?;
         let (read, proved) = (between - start, processor()? - between);
-        assert!(
-            proof
-                .to_string()
-                .starts_with(&format!("{contracts} contracts"))
-        );
-        println!(
-            "{contracts:9}  {:8}  {read:6.2}  {proved:7.2}",
-            contracts * 10
-        );
+        assert!(proof.to_string().starts_with(&format!("{contracts} contracts")));
+        println!("{contracts:9}  {:8}  {read:6.2}  {proved:7.2}", contracts * 10);
     }
     Ok(())
 }

@@ -107,11 +107,7 @@ impl Bundle {
         let fits = size::check(&documents, &mut findings);
         let mut profiles = BTreeMap::new();
         let mut seen = HashSet::new();
-        for path in documents
-            .0
-            .keys()
-            .filter(|path| fits && is_application(path))
-        {
+        for path in documents.0.keys().filter(|path| fits && is_application(path)) {
             if let Some(profile) = application(&documents, path, &mut findings) {
                 profiles.insert(path.clone(), profile);
                 schema::check(&documents, path, &mut seen, &mut findings);
@@ -123,13 +119,7 @@ impl Bundle {
         if !found.is_empty() {
             return Err(Refused::Findings(found));
         }
-        Ok(Self {
-            folder: folder.to_owned(),
-            files,
-            documents,
-            profiles,
-            paths,
-        })
+        Ok(Self { folder: folder.to_owned(), files, documents, profiles, paths })
     }
 
     /// Writes the lock, and the profile's schemas beside it.
@@ -138,29 +128,22 @@ impl Bundle {
         lock::contents(self, previous, &mut findings);
         self.refuse(findings, true)?;
         let entries = self.files.0.keys().filter(|path| *path != LOCK);
-        let mut entries: BTreeMap<String, String> = entries
-            .filter_map(|path| Some((path.clone(), self.files.sha256(path)?)))
-            .collect();
+        let mut entries: BTreeMap<String, String> =
+            entries.filter_map(|path| Some((path.clone(), self.files.sha256(path)?))).collect();
         for (path, text) in validate::PROFILE {
             entries.insert(path.to_owned(), crate::files::sha256(text.as_bytes()));
         }
         let path = self.folder.join(LOCK);
-        let text = lock::text(&entries)
-            .map_err(std::io::Error::from)
-            .and_then(|text| {
-                std::fs::create_dir_all(self.folder.join("profile"))?;
-                for (path, text) in validate::PROFILE {
-                    std::fs::write(self.folder.join(path), text)?;
-                }
-                std::fs::write(&path, &text)?;
-                Ok(text)
-            });
+        let text = lock::text(&entries).map_err(std::io::Error::from).and_then(|text| {
+            std::fs::create_dir_all(self.folder.join("profile"))?;
+            for (path, text) in validate::PROFILE {
+                std::fs::write(self.folder.join(path), text)?;
+            }
+            std::fs::write(&path, &text)?;
+            Ok(text)
+        });
         let text = text.map_err(|error| Refused::Folder(self.folder.clone(), error))?;
-        Ok(Locked {
-            path,
-            files: entries.len(),
-            sha256: crate::files::sha256(text.as_bytes()),
-        })
+        Ok(Locked { path, files: entries.len(), sha256: crate::files::sha256(text.as_bytes()) })
     }
 
     /// Runs every phase of checks.
@@ -193,12 +176,7 @@ impl Bundle {
     }
 
     fn model(&self, phases: &[Phase], runtime_schema_check: bool) -> Result<Model<'_>, Refused> {
-        let model = Model::new(
-            &self.files,
-            &self.documents,
-            &self.profiles,
-            runtime_schema_check,
-        );
+        let model = Model::new(&self.files, &self.documents, &self.profiles, runtime_schema_check);
         for phase in phases {
             let mut findings = Findings::default();
             phase(&model, &mut findings);
@@ -213,11 +191,7 @@ impl Bundle {
             found.extend(self.paths.iter().cloned());
             found.sort();
         }
-        if found.is_empty() {
-            Ok(())
-        } else {
-            Err(Refused::Findings(found))
-        }
+        if found.is_empty() { Ok(()) } else { Err(Refused::Findings(found)) }
     }
 }
 
@@ -252,20 +226,11 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
         return None;
     }
     let server = extension.pointer("/deployment/minimumServerVersion");
-    let server = server
-        .and_then(|version| version.as_str())
-        .unwrap_or_default();
-    let server: Vec<u32> = server
-        .split('.')
-        .filter_map(|part| part.parse().ok())
-        .collect();
+    let server = server.and_then(|version| version.as_str()).unwrap_or_default();
+    let server: Vec<u32> = server.split('.').filter_map(|part| part.parse().ok()).collect();
     if server < OLDEST_SERVER.to_vec() {
         let at = "/x-nats-contract/deployment/minimumServerVersion";
-        findings.add(
-            READ_PROFILE,
-            (path, at),
-            "minimumServerVersion must be 2.11.0 or later.",
-        );
+        findings.add(READ_PROFILE, (path, at), "minimumServerVersion must be 2.11.0 or later.");
     }
     let misread = |error| {
         findings.add(
@@ -306,10 +271,7 @@ impl Proof {
                 if let (Some(identity), Some(address)) = (identity, channel.address) {
                     let peer = format!("{{{}}}", identity.peer_parameter);
                     let address = address.replace(&peer, "P");
-                    left.push((
-                        binding.clone(),
-                        format!("only peer P may publish to {address}"),
-                    ));
+                    left.push((binding.clone(), format!("only peer P may publish to {address}")));
                 }
             }
             for (name, operation) in &contract.profile.operations {

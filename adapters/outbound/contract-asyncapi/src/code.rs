@@ -17,9 +17,7 @@ impl Code {
 
     /// A description of the violation.
     pub fn meaning(self) -> &'static str {
-        ALL.iter()
-            .find(|(code, _)| *code == self)
-            .map_or("", |(_, meaning)| meaning)
+        ALL.iter().find(|(code, _)| *code == self).map_or("", |(_, meaning)| meaning)
     }
 }
 

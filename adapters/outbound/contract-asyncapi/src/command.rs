@@ -158,11 +158,7 @@ impl Command {
                 }
                 lines
             }
-            Self::Lock {
-                bundle,
-                previous,
-                update_imports,
-            } => {
+            Self::Lock { bundle, previous, update_imports } => {
                 let mut lines = Vec::new();
                 if update_imports {
                     lines = written(&bundle, &crate::update_imports(&bundle)?, json);
@@ -176,10 +172,7 @@ impl Command {
                 }
                 lines
             }
-            Self::Check {
-                check,
-                format: Some(Format::Sarif),
-            } => {
+            Self::Check { check, format: Some(Format::Sarif) } => {
                 let findings = match check.with(&mut verify) {
                     Err(Refused::Findings(findings)) => findings,
                     result => result.map(|_| Vec::new())?,
@@ -198,11 +191,7 @@ impl Command {
                 rows(&changes, json)
             }
             Self::Topology { bundle } => vec![Bundle::read(&bundle)?.topology()?],
-            Self::Generate {
-                language,
-                check,
-                out,
-            } => {
+            Self::Generate { language, check, out } => {
                 let language = match language {
                     TargetLanguage::Rust => Language::Rust,
                     TargetLanguage::Typescript => Language::TypeScript,
@@ -211,11 +200,7 @@ impl Command {
                 write(&out, &files)?
             }
         };
-        Ok(Report {
-            lines,
-            warnings,
-            passed,
-        })
+        Ok(Report { lines, warnings, passed })
     }
 }
 
@@ -270,11 +255,7 @@ impl ResourceArgs {
 impl Report {
     /// A failed report that lists `findings`.
     pub fn of_findings(findings: &[Finding], json: bool) -> Self {
-        Self {
-            lines: rows(findings, json),
-            warnings: Vec::new(),
-            passed: false,
-        }
+        Self { lines: rows(findings, json), warnings: Vec::new(), passed: false }
     }
 }
 

@@ -98,12 +98,7 @@ impl<'a> Node<'a> {
     /// All members with their keys, without following references.
     pub(crate) fn members(&self) -> impl Iterator<Item = (&'a str, Self)> + '_ {
         let members = self.value.as_object().into_iter().flatten();
-        members.map(|(key, value)| {
-            (
-                key.as_str(),
-                self.below(&crate::strict::escaped(key), value),
-            )
-        })
+        members.map(|(key, value)| (key.as_str(), self.below(&crate::strict::escaped(key), value)))
     }
 
     /// All items of a list, without following references.
@@ -156,12 +151,7 @@ impl<'a> Node<'a> {
         let value = document.pointer(pointer).ok_or_else(|| {
             format!("`{reference}` does not exist in {file}; correct the reference.")
         })?;
-        Ok(Self {
-            documents: self.documents,
-            file,
-            pointer: pointer.to_owned(),
-            value,
-        })
+        Ok(Self { documents: self.documents, file, pointer: pointer.to_owned(), value })
     }
 
     fn below(&self, step: &str, value: &'a Value) -> Self {

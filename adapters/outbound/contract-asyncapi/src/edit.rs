@@ -15,9 +15,8 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
     let mut expected = parse(text)?;
     let mut places: strict::Places = changes.iter().map(|(at, _)| (at.clone(), None)).collect();
     strict::locate(text, &mut places);
-    let lines: Vec<usize> = std::iter::once(0)
-        .chain(text.match_indices('\n').map(|(at, _)| at + 1))
-        .collect();
+    let lines: Vec<usize> =
+        std::iter::once(0).chain(text.match_indices('\n').map(|(at, _)| at + 1)).collect();
     let mut edits = Vec::new();
     for (pointer, new) in changes {
         *expected.pointer_mut(pointer)? = Value::from(new.as_str());

@@ -78,18 +78,12 @@ impl Findings {
         let above = |pointer: &str| {
             let ends: Vec<usize> = pointer.match_indices('/').map(|(end, _)| end).collect();
             let parents = ends.into_iter().rev().map(|end| pointer[..end].to_owned());
-            std::iter::once(pointer.to_owned())
-                .chain(parents)
-                .collect::<Vec<_>>()
+            std::iter::once(pointer.to_owned()).chain(parents).collect::<Vec<_>>()
         };
         let mut files: BTreeMap<String, strict::Places> = BTreeMap::new();
         for finding in self.0.iter().filter(|finding| finding.line == 0) {
             let places = files.entry(finding.file.clone()).or_default();
-            places.extend(
-                above(&finding.pointer)
-                    .into_iter()
-                    .map(|pointer| (pointer, None)),
-            );
+            places.extend(above(&finding.pointer).into_iter().map(|pointer| (pointer, None)));
         }
         for (file, places) in &mut files {
             if let Some(text) = text(file) {
@@ -98,9 +92,7 @@ impl Findings {
         }
         for finding in self.0.iter_mut().filter(|finding| finding.line == 0) {
             let places = &files[&finding.file];
-            let place = above(&finding.pointer)
-                .iter()
-                .find_map(|pointer| places[pointer]);
+            let place = above(&finding.pointer).iter().find_map(|pointer| places[pointer]);
             (finding.line, finding.column) = place.unwrap_or_default();
         }
         self.0.sort();

@@ -77,9 +77,7 @@ impl<'a> Source<'a> {
                 };
                 // This engine runs in linear time for any pattern.
                 let patterns = jsonschema::PatternOptions::regex().size_limit(1 << 20);
-                let options = jsonschema::options()
-                    .offline()
-                    .with_pattern_options(patterns);
+                let options = jsonschema::options().offline().with_pattern_options(patterns);
                 match options.build(&schema) {
                     Ok(schema) if schema.is_valid(value) => Fit::Yes,
                     Ok(_) => Fit::Never,

@@ -43,10 +43,9 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
         let mut changes = Vec::new();
         for pin in &pins[path] {
             let (digest, version) = (files.sha256(&pin.path), versions.get(&pin.path).cloned());
-            for (field, pinned, actual) in [
-                ("sha256", Some(&pin.sha256), digest),
-                ("version", pin.version.as_ref(), version),
-            ] {
+            for (field, pinned, actual) in
+                [("sha256", Some(&pin.sha256), digest), ("version", pin.version.as_ref(), version)]
+            {
                 if let (Some(pinned), Some(actual)) = (pinned, actual)
                     && *pinned != actual
                 {
@@ -57,10 +56,7 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
         let Some((first, _)) = changes.first() else {
             continue;
         };
-        if let Some(text) = files
-            .text(path)
-            .and_then(|text| edit::replace(text, &changes))
-        {
+        if let Some(text) = files.text(path).and_then(|text| edit::replace(text, &changes)) {
             files.0.insert(path.to_owned(), text.into_bytes());
             changed.push(path.to_owned());
         } else {

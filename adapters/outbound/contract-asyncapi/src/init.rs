@@ -12,18 +12,9 @@ use std::io;
 use std::path::Path;
 
 const STARTER: [(&str, &str); 4] = [
-    (
-        "billing/asyncapi.yaml",
-        include_str!("../starter/billing.yaml"),
-    ),
-    (
-        "shared/schemas.yaml",
-        include_str!("../starter/schemas.yaml"),
-    ),
-    (
-        "shared/streams.yaml",
-        include_str!("../starter/streams.yaml"),
-    ),
+    ("billing/asyncapi.yaml", include_str!("../starter/billing.yaml")),
+    ("shared/schemas.yaml", include_str!("../starter/schemas.yaml")),
+    ("shared/streams.yaml", include_str!("../starter/streams.yaml")),
     ("shop/asyncapi.yaml", include_str!("../starter/shop.yaml")),
 ];
 
@@ -54,9 +45,7 @@ pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     if !empty && !written.is_empty() {
         let mut extended = files.0.clone();
         extended.extend(
-            written
-                .iter()
-                .map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
+            written.iter().map(|(path, text)| ((*path).to_owned(), text.clone().into_bytes())),
         );
         Bundle::check_lockable(Files(extended), paths)?;
     }
@@ -113,10 +102,7 @@ fn invalid_ids(root: &Node<'_>) -> Option<String> {
         .iter()
         .flat_map(Node::members)
         .filter_map(|(_, channel)| channel.resolved().ok()?.get("parameters"));
-    let maps: Vec<_> = parameters
-        .chain(channels.clone())
-        .chain(root.get("operations"))
-        .collect();
+    let maps: Vec<_> = parameters.chain(channels.clone()).chain(root.get("operations")).collect();
     let is_name = |id: &str| {
         id.len() <= 64
             && id.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -148,15 +134,11 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
         .map(str::to_owned),
     );
     let mut types = Map::new();
-    let channels = members(root, "channels", |channel| {
-        channel_profile(channel, &mut types)
-    });
+    let channels = members(root, "channels", |channel| channel_profile(channel, &mut types));
     let operations = members(root, "operations", operation_profile);
-    for (section, members) in [
-        ("tokenTypes", types),
-        ("channels", channels),
-        ("operations", operations),
-    ] {
+    for (section, members) in
+        [("tokenTypes", types), ("channels", channels), ("operations", operations)]
+    {
         let empty = if members.is_empty() { " {}" } else { "" };
         lines.push(format!("  {section}:{empty}"));
         let line = |(name, value)| format!("    {}: {value}", Value::String(name));
@@ -172,10 +154,7 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
         text.push_str(newline);
     }
     text += &(lines.join(newline) + newline);
-    edit::parse(&text)?
-        .get("x-nats-contract")
-        .is_some()
-        .then_some(text)
+    edit::parse(&text)?.get("x-nats-contract").is_some().then_some(text)
 }
 
 /// Maps the members of `key`, following references.
@@ -201,10 +180,8 @@ fn channel_profile(channel: &Node<'_>, types: &mut Map<String, Value>) -> Value 
             }),
         };
         let known = types.iter().find(|(_, known)| **known == kind);
-        let name = known.map_or_else(
-            || format!("Token{}", types.len() + 1),
-            |(name, _)| name.clone(),
-        );
+        let name =
+            known.map_or_else(|| format!("Token{}", types.len() + 1), |(name, _)| name.clone());
         types.insert(name.clone(), kind);
         name.into()
     });
@@ -217,9 +194,7 @@ fn operation_profile(operation: &Node<'_>) -> Value {
         return json!({"subscribe": {"api": "core"}});
     }
     let mut profile = json!({"publish": {"api": "core", "confirmation": "none"}});
-    let reply = operation
-        .get("reply")
-        .and_then(|reply| reply.get("channel"));
+    let reply = operation.get("reply").and_then(|reply| reply.get("channel"));
     if reply.is_some_and(|channel| channel.text("address").is_none()) {
         profile["requestReply"] =
             json!({"routing": "native-inbox", "completion": "first-response", "timeoutMs": 5000});

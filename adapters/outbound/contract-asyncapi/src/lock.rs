@@ -30,14 +30,9 @@ struct Entry {
 
 /// The lock file's text for these digests, which cover every file except the lock itself.
 pub(crate) fn text(files: &BTreeMap<String, String>) -> serde_json::Result<String> {
-    let entries = files.iter().map(|(path, sha256)| Entry {
-        path: path.clone(),
-        sha256: sha256.clone(),
-    });
-    let lock = Lock {
-        version: VERSION.to_owned(),
-        entries: entries.collect(),
-    };
+    let entries =
+        files.iter().map(|(path, sha256)| Entry { path: path.clone(), sha256: sha256.clone() });
+    let lock = Lock { version: VERSION.to_owned(), entries: entries.collect() };
     Ok(serde_json::to_string_pretty(&lock)? + "\n")
 }
 
@@ -151,9 +146,7 @@ fn credential(text: &str) -> Option<&'static str> {
     let seed = |word: &str| {
         word.len() == 58
             && word.starts_with('S')
-            && word
-                .bytes()
-                .all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
+            && word.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'2'..=b'7'))
     };
     let mut words = text.split(|next: char| !next.is_ascii_alphanumeric());
     if text.contains("BEGIN NATS USER JWT") || words.any(seed) {

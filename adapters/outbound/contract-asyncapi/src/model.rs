@@ -69,9 +69,7 @@ impl<'a> Model<'a> {
             documents,
             files,
             runtime_schema_check,
-            positions: positions
-                .map(|(position, one)| (one.file, position))
-                .collect(),
+            positions: positions.map(|(position, one)| (one.file, position)).collect(),
             contracts,
             schemas: Schemas::default(),
         }
@@ -95,10 +93,7 @@ impl<'a> Model<'a> {
     ) -> Option<OperationRef<'m, 'a>> {
         let (contract, name) = match reference {
             Reference::Local(name) => (contract, name),
-            Reference::Imported {
-                contract: alias,
-                operation,
-            } => {
+            Reference::Imported { contract: alias, operation } => {
                 let path = &contract.profile.imports.get(alias)?.path;
                 (self.contract(path)?, operation)
             }
@@ -108,10 +103,7 @@ impl<'a> Model<'a> {
 
     /// A message's identity. Messages with equal identities are interchangeable for a receiver.
     pub(crate) fn message(&self, message: &Node<'a>) -> Result<Vec<Identity>, Recursive> {
-        schema::parts(message)
-            .iter()
-            .map(|part| self.schemas.identity(part))
-            .collect()
+        schema::parts(message).iter().map(|part| self.schemas.identity(part)).collect()
     }
 }
 
@@ -140,21 +132,15 @@ impl<'m> OperationRef<'m, '_> {
 
 impl<'a> Contract<'a> {
     fn new(root: Node<'a>, sha256: String, profile: &'a Profile) -> Option<Self> {
-        let domains: BTreeMap<_, _> = profile
-            .token_types
-            .iter()
-            .map(|(name, kind)| (name.as_str(), domain(kind)))
-            .collect();
+        let domains: BTreeMap<_, _> =
+            profile.token_types.iter().map(|(name, kind)| (name.as_str(), domain(kind))).collect();
         let of = |key| root.get(key);
         let channels: BTreeMap<_, _> = of("channels")
             .iter()
             .flat_map(Node::members)
             .filter_map(|(name, channel)| {
                 let known = profile.channels.get(name);
-                Some((
-                    name,
-                    Channel::new(&channel.resolved().ok()?, known, &domains),
-                ))
+                Some((name, Channel::new(&channel.resolved().ok()?, known, &domains)))
             })
             .collect();
         let operations = of("operations")
@@ -257,36 +243,27 @@ impl<'a> Operation<'a> {
                 .collect(),
             None => all.values().cloned().collect(),
         };
-        Some(Self {
-            sends: node.text("action") == Some("send"),
-            channel,
-            messages,
-            node,
-        })
+        Some(Self { sends: node.text("action") == Some("send"), channel, messages, node })
     }
 }
 
 fn domain(kind: &profile::TokenType) -> Result<Domain, DomainError> {
     match kind {
         profile::TokenType::Enum { values } => Domain::values(values.iter().map(String::as_str)),
-        profile::TokenType::Token {
-            alphabet,
-            first,
-            min_length,
-            max_length,
-            prefix,
-        } => Domain::tokens(&Shape {
-            prefix,
-            alphabet: match alphabet {
-                profile::Alphabet::Lower => Alphabet::Lower,
-                profile::Alphabet::Ascii => Alphabet::Ascii,
-                profile::Alphabet::Hex => Alphabet::Hex,
-            },
-            first: match first {
-                profile::First::Letter => First::Letter,
-                profile::First::Any => First::Any,
-            },
-            length: *min_length..=*max_length,
-        }),
+        profile::TokenType::Token { alphabet, first, min_length, max_length, prefix } => {
+            Domain::tokens(&Shape {
+                prefix,
+                alphabet: match alphabet {
+                    profile::Alphabet::Lower => Alphabet::Lower,
+                    profile::Alphabet::Ascii => Alphabet::Ascii,
+                    profile::Alphabet::Hex => Alphabet::Hex,
+                },
+                first: match first {
+                    profile::First::Letter => First::Letter,
+                    profile::First::Any => First::Any,
+                },
+                length: *min_length..=*max_length,
+            })
+        }
     }
 }

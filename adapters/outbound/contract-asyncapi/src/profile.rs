@@ -67,22 +67,10 @@ pub(crate) enum Reference {
 
 /// The values that a subject parameter may take: those that follow a rule, or a fixed list.
 #[derive(Debug, Deserialize)]
-#[serde(
-    tag = "kind",
-    rename_all = "camelCase",
-    rename_all_fields = "camelCase"
-)]
+#[serde(tag = "kind", rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum TokenType {
-    Token {
-        alphabet: Alphabet,
-        first: First,
-        min_length: usize,
-        max_length: usize,
-        prefix: String,
-    },
-    Enum {
-        values: Vec<String>,
-    },
+    Token { alphabet: Alphabet, first: First, min_length: usize, max_length: usize, prefix: String },
+    Enum { values: Vec<String> },
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -213,11 +201,7 @@ impl Interaction {
             ("fence", "fence", &fields.fence),
         ]
         .map(|(name, source, expression)| {
-            (
-                name,
-                source,
-                expression.split_once('#').map_or("", |(_, at)| at),
-            )
+            (name, source, expression.split_once('#').map_or("", |(_, at)| at))
         })
     }
 

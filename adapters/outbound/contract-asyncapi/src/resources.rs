@@ -67,9 +67,8 @@ impl Bundle {
     ) -> Result<Vec<Resource>, ResourcesError> {
         let model = self.proved(options)?;
         let contracts = model.contracts.iter();
-        let bindings: BTreeSet<&str> = contracts
-            .map(|contract| contract.profile.deployment.binding.as_str())
-            .collect();
+        let bindings: BTreeSet<&str> =
+            contracts.map(|contract| contract.profile.deployment.binding.as_str()).collect();
         let binding = match binding {
             Some(name) if bindings.contains(name) => name,
             None if bindings.len() == 1 => bindings.first().copied().unwrap_or_default(),
@@ -140,9 +139,7 @@ fn named(
     values: &BTreeMap<String, Vec<String>>,
 ) -> Result<Vec<(String, String)>, ResourcesError> {
     let (name, filter) = (consumer.name(), consumer.filter());
-    let placeholder = name
-        .split_once('{')
-        .and_then(|(_, rest)| rest.split_once('}'));
+    let placeholder = name.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let Some((parameter, _)) = placeholder else {
         return Ok(vec![(name.to_owned(), filter.to_owned())]);
     };
@@ -155,10 +152,7 @@ fn named(
     let given = values.get(parameter).cloned();
     let listed = || Some(domain.listed()?.iter().cloned().collect());
     let Some(given) = given.or_else(listed) else {
-        return Err(ResourcesError::Values(
-            name.to_owned(),
-            parameter.to_owned(),
-        ));
+        return Err(ResourcesError::Values(name.to_owned(), parameter.to_owned()));
     };
     if let Some(value) = given.iter().find(|value| !domain.contains(value)) {
         return Err(ResourcesError::Value {
@@ -168,8 +162,5 @@ fn named(
         });
     }
     let filled = |text: &str, value: &str| text.replace(&braced, value);
-    Ok(given
-        .iter()
-        .map(|value| (filled(name, value), filled(filter, value)))
-        .collect())
+    Ok(given.iter().map(|value| (filled(name, value), filled(filter, value))).collect())
 }

@@ -113,10 +113,7 @@ impl Schemas {
             Role::Schema => node?.resolved().ok(),
             _ => node,
         });
-        let here = (
-            String::new(),
-            pair.each_ref().map(|node| Some(node.as_ref()?.value)),
-        );
+        let here = (String::new(), pair.each_ref().map(|node| Some(node.as_ref()?.value)));
         let [Some(one), Some(other)] = &pair else {
             return Some(here);
         };
@@ -129,23 +126,18 @@ impl Schemas {
         };
         let inner = match (one.value, other.value) {
             (Value::Object(_), Value::Object(_)) => {
-                one.members()
-                    .chain(other.members())
-                    .find_map(|(key, member)| {
-                        below(
-                            key,
-                            [one.member(key), other.member(key)],
-                            role.of_member(key, member.value)?,
-                        )
-                    })
+                one.members().chain(other.members()).find_map(|(key, member)| {
+                    below(
+                        key,
+                        [one.member(key), other.member(key)],
+                        role.of_member(key, member.value)?,
+                    )
+                })
             }
             _ if role == Role::Schemas => {
-                one.items()
-                    .zip(other.items())
-                    .enumerate()
-                    .find_map(|(index, (one, other))| {
-                        below(&index.to_string(), [Some(one), Some(other)], Role::Schema)
-                    })
+                one.items().zip(other.items()).enumerate().find_map(|(index, (one, other))| {
+                    below(&index.to_string(), [Some(one), Some(other)], Role::Schema)
+                })
             }
             _ => None,
         };
@@ -183,11 +175,7 @@ impl Schemas {
             }
             Value::Array(_) => {
                 text.push(b'[');
-                let inner = if role == Role::Schemas {
-                    Role::Schema
-                } else {
-                    Role::Data
-                };
+                let inner = if role == Role::Schemas { Role::Schema } else { Role::Data };
                 let mut items = node
                     .items()
                     .map(|item| self.digest(&item, inner, depth + 1))
@@ -217,9 +205,7 @@ pub(crate) struct Fields<'a> {
 pub(crate) fn fields<'a>(schema: &Node<'a>) -> Option<Fields<'a>> {
     let schema = schema.resolved().ok()?;
     let known = ["type", "additionalProperties", "properties", "required"];
-    let plain = schema
-        .members()
-        .all(|(key, _)| known.contains(&key) || ANNOTATIONS.contains(&key));
+    let plain = schema.members().all(|(key, _)| known.contains(&key) || ANNOTATIONS.contains(&key));
     let closed = schema.value.get("additionalProperties") == Some(&Value::Bool(false));
     if !plain || !closed || schema.text("type") != Some("object") {
         return None;
@@ -230,11 +216,7 @@ pub(crate) fn fields<'a>(schema: &Node<'a>) -> Option<Fields<'a>> {
             .member("properties")
             .map(|properties| properties.members().collect())
             .unwrap_or_default(),
-        required: required
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect(),
+        required: required.into_iter().flatten().filter_map(Value::as_str).collect(),
     })
 }
 
@@ -247,10 +229,7 @@ pub(crate) fn required_field<'a>(schema: &Node<'a>, pointer: &str) -> Option<Nod
         if !fields.required.contains(step.as_str()) {
             return None;
         }
-        let (_, next) = fields
-            .properties
-            .into_iter()
-            .find(|(key, _)| *key == step)?;
+        let (_, next) = fields.properties.into_iter().find(|(key, _)| *key == step)?;
         here = next.resolved().ok()?;
     }
     Some(here)
@@ -300,15 +279,9 @@ pub(crate) fn check<'a>(
     let mut schemas = Vec::new();
     let channels = root.get("channels");
     let of_channels = channels.iter().flat_map(|channels| channels.members());
-    let holders = of_channels
-        .map(|(_, channel)| channel)
-        .chain(root.get("components"));
+    let holders = of_channels.map(|(_, channel)| channel).chain(root.get("components"));
     for holder in holders.filter_map(|holder| holder.resolved().ok()?.get("messages")) {
-        messages.extend(
-            holder
-                .members()
-                .filter_map(|(_, message)| message.resolved().ok()),
-        );
+        messages.extend(holder.members().filter_map(|(_, message)| message.resolved().ok()));
     }
     for message in messages {
         let kind = message.text("contentType").or(default);
@@ -320,11 +293,7 @@ pub(crate) fn check<'a>(
         schemas.extend(message.get("headers"));
     }
     let named = root.get("components").and_then(|all| all.get("schemas"));
-    schemas.extend(
-        named
-            .iter()
-            .flat_map(|named| named.members().map(|(_, schema)| schema)),
-    );
+    schemas.extend(named.iter().flat_map(|named| named.members().map(|(_, schema)| schema)));
     check_keywords(schemas, seen, findings);
 }
 

@@ -20,26 +20,13 @@ pub(crate) fn check(documents: &Documents, findings: &mut Findings) -> bool {
         parts += TOKEN_TYPE * profile["tokenTypes"].as_object().map_or(0, |all| all.len());
         let streams = profile["streams"].as_object().into_iter().flatten();
         for (_, stream) in streams {
-            let artifact = stream["artifact"]["path"]
-                .as_str()
-                .zip(stream["pointer"].as_str());
+            let artifact = stream["artifact"]["path"].as_str().zip(stream["pointer"].as_str());
             let external = artifact.and_then(|(path, pointer)| documents.node(path, pointer));
             let config = external.map_or(&stream["config"], |node| node.value);
-            parts += config["subjects"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .map(tokens)
-                .sum::<usize>();
+            parts += config["subjects"].as_array().into_iter().flatten().map(tokens).sum::<usize>();
         }
-        for section in ["channels", "operations"]
-            .into_iter()
-            .filter_map(|key| root.get(key))
-        {
-            for member in section
-                .members()
-                .filter_map(|(_, member)| member.resolved().ok())
-            {
+        for section in ["channels", "operations"].into_iter().filter_map(|key| root.get(key)) {
+            for member in section.members().filter_map(|(_, member)| member.resolved().ok()) {
                 parts += 1 + tokens(&member.value["address"]) + count(&member, "parameters");
                 parts += match member.get("channel") {
                     Some(channel) if member.value.get("messages").is_none() => {
@@ -74,15 +61,10 @@ fn count(node: &Node<'_>, key: &str) -> usize {
         return 0;
     };
     let mut count = 0;
-    for one in holder
-        .members()
-        .map(|(_, one)| one)
-        .chain(holder.items())
-        .take(MAX_PARTS + 1)
-    {
-        count += 1 + one.resolved().map_or(0, |target| {
-            target.pointer.len().max(one.pointer.len()) / 512
-        });
+    for one in holder.members().map(|(_, one)| one).chain(holder.items()).take(MAX_PARTS + 1) {
+        count += 1 + one
+            .resolved()
+            .map_or(0, |target| target.pointer.len().max(one.pointer.len()) / 512);
     }
     count
 }

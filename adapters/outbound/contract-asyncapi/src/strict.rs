@@ -126,18 +126,11 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, event: Event<'a>, place: (usize, usize)) -> Result<Value, Refusal> {
-        let cost = if matches!(event, Event::MappingStart(..)) {
-            MAP
-        } else {
-            1
-        };
+        let cost = if matches!(event, Event::MappingStart(..)) { MAP } else { 1 };
         // The checks keep a copy of a value's pointer.
         let cost = cost + self.pointer.len().saturating_sub(128) / 32;
         self.budget = self.budget.checked_sub(cost).ok_or_else(|| {
-            refusal(
-                place,
-                "The bundle contains too many values, or very long keys; split it.",
-            )
+            refusal(place, "The bundle contains too many values, or very long keys; split it.")
         })?;
         if self.depth == MAX_DEPTH {
             return Err(refusal(
@@ -147,10 +140,7 @@ impl<'a> Reader<'a> {
         }
         self.record_location(place);
         if event.anchor_id().is_some() || event.is_alias() {
-            self.refuse(
-                place,
-                "YAML anchors and aliases are not supported; use $ref.",
-            );
+            self.refuse(place, "YAML anchors and aliases are not supported; use $ref.");
         }
         if event.tag().is_some() {
             self.refuse(place, "YAML tags are not supported; remove the tag.");
@@ -227,10 +217,7 @@ impl<'a> Reader<'a> {
         let numeric = digits.starts_with(|first: char| first.is_ascii_digit() || first == '.');
         if numeric && (digits.parse::<f64>().is_ok() || based.iter().any(|b| digits.starts_with(b)))
         {
-            self.refuse(
-                place,
-                "Ambiguous number; write it as a JSON number, or quote the string.",
-            );
+            self.refuse(place, "Ambiguous number; write it as a JSON number, or quote the string.");
         }
         Value::String(text.to_owned())
     }
@@ -245,10 +232,7 @@ impl<'a> Reader<'a> {
 
     /// Records the first location of the current pointer, if it was requested.
     fn record_location(&mut self, place: (usize, usize)) {
-        let wanted = self
-            .places
-            .as_mut()
-            .and_then(|places| places.get_mut(&self.pointer));
+        let wanted = self.places.as_mut().and_then(|places| places.get_mut(&self.pointer));
         if let Some(wanted @ None) = wanted {
             *wanted = Some(place);
         }
@@ -267,10 +251,7 @@ fn place(span: &Span) -> (usize, usize) {
 }
 
 fn refusal(place: (usize, usize), reason: &str) -> Refusal {
-    Refusal {
-        place,
-        reason: reason.to_owned(),
-    }
+    Refusal { place, reason: reason.to_owned() }
 }
 
 #[cfg(test)]
@@ -298,10 +279,7 @@ mod tests {
                    "c": {"d": null, "e": 9_223_372_036_854_775_807_i64}})
         );
         let json = "{\n\t\"a\\/b\": [\"\\ud83d\\ude00\", 1e3, \"\\u0041\"]}";
-        assert_eq!(
-            read(json, true, &mut 1000).unwrap(),
-            json!({"a/b": ["😀", 1e3, "A"]})
-        );
+        assert_eq!(read(json, true, &mut 1000).unwrap(), json!({"a/b": ["😀", 1e3, "A"]}));
     }
 
     #[test]
@@ -321,10 +299,7 @@ mod tests {
         }
         // Other parsers read these as a boolean, null and a number.
         for word in ["True", "NULL", "-.Inf"] {
-            assert!(
-                reasons(&format!("a: {word}"))[0].contains("quote the string"),
-                "{word}"
-            );
+            assert!(reasons(&format!("a: {word}"))[0].contains("quote the string"), "{word}");
         }
         assert!(reasons("a: 1\n---\nb: 1\n")[0].contains("one per file"));
         assert!(reasons("")[0].contains("empty"));
@@ -342,9 +317,6 @@ mod tests {
         let mut places: Places = pointers.map(|pointer| (pointer.to_owned(), None)).into();
         locate("a:\n  - {b/c: 1}\n  - 2\n", &mut places);
         let places: Vec<_> = places.into_values().collect();
-        assert_eq!(
-            places,
-            [Some((1, 1)), Some((2, 5)), Some((2, 6)), Some((3, 5)), None]
-        );
+        assert_eq!(places, [Some((1, 1)), Some((2, 5)), Some((2, 6)), Some((3, 5)), None]);
     }
 }

@@ -9,18 +9,9 @@ use std::sync::LazyLock;
 
 /// The schemas that a bundle carries, by the path that they have in it.
 pub(crate) const PROFILE: [(&str, &str); 3] = [
-    (
-        "profile/adapters.schema.json",
-        include_str!("../schemas/adapters.schema.json"),
-    ),
-    (
-        "profile/cancellation.schema.json",
-        include_str!("../schemas/cancellation.schema.json"),
-    ),
-    (
-        "profile/contract.schema.json",
-        include_str!("../schemas/contract.schema.json"),
-    ),
+    ("profile/adapters.schema.json", include_str!("../schemas/adapters.schema.json")),
+    ("profile/cancellation.schema.json", include_str!("../schemas/cancellation.schema.json")),
+    ("profile/contract.schema.json", include_str!("../schemas/contract.schema.json")),
 ];
 
 pub(crate) static ASYNCAPI: LazyLock<Validator> =
@@ -80,11 +71,7 @@ pub(crate) fn errors_by_member(
             let alone = Value::from_iter([(name, member)]);
             *rest.pointer_mut(at).expect("the map was found above") = alone;
             for (inside, reason) in errors(validator, &rest) {
-                let at = if inside.is_empty() {
-                    pointer.clone()
-                } else {
-                    inside
-                };
+                let at = if inside.is_empty() { pointer.clone() } else { inside };
                 found.push((at, reason));
             }
             if found.len() >= MAX_ERRORS {
@@ -93,11 +80,7 @@ pub(crate) fn errors_by_member(
         }
         *rest.pointer_mut(at).expect("the map was found above") = json!({});
     }
-    if found.is_empty() {
-        errors(validator, document)
-    } else {
-        found
-    }
+    if found.is_empty() { errors(validator, document) } else { found }
 }
 
 /// Returns a JSON pointer and a message for each error.
@@ -129,16 +112,11 @@ fn deepest<'e, 'i>(error: &'e ValidationError<'i>) -> &'e ValidationError<'i> {
         _ => return error,
     };
     let no_reference = |error: &ValidationError<'_>| matches!(error.kind(), ValidationErrorKind::Required { property } if property == "$ref");
-    let meant = context
-        .iter()
-        .filter(|errors| !errors.iter().any(no_reference));
+    let meant = context.iter().filter(|errors| !errors.iter().any(no_reference));
     let depth = |error: &ValidationError<'_>| error.instance_path().as_str().matches('/').count();
     meant
         .filter_map(|errors| {
-            let inner = errors
-                .iter()
-                .map(deepest)
-                .max_by_key(|inner| depth(inner))?;
+            let inner = errors.iter().map(deepest).max_by_key(|inner| depth(inner))?;
             Some((errors.len(), usize::MAX - depth(inner), inner))
         })
         .min_by_key(|(count, height, _)| (*count, *height))
@@ -153,10 +131,7 @@ fn sentence(error: &ValidationError<'_>) -> String {
         }
         ValidationErrorKind::AdditionalProperties { unexpected }
         | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
-            format!(
-                "Not allowed here: `{}`; remove or rename each.",
-                list(unexpected)
-            )
+            format!("Not allowed here: `{}`; remove or rename each.", list(unexpected))
         }
         ValidationErrorKind::FalseSchema => {
             "This property is not allowed here; remove it.".to_owned()
@@ -187,10 +162,7 @@ fn definition(name: &str) -> Validator {
 /// # Panics
 /// If an embedded schema is invalid. A test compiles each one.
 fn compiled(schema: &Value) -> Validator {
-    jsonschema::options()
-        .offline()
-        .build(schema)
-        .expect("bundled schemas are checked in")
+    jsonschema::options().offline().build(schema).expect("bundled schemas are checked in")
 }
 
 fn parsed(text: &str) -> Value {

@@ -64,10 +64,7 @@ fn title(of: &OperationRef<'_, '_>) -> String {
 }
 
 fn operations<'m, 'a>(contract: &'m Contract<'a>) -> impl Iterator<Item = OperationRef<'m, 'a>> {
-    contract
-        .operations
-        .keys()
-        .filter_map(|name| contract.own(name))
+    contract.operations.keys().filter_map(|name| contract.own(name))
 }
 
 type End<'m> = (&'m str, &'m str);
@@ -117,10 +114,7 @@ impl Bundle {
                     findings.add(READ_SYNTAX, (send.contract.file, ""), reason);
                     return Err(Refused::Findings(findings.located(|_| None)));
                 }
-                let ends = (
-                    (send.contract.file, send.name),
-                    (receive.contract.file, receive.name),
-                );
+                let ends = ((send.contract.file, send.name), (receive.contract.file, receive.name));
                 let payloads = || match links::payloads(&model, &send, &receive) {
                     Ok(differs) => differs,
                     Err(crate::schema::Recursive) => {
@@ -155,17 +149,11 @@ impl Bundle {
         };
         let [before, after] = [&old, &new].map(|model| {
             let contracts = model.contracts.iter();
-            contracts
-                .map(|contract| (named(contract), contract))
-                .collect::<BTreeMap<_, _>>()
+            contracts.map(|contract| (named(contract), contract)).collect::<BTreeMap<_, _>>()
         });
         let mut changes = Vec::new();
         let mut add = |breaks, subject: &str, text: String| {
-            changes.push(Change {
-                breaks,
-                subject: subject.to_owned(),
-                text,
-            });
+            changes.push(Change { breaks, subject: subject.to_owned(), text });
         };
         for id in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let (Some(one), Some(other)) = (before.get(id), after.get(id)) else {
@@ -180,17 +168,10 @@ impl Bundle {
                     format!("version changed from {} to {}", one.version, other.version),
                 );
             } else if one.sha256 != other.sha256 {
-                add(
-                    true,
-                    id,
-                    format!("content changed, but the version is still {}", one.version),
-                );
+                add(true, id, format!("content changed, but the version is still {}", one.version));
             }
-            for name in one
-                .operations
-                .keys()
-                .chain(other.operations.keys())
-                .collect::<BTreeSet<_>>()
+            for name in
+                one.operations.keys().chain(other.operations.keys()).collect::<BTreeSet<_>>()
             {
                 let subject = format!("{id} {name}");
                 match (one.own(name), other.own(name)) {
@@ -233,12 +214,7 @@ impl Bundle {
             lines.push(format!("  {name}[\"{} {version}\"]", quoted(id)));
         }
         let linked = linked(&model);
-        for send in model
-            .contracts
-            .iter()
-            .flat_map(operations)
-            .filter(|of| of.operation.sends)
-        {
+        for send in model.contracts.iter().flat_map(operations).filter(|of| of.operation.sends) {
             let from = &names[send.contract.file];
             let address = send.channel.address.unwrap_or("an inbox");
             let stream = native::published(&model, &send);
@@ -272,23 +248,17 @@ fn differences(
     }
     match (one.pattern(), other.pattern()) {
         (Some(one), Some(other)) => {
-            let lost = one
-                .example_outside(other)
-                .map(|subject| format!("no longer matches {subject}"));
-            let won = other
-                .example_outside(one)
-                .map(|subject| format!("now also matches {subject}"));
+            let lost =
+                one.example_outside(other).map(|subject| format!("no longer matches {subject}"));
+            let won =
+                other.example_outside(one).map(|subject| format!("now also matches {subject}"));
             texts.extend(lost.into_iter().chain(won));
         }
         (None, None) => {}
         _ => texts.push("address changed between null and a subject".to_owned()),
     }
     let messages = |model: &Model<'_>, of: &OperationRef<'_, '_>| -> BTreeSet<_> {
-        of.operation
-            .messages
-            .iter()
-            .map(|message| model.message(message).ok())
-            .collect()
+        of.operation.messages.iter().map(|message| model.message(message).ok()).collect()
     };
     if messages(before, one) != messages(after, other) {
         texts.push("messages changed".to_owned());
@@ -303,10 +273,7 @@ fn settings<'a>(
 ) -> BTreeMap<String, Map<String, Value>> {
     let profile = contract.profile;
     let mut all = BTreeMap::new();
-    for (kind, resources) in [
-        ("stream", &profile.streams),
-        ("consumer", &profile.consumers),
-    ] {
+    for (kind, resources) in [("stream", &profile.streams), ("consumer", &profile.consumers)] {
         for (name, resource) in resources {
             let config = native::config(model, resource).and_then(Value::as_object);
             let mut fields = config.cloned().unwrap_or_default();
@@ -326,9 +293,7 @@ fn settings<'a>(
 
 fn changed_fields(old: &Map<String, Value>, new: &Map<String, Value>) -> Vec<String> {
     let fields: BTreeSet<_> = old.keys().chain(new.keys()).collect();
-    let changed = fields
-        .into_iter()
-        .filter(|field| old.get(*field) != new.get(*field));
+    let changed = fields.into_iter().filter(|field| old.get(*field) != new.get(*field));
     let describe = |field: &String| {
         let [from, to] =
             [old, new].map(|it| it.get(field).map_or("unset".to_owned(), Value::to_string));

@@ -50,27 +50,18 @@ impl Codec for NumberedV1 {
         payload.bytes("filler")?;
         payload.finish()?;
         let second = OccurredAt::new(number, 0);
-        second
-            .map(Numbered)
-            .map_err(|source| schema::Error::Instant {
-                name: "number",
-                source,
-            })
+        second.map(Numbered).map_err(|source| schema::Error::Instant { name: "number", source })
     }
 }
 
 impl WritingCodec for NumberedV1 {
     fn encode(&self, event: &Numbered, values: &mut Encoder) {
-        values
-            .integer(Some(Integer::from(event.0.seconds())))
-            .bytes(Some(&[0x5a; 20]));
+        values.integer(Some(Integer::from(event.0.seconds()))).bytes(Some(&[0x5a; 20]));
     }
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let path = std::env::args_os()
-        .nth(1)
-        .ok_or("usage: append_numbers JOURNAL_FILE")?;
+    let path = std::env::args_os().nth(1).ok_or("usage: append_numbers JOURNAL_FILE")?;
     let registry = Arc::new(Registry::of(NumberedV1));
     let journal = Journal::open(Path::new(&path), registry, Limits::default())?;
     loop {

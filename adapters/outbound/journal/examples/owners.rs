@@ -47,9 +47,7 @@ impl Consumer for Owners {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
-    let path = arguments
-        .next()
-        .ok_or("usage: owners JOURNAL_FILE [NAME]...")?;
+    let path = arguments.next().ok_or("usage: owners JOURNAL_FILE [NAME]...")?;
     let journal = Journal::open(Path::new(&path), facts::registry(), Limits::default())?;
 
     let owners = Arc::new(Owners::default());

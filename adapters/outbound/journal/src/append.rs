@@ -181,9 +181,7 @@ impl fmt::Debug for Append {
 
 impl Ticket {
     pub(crate) fn new(answer: impl FnOnce(AppendOutcome) + Send + 'static) -> Ticket {
-        Ticket {
-            answer: Some(Box::new(answer)),
-        }
+        Ticket { answer: Some(Box::new(answer)) }
     }
 
     pub(crate) fn answer(mut self, outcome: AppendOutcome) {

@@ -37,10 +37,8 @@ impl Claim {
             Some(Claimed { latched: true, .. }) => Err(OpenError::Latched { path: path() }),
             Some(_) => Err(OpenError::AlreadyOpen { path: path() }),
             None => {
-                let claimed = Claimed {
-                    _lock: Lock::take(file, &path(), Access::Write)?,
-                    latched: false,
-                };
+                let claimed =
+                    Claimed { _lock: Lock::take(file, &path(), Access::Write)?, latched: false };
                 claims.insert(identity, claimed);
                 Ok(Claim(identity))
             }

@@ -69,16 +69,9 @@ pub fn export_valid(
     let file = Arc::new(file);
     let _lock = Lock::take(Arc::clone(&file), from, Access::Read).map_err(ExportError::Open)?;
     let length = file.metadata().map(|metadata| metadata.len());
-    let length = length.map_err(|source| {
-        ExportError::Open(OpenError::Open {
-            path: from.to_owned(),
-            source,
-        })
-    })?;
-    let unwritten = |source| ExportError::Write {
-        path: to.to_owned(),
-        source,
-    };
+    let length = length
+        .map_err(|source| ExportError::Open(OpenError::Open { path: from.to_owned(), source }))?;
+    let unwritten = |source| ExportError::Write { path: to.to_owned(), source };
     if fs::symlink_metadata(to).is_ok() {
         return Err(unwritten(io::ErrorKind::AlreadyExists.into()));
     }
@@ -88,10 +81,8 @@ pub fn export_valid(
     };
     // The temporary file is deleted on drop unless it is renamed. Its suffix keeps it from being mistaken for a
     // journal.
-    let draft = tempfile::Builder::new()
-        .suffix(".partial")
-        .tempfile_in(folder)
-        .map_err(unwritten)?;
+    let draft =
+        tempfile::Builder::new().suffix(".partial").tempfile_in(folder).map_err(unwritten)?;
     let mut out = BufWriter::new(&draft);
     let (head, reason) = copy_valid(&file, length, schemas, &mut out, &mut watch)
         .and_then(|copied| out.flush().map(|()| copied))
@@ -105,17 +96,11 @@ pub fn export_valid(
     };
     let published = draft.as_file().sync_all().and_then(|()| {
         // Do not overwrite a file that was created in the meantime.
-        draft
-            .persist_noclobber(to)
-            .map_err(|refused| refused.error)?;
+        draft.persist_noclobber(to).map_err(|refused| refused.error)?;
         File::open(folder)?.sync_all()
     });
     published.map_err(unwritten)?;
-    Ok(Exported {
-        head,
-        left_out: length - head.end_offset(),
-        reason,
-    })
+    Ok(Exported { head, left_out: length - head.end_offset(), reason })
 }
 
 /// Copies records until the source ends or one is refused.

@@ -52,20 +52,14 @@ pub(crate) fn open(
     watch: Watch<'_>,
 ) -> Result<History, OpenError> {
     let path = || location.path.clone();
-    storage.sync_all().map_err(|source| OpenError::Sync {
-        path: path(),
-        source,
-    })?;
+    storage.sync_all().map_err(|source| OpenError::Sync { path: path(), source })?;
     let disk = location.reopen_direct()?;
     // Read the length once, so that bytes which appear later are not treated as validated.
     let length = file.metadata().map(|metadata| metadata.len());
     length
         .map_err(|source| ReadError::Io { offset: 0, source })
         .and_then(|length| check(file, disk.as_ref(), length, schemas, watch))
-        .map_err(|source| OpenError::History {
-            path: path(),
-            source,
-        })
+        .map_err(|source| OpenError::History { path: path(), source })
 }
 
 /// Validates the cached contents, then compares their end with the disk.

@@ -60,11 +60,7 @@ impl Limits {
                 });
             }
         }
-        Ok(Limits {
-            max_batch_records,
-            max_batch_bytes,
-            max_queued_records,
-        })
+        Ok(Limits { max_batch_records, max_batch_bytes, max_queued_records })
     }
 }
 

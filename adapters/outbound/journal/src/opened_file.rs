@@ -20,10 +20,7 @@ pub(crate) struct FileIdentity {
 
 impl FileIdentity {
     pub(crate) fn of(metadata: &Metadata) -> FileIdentity {
-        FileIdentity {
-            device: metadata.dev(),
-            inode: metadata.ino(),
-        }
+        FileIdentity { device: metadata.dev(), inode: metadata.ino() }
     }
 }
 
@@ -68,14 +65,9 @@ impl OpenedFile {
         let metadata = file.metadata().map_err(|source| open_error(path, source))?;
         require_regular(path, metadata.file_type())?;
         require_local(path, &file)?;
-        let path = path
-            .canonicalize()
-            .map_err(|source| open_error(path, source))?;
+        let path = path.canonicalize().map_err(|source| open_error(path, source))?;
         let identity = FileIdentity::of(&metadata);
-        Ok(OpenedFile {
-            file,
-            location: Location { path, identity },
-        })
+        Ok(OpenedFile { file, location: Location { path, identity } })
     }
 }
 
@@ -97,10 +89,7 @@ impl Lock {
         match locked {
             Ok(()) => Ok(Lock(file)),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked { path: path() }),
-            Err(TryLockError::Error(source)) => Err(OpenError::Lock {
-                path: path(),
-                source,
-            }),
+            Err(TryLockError::Error(source)) => Err(OpenError::Lock { path: path(), source }),
         }
     }
 }
@@ -124,10 +113,7 @@ impl Location {
     #[cfg(target_os = "linux")]
     pub(crate) fn reopen_direct(&self) -> Result<Option<File>, OpenError> {
         let direct = NON_BLOCKING | rustix::fs::OFlags::DIRECT.bits() as i32;
-        let opened = OpenOptions::new()
-            .read(true)
-            .custom_flags(direct)
-            .open(&self.path);
+        let opened = OpenOptions::new().read(true).custom_flags(direct).open(&self.path);
         let file = match opened {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(None),
@@ -144,9 +130,7 @@ impl Location {
     }
 
     fn require_same(&self, file: &File) -> Result<(), OpenError> {
-        let metadata = file
-            .metadata()
-            .map_err(|source| open_error(&self.path, source))?;
+        let metadata = file.metadata().map_err(|source| open_error(&self.path, source))?;
         if FileIdentity::of(&metadata) == self.identity {
             return Ok(());
         }
@@ -183,18 +167,13 @@ fn open_with(path: &Path, access: Access, create_new: bool) -> Result<File, Open
         .mode(0o600)
         // Do not block if the file was replaced by a FIFO after the check.
         .custom_flags(NON_BLOCKING);
-    options
-        .open(path)
-        .map_err(|source| open_error(path, source))
+    options.open(path).map_err(|source| open_error(path, source))
 }
 
 const NON_BLOCKING: i32 = rustix::fs::OFlags::NONBLOCK.bits() as i32;
 
 fn open_error(path: &Path, source: io::Error) -> OpenError {
-    OpenError::Open {
-        path: path.to_owned(),
-        source,
-    }
+    OpenError::Open { path: path.to_owned(), source }
 }
 
 fn require_regular(path: &Path, file_type: FileType) -> Result<(), OpenError> {
@@ -212,10 +191,7 @@ fn require_regular(path: &Path, file_type: FileType) -> Result<(), OpenError> {
     } else {
         "a special file"
     };
-    Err(OpenError::NotARegularFile {
-        path: path.to_owned(),
-        found,
-    })
+    Err(OpenError::NotARegularFile { path: path.to_owned(), found })
 }
 
 #[cfg(target_os = "linux")]
@@ -225,10 +201,9 @@ fn require_local(path: &Path, file: &File) -> Result<(), OpenError> {
     // The type is a signed or unsigned word, by architecture; the magic numbers are 32 bits.
     match remote_file_system(statistics.f_type as u32) {
         None => Ok(()),
-        Some(file_system) => Err(OpenError::RemoteFileSystem {
-            path: path.to_owned(),
-            file_system,
-        }),
+        Some(file_system) => {
+            Err(OpenError::RemoteFileSystem { path: path.to_owned(), file_system })
+        }
     }
 }
 
@@ -263,20 +238,11 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("j");
         for access in [Access::Read, Access::Write] {
-            let open = || {
-                Arc::new(
-                    OpenedFile::open(&path, Access::Write)
-                        .expect("it opens")
-                        .file,
-                )
-            };
+            let open = || Arc::new(OpenedFile::open(&path, Access::Write).expect("it opens").file);
             let lock = Lock::take(open(), &path, access).expect("free");
             let inherited = lock.0.try_clone().expect("a copy");
             let refused = Lock::take(open(), &path, Access::Write);
-            assert!(
-                matches!(refused, Err(OpenError::Locked { .. })),
-                "{refused:?}"
-            );
+            assert!(matches!(refused, Err(OpenError::Locked { .. })), "{refused:?}");
             drop(lock);
             Lock::take(open(), &path, Access::Write).expect("free again");
             drop(inherited);

@@ -150,9 +150,7 @@ impl Published {
             match state.subscribers[seat].queue.take() {
                 Taken::Batch(batch) => return Next::Batch(batch),
                 Taken::Rejoined => {
-                    return Next::InFile {
-                        through: state.head,
-                    };
+                    return Next::InFile { through: state.head };
                 }
                 Taken::Nothing => {}
             }
@@ -232,11 +230,8 @@ impl Published {
             if state.head.records() > records || last || left.is_zero() {
                 return state.head;
             }
-            state = self
-                .changed
-                .wait_timeout(state, left)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            state =
+                self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
 
@@ -258,7 +253,5 @@ impl State {
 }
 
 fn wait<'a>(condition: &Condvar, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-    condition
-        .wait(state)
-        .unwrap_or_else(PoisonError::into_inner)
+    condition.wait(state).unwrap_or_else(PoisonError::into_inner)
 }

@@ -35,10 +35,7 @@ pub struct OfflineReader {
 
 impl Reader {
     pub(crate) fn new(file: File, schemas: Schemas, published: Arc<Published>) -> Reader {
-        Reader {
-            scanner: Scanner::new(file, schemas),
-            published,
-        }
+        Reader { scanner: Scanner::new(file, schemas), published }
     }
 
     /// The next record, or `None` at the published head; later calls see a later head.
@@ -125,18 +122,12 @@ impl OfflineReader {
 
 impl fmt::Debug for Reader {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("Reader")
-            .field("position", &self.position())
-            .finish_non_exhaustive()
+        formatter.debug_struct("Reader").field("position", &self.position()).finish_non_exhaustive()
     }
 }
 
 impl fmt::Debug for OfflineReader {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_struct("OfflineReader")
-            .field("head", &self.end)
-            .finish_non_exhaustive()
+        formatter.debug_struct("OfflineReader").field("head", &self.end).finish_non_exhaustive()
     }
 }

@@ -138,9 +138,6 @@ impl Rejection {
 
     /// Whether the only fault is that the file ends inside a record, as after an interrupted write.
     pub const fn is_truncated_tail(&self) -> bool {
-        matches!(
-            self.fault,
-            Fault::Framing(FramingError::TruncatedTail { .. })
-        )
+        matches!(self.fault, Fault::Framing(FramingError::TruncatedTail { .. }))
     }
 }

@@ -132,11 +132,7 @@ impl<S: Source> Scanner<S> {
         let length = self.frame(limit)?;
         let record = &self.buffer[self.start..self.start + length];
         let reject = |fault| {
-            ReadError::Rejected(Rejection {
-                sequence: self.head.records() + 1,
-                offset,
-                fault,
-            })
+            ReadError::Rejected(Rejection { sequence: self.head.records() + 1, offset, fault })
         };
         let parsed = record::parse(record).map_err(reject)?;
         let broken = |source| reject(Fault::Integrity(IntegrityError::Chain(source)));

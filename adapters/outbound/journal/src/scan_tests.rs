@@ -40,9 +40,7 @@ impl Event for Counted {
 
 impl WritingCodec for CountedV1 {
     fn encode(&self, event: &Counted, values: &mut Encoder) {
-        values
-            .integer(Some(Integer::from(event.count)))
-            .utf8(event.note.as_deref());
+        values.integer(Some(Integer::from(event.count))).utf8(event.note.as_deref());
     }
 }
 
@@ -129,10 +127,7 @@ fn an_intact_journal_is_read_record_by_record() {
     let (image, ends) = small();
     let mut scanner = Scanner::new(&image[..], schemas());
     for (index, end) in ends.iter().enumerate() {
-        let record = scanner
-            .next(image.len() as u64)
-            .expect("valid")
-            .expect("there");
+        let record = scanner.next(image.len() as u64).expect("valid").expect("there");
         assert_eq!(record.sequence.value(), index as u64 + 1);
         assert_eq!((record.event_type, record.event_version), ("Counted", 1));
         assert_eq!(scanner.head().end_offset(), *end as u64);
@@ -232,10 +227,7 @@ fn rejects_a_wrong_sequence_with_a_valid_checksum() {
     forged[covered - 32..covered].copy_from_slice(checksum.as_bytes());
     assert!(matches!(
         rejection(&forged).fault,
-        Fault::Integrity(IntegrityError::Chain(ChainBreak::Sequence {
-            stored: 3,
-            ..
-        }))
+        Fault::Integrity(IntegrityError::Chain(ChainBreak::Sequence { stored: 3, .. }))
     ));
 }
 
@@ -248,23 +240,14 @@ fn a_sealed_record_of_another_schema_is_refused_by_the_schema_layer() {
     let unknown = rejection(&image);
     assert_eq!(unknown.layer(), Layer::Schema);
     assert_eq!(unknown.sequence, 2);
-    assert!(matches!(
-        unknown.fault,
-        Fault::Schema(schema::Error::NoCodec { .. })
-    ));
+    assert!(matches!(unknown.fault, Fault::Schema(schema::Error::NoCodec { .. })));
 
     let third_value = Payload::encode(|values| {
-        values
-            .integer(Some(Integer::from(1_u64)))
-            .utf8(None)
-            .utf8(None);
+        values.integer(Some(Integer::from(1_u64))).utf8(None).utf8(None);
     })
     .expect("canonical");
     let (image, _) = journal(&[third_value]);
-    assert_eq!(
-        rejection(&image).fault,
-        Fault::Schema(schema::Error::ExtraValue { expected: 2 })
-    );
+    assert_eq!(rejection(&image).fault, Fault::Schema(schema::Error::ExtraValue { expected: 2 }));
 
     let head = Scanner::new(&image[..], Schemas::Unchecked)
         .run(image.len() as u64, &mut |_, _| {})
@@ -280,17 +263,8 @@ fn ignores_damage_past_the_limit() {
         *byte = 0xff;
     }
     let mut scanner = Scanner::new(&image[..], schemas());
-    assert_eq!(
-        scanner
-            .run(limit, &mut |_, _| {})
-            .expect("valid up to there")
-            .records(),
-        2
-    );
-    assert!(matches!(
-        scanner.next(image.len() as u64),
-        Err(ReadError::Rejected(_))
-    ));
+    assert_eq!(scanner.run(limit, &mut |_, _| {}).expect("valid up to there").records(), 2);
+    assert!(matches!(scanner.next(image.len() as u64), Err(ReadError::Rejected(_))));
     // The scanner does not advance past the error.
     assert!(scanner.next(image.len() as u64).is_err());
 }
@@ -313,15 +287,10 @@ impl Source for Watched<'_> {
 fn never_reads_past_the_limit() {
     // Bytes past the limit may belong to a partly written batch, and would go stale in the buffer.
     let (image, ends) = small();
-    let watched = Watched {
-        image: &image,
-        furthest: Cell::new(0),
-    };
+    let watched = Watched { image: &image, furthest: Cell::new(0) };
     let mut scanner = Scanner::new(&watched, schemas());
     for end in ends {
-        scanner
-            .run(end as u64, &mut |_, _| {})
-            .expect("valid up to there");
+        scanner.run(end as u64, &mut |_, _| {}).expect("valid up to there");
         assert_eq!(watched.furthest.get(), end as u64);
     }
 }
@@ -330,10 +299,7 @@ fn never_reads_past_the_limit() {
 fn error_names_layer_sequence_and_offset() {
     let (image, ends) = small();
     let rejection = rejection(&image[..ends[1] + 5]);
-    assert_eq!(
-        rejection.to_string(),
-        format!("framing: record 3 at byte {} is invalid", ends[1])
-    );
+    assert_eq!(rejection.to_string(), format!("framing: record 3 at byte {} is invalid", ends[1]));
     let source = std::error::Error::source(&rejection).expect("the fault");
     assert!(source.to_string().starts_with("truncated tail"), "{source}");
 }

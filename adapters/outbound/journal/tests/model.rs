@@ -71,10 +71,7 @@ enum Call {
 
 impl Witness {
     fn failing_at(fails_at: Option<Call>) -> Arc<Witness> {
-        Arc::new(Witness {
-            calls: Mutex::new(Vec::new()),
-            fails_at,
-        })
+        Arc::new(Witness { calls: Mutex::new(Vec::new()), fails_at })
     }
 
     fn note(&self, calls: Call) -> Result<(), ConsumerError> {
@@ -93,10 +90,7 @@ impl Witness {
             calls.iter().partition(|calls| **calls == Call::Online);
         assert!(online.len() <= 1, "{calls:?}");
         let count = events.len() as u64;
-        assert!(
-            events.into_iter().eq((1..=count).map(Call::Event)),
-            "{calls:?}"
-        );
+        assert!(events.into_iter().eq((1..=count).map(Call::Event)), "{calls:?}");
         count
     }
 
@@ -125,12 +119,8 @@ fn try_interleavings(syncs: u64, scenario: impl Fn(&Arc<Journal>) + Send + Sync 
         let path = dir.path().to_owned();
         move || {
             let path = path.join(files.fetch_add(1, Ordering::Relaxed).to_string());
-            let storage = |file| -> Box<dyn Storage> {
-                Box::new(Syncs {
-                    file,
-                    before_failure: syncs,
-                })
-            };
+            let storage =
+                |file| -> Box<dyn Storage> { Box::new(Syncs { file, before_failure: syncs }) };
             let opened =
                 Journal::open_with_storage(&path, facts::registry(), Limits::default(), storage);
             let journal = Arc::new(opened.expect("it opens"));
@@ -159,23 +149,17 @@ fn append(journal: &Journal) -> AppendOutcome {
 fn appending(journal: &Arc<Journal>, count: usize) -> thread::JoinHandle<u64> {
     let journal = Arc::clone(journal);
     thread::spawn(move || {
-        (0..count)
-            .filter(|_| matches!(append(&journal), AppendOutcome::Committed { .. }))
-            .count() as u64
+        (0..count).filter(|_| matches!(append(&journal), AppendOutcome::Committed { .. })).count()
+            as u64
     })
 }
 
 fn subscribe(journal: &Journal, witness: &Arc<Witness>, records: u64) -> Subscription {
     let options = SubscribeOptions {
-        queue: QueueBounds {
-            records,
-            bytes: u64::MAX,
-        },
+        queue: QueueBounds { records, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
-    journal
-        .subscribe(Arc::clone(witness) as Arc<dyn Consumer>, options)
-        .expect("subscribed")
+    journal.subscribe(Arc::clone(witness) as Arc<dyn Consumer>, options).expect("subscribed")
 }
 
 fn sequence(value: u64) -> Sequence {
@@ -189,10 +173,7 @@ fn registration_and_cut_over_lose_and_repeat_nothing() {
         let producers = [appending(journal, 2), appending(journal, 2)];
         let (roomy, narrow) = (Witness::failing_at(None), Witness::failing_at(None));
         // One record fits the second queue, so that it falls behind and rejoins.
-        let subscriptions = [
-            subscribe(journal, &roomy, u64::MAX),
-            subscribe(journal, &narrow, 1),
-        ];
+        let subscriptions = [subscribe(journal, &roomy, u64::MAX), subscribe(journal, &narrow, 1)];
         for subscription in &subscriptions {
             assert_eq!(subscription.barrier(sequence(4)), Ok(()));
             assert_eq!(subscription.processed_through(), 4);
@@ -243,10 +224,7 @@ fn close_and_subscriptions_wait_for_the_writer() {
             };
             assert_eq!(heads, [committed; 2]);
             let (closed, head) = waiting.join().expect("it ends");
-            assert!(
-                matches!(closed, Err(BarrierError::Closed { .. })),
-                "{closed:?}"
-            );
+            assert!(matches!(closed, Err(BarrierError::Closed { .. })), "{closed:?}");
             assert_eq!(head, committed);
         });
     }
@@ -271,16 +249,12 @@ impl Consumer for Appending {
 fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     try_interleavings(u64::MAX, |journal| {
         let consumer = Arc::new(Appending(Arc::clone(journal)));
-        let subscription = journal
-            .subscribe(consumer, SubscribeOptions::default())
-            .expect("subscribed");
+        let subscription =
+            journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed");
         assert!(matches!(append(journal), AppendOutcome::Committed { .. }));
         journal.close();
         let closed = subscription.barrier(sequence(9));
-        assert!(
-            matches!(closed, Err(BarrierError::Closed { .. })),
-            "{closed:?}"
-        );
+        assert!(matches!(closed, Err(BarrierError::Closed { .. })), "{closed:?}");
     });
 }
 
@@ -310,10 +284,8 @@ fn latched_journal_delivers_only_committed_records() {
             let subscription = subscription.clone();
             thread::spawn(move || subscription.barrier(sequence(5)))
         };
-        let committed: u64 = producers
-            .into_iter()
-            .map(|producer| producer.join().expect("it ends"))
-            .sum();
+        let committed: u64 =
+            producers.into_iter().map(|producer| producer.join().expect("it ends")).sum();
         assert!(journal.failure().is_some());
         assert!(matches!(append(journal), AppendOutcome::Latched(_)));
         assert_eq!(journal.head().records(), committed);

@@ -112,14 +112,9 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
     let dir = tempdir().expect("a directory");
     let (alone, subscribed) = (open(&dir.path().join("a")), open(&dir.path().join("s")));
     let ((entered, stuck), (go, proceed)) = (channel(), channel());
-    let consumer = Arc::new(Stuck {
-        entered,
-        go: Mutex::new(proceed),
-        seen: AtomicU64::new(0),
-    });
-    let subscription = subscribed
-        .subscribe(consumer.clone(), SubscribeOptions::default())
-        .expect("subscribed");
+    let consumer = Arc::new(Stuck { entered, go: Mutex::new(proceed), seen: AtomicU64::new(0) });
+    let subscription =
+        subscribed.subscribe(consumer.clone(), SubscribeOptions::default()).expect("subscribed");
 
     let event = JournalFormatVersionChanged {
         occurrence: Occurrence::at(OccurredAt::new(1, 0).expect("in range")),
@@ -135,9 +130,7 @@ fn a_stuck_subscriber_changes_neither_append_rate_nor_memory_and_misses_nothing(
             ratios.push(with / append(&alone, &record));
         }
         if slice == 0 {
-            stuck
-                .recv_timeout(Duration::from_secs(20))
-                .expect("the consumer is called");
+            stuck.recv_timeout(Duration::from_secs(20)).expect("the consumer is called");
         }
         // By then its queue has been full once.
         if slice == APPENDS / SLICE / 10 {

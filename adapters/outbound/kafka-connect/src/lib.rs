@@ -108,17 +108,10 @@ impl ConnectClient {
         let request = request.body(body.unwrap_or_default());
         let request = request.map_err(|error| ConnectError::Rejected(error.to_string()))?;
         let host = self.client.route(request.uri());
-        let timeout = if method == "GET" {
-            READ_TIMEOUT
-        } else {
-            WRITE_TIMEOUT
-        };
+        let timeout = if method == "GET" { READ_TIMEOUT } else { WRITE_TIMEOUT };
         let started = Instant::now();
         let response = loop {
-            let response = self
-                .client
-                .fetch(request.clone(), MAX_RESPONSE_BYTES, timeout)
-                .await;
+            let response = self.client.fetch(request.clone(), MAX_RESPONSE_BYTES, timeout).await;
             let response = response
                 .map_err(|error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))))?;
             if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
@@ -223,9 +216,7 @@ impl KafkaConnect for ConnectClient {
         let plugins = plugins.ok_or_else(not_connect)?.into_iter();
         Ok(ConnectVersions {
             worker: worker.version,
-            plugins: plugins
-                .map(|plugin| (plugin.class, plugin.version))
-                .collect(),
+            plugins: plugins.map(|plugin| (plugin.class, plugin.version)).collect(),
         })
     }
 }
@@ -237,10 +228,7 @@ fn is_rebalancing(response: &Response<Bytes>) -> bool {
 }
 
 fn connector(name: &str, rest: &str) -> String {
-    format!(
-        "/connectors/{}{rest}",
-        utf8_percent_encode(name, NON_ALPHANUMERIC)
-    )
+    format!("/connectors/{}{rest}", utf8_percent_encode(name, NON_ALPHANUMERIC))
 }
 
 /// The parser's own error is dropped, because it may quote a configuration value.

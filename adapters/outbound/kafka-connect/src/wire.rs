@@ -9,14 +9,7 @@ use std::collections::BTreeMap;
 
 const MAX_MESSAGE_CHARS: usize = 1_000;
 /// Parts of the names of properties whose values are secret.
-const SECRET_KEYS: [&str; 6] = [
-    "password",
-    "secret",
-    "jaas",
-    "token",
-    "credential",
-    "user.info",
-];
+const SECRET_KEYS: [&str; 6] = ["password", "secret", "jaas", "token", "credential", "user.info"];
 
 #[derive(Deserialize)]
 pub(crate) struct Config(BTreeMap<String, Option<String>>);
@@ -75,9 +68,7 @@ struct ValidatedValue {
 impl From<Config> for ConnectorConfig {
     fn from(config: Config) -> Self {
         let properties = config.0.into_iter();
-        properties
-            .filter_map(|(key, value)| Some((key, value?)))
-            .collect()
+        properties.filter_map(|(key, value)| Some((key, value?))).collect()
     }
 }
 
@@ -113,11 +104,7 @@ impl From<Offsets> for Vec<SourceOffset> {
 impl Validation {
     pub(crate) fn problems(self, config: &ConnectorConfig) -> Vec<String> {
         let mut problems = Vec::new();
-        for value in self
-            .configs
-            .into_iter()
-            .filter_map(|property| property.value)
-        {
+        for value in self.configs.into_iter().filter_map(|property| property.value) {
             let line =
                 |error: &String| format!("{}: {}", value.name, sanitize(error, Some(config)));
             problems.extend(value.errors.iter().map(line));
@@ -142,25 +129,16 @@ fn sanitize(message: &str, config: Option<&ConnectorConfig>) -> String {
         }
     }
     let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
-    message
-        .chars()
-        .take(MAX_MESSAGE_CHARS)
-        .map(printable)
-        .collect()
+    message.chars().take(MAX_MESSAGE_CHARS).map(printable).collect()
 }
 
 /// The simple class names in a Java stack trace's chain of causes.
 fn exception_names(trace: &str) -> String {
-    let causes = trace
-        .lines()
-        .filter_map(|line| line.strip_prefix("Caused by: "));
+    let causes = trace.lines().filter_map(|line| line.strip_prefix("Caused by: "));
     let names: Vec<_> = (trace.lines().take(1).chain(causes))
         .filter_map(|line| line.split(':').next()?.rsplit('.').next())
         .filter(|name| name.ends_with("Exception") || name.ends_with("Error"))
-        .filter(|name| {
-            name.chars()
-                .all(|letter| letter.is_ascii_alphanumeric() || letter == '$')
-        })
+        .filter(|name| name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '$'))
         .take(8)
         .collect();
     if names.is_empty() {
@@ -177,19 +155,13 @@ mod tests {
     fn reports_exception_names_without_their_messages() {
         let trace = "org.apache.kafka.connect.errors.ConnectException: Tolerance exceeded\n\tat a.B.c(B.java:1)\n\
                      Caused by: org.apache.kafka.connect.errors.DataException: bad value 4111-1111";
-        assert_eq!(
-            exception_names(trace),
-            "ConnectException, caused by DataException"
-        );
+        assert_eq!(exception_names(trace), "ConnectException, caused by DataException");
     }
 
     #[test]
     fn removes_secrets_from_error_messages() {
         let config = ConnectorConfig::from_iter([("database.password", "hunter2")]);
         let body = br#"{"message": "Invalid value hunter2\nfor a key"}"#;
-        assert_eq!(
-            error_message(body, Some(&config)),
-            ": Invalid value [redacted] for a key"
-        );
+        assert_eq!(error_message(body, Some(&config)), ": Invalid value [redacted] for a key");
     }
 }

@@ -24,11 +24,7 @@ impl Buffer {
         formatted: &WireRecords,
     ) -> Reservation<'_> {
         let limit = limit as usize;
-        let mut reservation = Reservation {
-            buffer: self,
-            bytes: 0,
-            events: 0,
-        };
+        let mut reservation = Reservation { buffer: self, bytes: 0, events: 0 };
         for event in events {
             let bytes = match formatted.get(&event.position) {
                 Some(record) => record.value.as_ref().map_or(0, Vec::len),
@@ -74,17 +70,10 @@ mod tests {
         };
         let buffer = Buffer::default();
         let reserve = |sizes: &[usize]| {
-            buffer.reserve(
-                100,
-                &sizes.iter().map(event).collect::<Vec<_>>(),
-                &WireRecords::new(),
-            )
+            buffer.reserve(100, &sizes.iter().map(event).collect::<Vec<_>>(), &WireRecords::new())
         };
         let (first, second) = (reserve(&[30, 30]), reserve(&[30, 30, 1]));
-        assert_eq!(
-            (first.events, second.events, buffer.free_bytes(100)),
-            (2, 1, 10)
-        );
+        assert_eq!((first.events, second.events, buffer.free_bytes(100)), (2, 1, 10));
         assert_eq!(reserve(&[101]).events, 1);
         drop((first, second));
         assert_eq!(buffer.free_bytes(100), 100);

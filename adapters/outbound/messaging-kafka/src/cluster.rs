@@ -57,11 +57,7 @@ pub(crate) struct ClusterStatus {
 impl ClusterStatus {
     pub(crate) fn new() -> Self {
         let reason = "no Kafka broker has answered yet";
-        let unseen = Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::BrokerUnavailable,
-            reason,
-        );
+        let unseen = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
         Self {
             view: RwLock::new(View::of(unseen)),
             routes: RwLock::default(),
@@ -122,8 +118,7 @@ impl ClusterStatus {
     /// The first failed check.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         let view = self.view();
-        view.first_failure()
-            .map_or(Ok(()), |failure| Err(failure.clone()))
+        view.first_failure().map_or(Ok(()), |failure| Err(failure.clone()))
     }
 
     /// The first access error in `next`, a probe with new credentials. Topics that are already unusable are ignored.
@@ -179,8 +174,7 @@ impl ClusterStatus {
             view.warnings = self.warnings();
         }
         view.brokers = view.brokers.map_err(|failure| self.explain(failure));
-        self.last_probe_failed
-            .store(view.brokers.is_err(), Ordering::Relaxed);
+        self.last_probe_failed.store(view.brokers.is_err(), Ordering::Relaxed);
         let has_failure = view.first_failure().is_some();
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = view;
         if has_failure {
@@ -211,11 +205,8 @@ impl View {
     pub(crate) fn probe(producer: &Producer, setup: &Setup, timeout: Duration) -> Self {
         let (configuration, options) = (&setup.configuration, &setup.options);
         let since = Instant::now();
-        let topics: Vec<_> = configuration
-            .destinations
-            .values()
-            .map(|one| one.topic.as_str())
-            .collect();
+        let topics: Vec<_> =
+            configuration.destinations.values().map(|one| one.topic.as_str()).collect();
         let mut found = inspect(producer.client(), &topics, timeout);
         for (name, topic) in found.iter_mut().flatten() {
             if let Ok(topic) = topic {
@@ -248,11 +239,7 @@ impl View {
             // A rejected login would otherwise read as a timeout.
             Err(failure) => {
                 let no_token = configuration.connection.security.token_failure();
-                Self::of(
-                    no_token
-                        .or_else(|| producer.reports().refusal(since))
-                        .unwrap_or(failure),
-                )
+                Self::of(no_token.or_else(|| producer.reports().refusal(since)).unwrap_or(failure))
             }
         }
     }
@@ -270,19 +257,14 @@ impl View {
     /// The partitions of a destination's topic, if the brokers and the topic are usable.
     fn topic(&self, destination: &LogicalDestinationId) -> Result<&Partitions, Failure> {
         self.brokers.clone()?;
-        let topic = self
-            .topics
-            .get(destination)
-            .ok_or_else(|| unbound(destination))?;
+        let topic = self.topics.get(destination).ok_or_else(|| unbound(destination))?;
         topic.as_ref().map_err(Clone::clone)
     }
 
     fn first_failure(&self) -> Option<&Failure> {
         let topics = self.topics.values();
         let partitions = topics.clone().filter_map(|topic| topic.as_ref().ok());
-        let partitions = partitions
-            .flat_map(BTreeMap::values)
-            .filter_map(|one| one.as_ref().err());
+        let partitions = partitions.flat_map(BTreeMap::values).filter_map(|one| one.as_ref().err());
         let topics = topics.filter_map(|topic| topic.as_ref().err());
         let brokers = self.brokers.as_ref().err().into_iter();
         brokers.chain(topics).chain(partitions).next()
@@ -296,10 +278,7 @@ fn check_evidence(
     found: &Topics,
 ) -> Result<(), Failure> {
     if let Some(evidence) = &configuration.evidence {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "evidence expires by the wall clock"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "evidence expires by the wall clock")]
         let now = SystemTime::now();
         evidence.check(cluster_id.unwrap_or_default(), found, now.into())?;
     }
@@ -313,9 +292,7 @@ fn warnings(configuration: &Configuration, options: &Options, found: &Topics) ->
         (!warnings.is_empty()).then(|| warnings.join("; "))
     };
     let destinations = configuration.destinations.iter();
-    destinations
-        .filter_map(|(id, binding)| Some((id.clone(), of_topic(&binding.topic)?)))
-        .collect()
+    destinations.filter_map(|(id, binding)| Some((id.clone(), of_topic(&binding.topic)?))).collect()
 }
 
 fn partitions(
@@ -325,28 +302,18 @@ fn partitions(
 ) -> Result<Partitions, Failure> {
     binding.check_with(topic, options)?;
     let numbers = topic.partitions.keys();
-    Ok(numbers
-        .map(|number| (*number, binding.check_partition(topic, *number)))
-        .collect())
+    Ok(numbers.map(|number| (*number, binding.check_partition(topic, *number))).collect())
 }
 
 pub(crate) fn unbound(destination: &LogicalDestinationId) -> Failure {
     let reason = format!(
         "destination {destination} has no topic; add it under [destinations] in the profile"
     );
-    Failure::new(
-        Certainty::NotAccepted,
-        FailureClass::DestinationMissing,
-        reason,
-    )
+    Failure::new(Certainty::NotAccepted, FailureClass::DestinationMissing, reason)
 }
 
 fn changed(reason: String) -> Failure {
-    Failure::new(
-        Certainty::NotAccepted,
-        FailureClass::DestinationChanged,
-        reason,
-    )
+    Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason)
 }
 
 #[cfg(test)]

@@ -83,11 +83,7 @@ impl Configuration {
         if self.destinations.is_empty() {
             findings.push("destinations: at least one is required".to_owned());
         }
-        if findings.is_empty() {
-            Ok(())
-        } else {
-            Err(ConfigurationError(findings))
-        }
+        if findings.is_empty() { Ok(()) } else { Err(ConfigurationError(findings)) }
     }
 
     /// How long a batch may be in flight. This leaves time to replace an unresponsive connection twice.
@@ -97,16 +93,12 @@ impl Configuration {
 
     pub(crate) fn client_config(&self, role: Role, compression: Compression) -> ClientConfig {
         let millis = |duration: Duration| duration.as_millis().to_string();
-        let limits = self
-            .destinations
-            .values()
-            .map(|binding| binding.message_bytes);
+        let limits = self.destinations.values().map(|binding| binding.message_bytes);
         let (smallest, largest) = (limits.clone().min(), limits.max());
         let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
         // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for framing.
-        let batch = smallest.map_or(Self::BATCH_BYTES, |smallest| {
-            Self::BATCH_BYTES.min(smallest - 1_024)
-        });
+        let batch =
+            smallest.map_or(Self::BATCH_BYTES, |smallest| Self::BATCH_BYTES.min(smallest - 1_024));
         let (gapless, records, linger) = match role {
             Role::Shared(_) => ("true", "10000", "1"),
             // With one record per batch, a rejection identifies its record and affects no other.
@@ -124,14 +116,8 @@ impl Configuration {
             // The batch's deadline must expire first, or single records could time out and leave gaps in it.
             .set("delivery.timeout.ms", millis(self.deadline() * 2))
             // Shorter than the socket timeout, so that the broker's timeout response still arrives.
-            .set(
-                "request.timeout.ms",
-                millis(self.connection.timeout * 4 / 5),
-            )
-            .set(
-                "topic.metadata.propagation.max.ms",
-                millis(self.connection.timeout),
-            )
+            .set("request.timeout.ms", millis(self.connection.timeout * 4 / 5))
+            .set("topic.metadata.propagation.max.ms", millis(self.connection.timeout))
             // The Java client's partitioner, so that a key keeps its partition when the publisher changes.
             .set("partitioner", "murmur2_random")
             .set("linger.ms", linger)
@@ -139,10 +125,7 @@ impl Configuration {
             .set("batch.size", batch.to_string())
             .set("message.max.bytes", largest.to_string())
             .set("queue.buffering.max.messages", "1000000")
-            .set(
-                "queue.buffering.max.kbytes",
-                (self.buffer_bytes / 1_024).to_string(),
-            )
+            .set("queue.buffering.max.kbytes", (self.buffer_bytes / 1_024).to_string())
             .set("statistics.interval.ms", millis(INTERVAL))
             .set("compression.type", compression.as_str())
             .set("delivery.report.only.error", "false");
@@ -186,9 +169,7 @@ mod tests {
         let ConfigurationError(findings) = configuration.check().expect_err("all wrong");
         assert_eq!(findings.len(), 4, "{findings:?}");
         for (finding, what) in
-            findings
-                .iter()
-                .zip(["brokers", "topic must be", "share", "message-bytes"])
+            findings.iter().zip(["brokers", "topic must be", "share", "message-bytes"])
         {
             assert!(finding.contains(what), "{finding}");
         }

@@ -73,10 +73,7 @@ impl Kafka {
     ) -> Result<Self, ConfigurationError> {
         configuration.check()?;
         let parts = Arc::new(Parts {
-            setup: Mutex::new(Arc::new(Setup {
-                configuration,
-                options,
-            })),
+            setup: Mutex::new(Arc::new(Setup { configuration, options })),
             producers: Mutex::default(),
             buffer: Buffer::default(),
             keep_isolated: AtomicBool::new(false),
@@ -86,11 +83,7 @@ impl Kafka {
         let started = parts.producer(Role::MAIN);
         started.map_err(|failure| ConfigurationError(vec![failure.reason]))?;
         let watch = tokio::spawn(watch(Arc::clone(&parts)));
-        Ok(Self {
-            parts,
-            last_batches: Mutex::default(),
-            watch,
-        })
+        Ok(Self { parts, last_batches: Mutex::default(), watch })
     }
 
     /// Probes the brokers and topics now.
@@ -150,9 +143,7 @@ impl Kafka {
             producer.reports().watch.verify(producer.client())?;
             Ok(identity)
         };
-        tokio::task::spawn_blocking(identify)
-            .await
-            .map_err(|_| closed())?
+        tokio::task::spawn_blocking(identify).await.map_err(|_| closed())?
     }
 
     /// The producers' current load.
@@ -182,9 +173,7 @@ impl Kafka {
     pub fn destination_topics(&self) -> Vec<(String, String)> {
         let setup = self.parts.setup();
         let destinations = setup.configuration.destinations.iter();
-        destinations
-            .map(|(id, binding)| (id.to_string(), binding.topic.clone()))
-            .collect()
+        destinations.map(|(id, binding)| (id.to_string(), binding.topic.clone())).collect()
     }
 
     /// The longest quota delay in force during the last 15 seconds.
@@ -212,18 +201,11 @@ impl Kafka {
         options: Options,
     ) -> Result<(), Failure> {
         let refused = |reason| Failure::new(Certainty::NotAccepted, FailureClass::Unknown, reason);
-        configuration
-            .check()
-            .map_err(|error| refused(error.to_string()))?;
-        let setup = Arc::new(Setup {
-            configuration,
-            options,
-        });
+        configuration.check().map_err(|error| refused(error.to_string()))?;
+        let setup = Arc::new(Setup { configuration, options });
         let parts = &self.parts;
         let producer = Producer::start(&setup, Role::MAIN, &parts.cluster)?;
-        let timeout = parts
-            .cluster
-            .probe_timeout(setup.configuration.connection.timeout);
+        let timeout = parts.cluster.probe_timeout(setup.configuration.connection.timeout);
         let view = probe(&producer, &setup, timeout).await;
         if let Some(failure) = parts.cluster.would_lose(&view) {
             return Err(failure);
@@ -333,9 +315,7 @@ impl Parts {
     fn topic(&self, destination: &LogicalDestinationId) -> Result<String, Failure> {
         let setup = self.setup();
         let binding = setup.configuration.destinations.get(destination);
-        binding
-            .map(|binding| binding.topic.clone())
-            .ok_or_else(|| unbound(destination))
+        binding.map(|binding| binding.topic.clone()).ok_or_else(|| unbound(destination))
     }
 
     fn producer(&self, role: Role) -> Result<Arc<Producer>, Failure> {
@@ -445,16 +425,11 @@ impl Parts {
     ) -> SendOutcome {
         let (since, partition) = (Instant::now(), batch.lane.partition);
         let limit = self.setup().configuration.deadline() / 2;
-        let mut combined = SendOutcome {
-            offsets: Vec::new(),
-            record_error: None,
-        };
+        let mut combined = SendOutcome { offsets: Vec::new(), record_error: None };
         for event in batch.events.iter() {
             let event = std::slice::from_ref(event);
-            let outcome = producer
-                .enqueue(None, topic, partition, event, records, 1)
-                .outcome()
-                .await;
+            let outcome =
+                producer.enqueue(None, topic, partition, event, records, 1).outcome().await;
             let acknowledged = outcome.record_error.is_none() && !outcome.offsets.is_empty();
             combined.offsets.extend(outcome.offsets);
             combined.record_error = outcome.record_error;
@@ -490,16 +465,13 @@ impl Parts {
         let lane_only = role == Role::Isolated
             || delivers(producer)
             || lock(&self.producers).all().any(delivers);
-        self.cluster
-            .request_probe((!lane_only).then(|| failure.clone()));
+        self.cluster.request_probe((!lane_only).then(|| failure.clone()));
         BatchOutcome::Failed(SendFailure { failure, lane_only })
     }
 
     async fn probe(&self) {
         let setup = self.setup();
-        let timeout = self
-            .cluster
-            .probe_timeout(setup.configuration.connection.timeout);
+        let timeout = self.cluster.probe_timeout(setup.configuration.connection.timeout);
         let before = self.cluster.reachable().map(|()| self.cluster.partitions());
         match self.producer(Role::MAIN) {
             Ok(producer) => self.cluster.update(probe(&producer, &setup, timeout).await),
@@ -516,10 +488,7 @@ impl Parts {
 /// own error code, so this one can be resent immediately.
 fn purged_by_other_lane(code: Code, producer: &Producer) -> bool {
     matches!(code, Code::Fatal | Code::PurgeQueue | Code::PurgeInflight)
-        && matches!(
-            producer.fatal(),
-            Some(Code::GaplessGuarantee | Code::OutOfOrderSequenceNumber)
-        )
+        && matches!(producer.fatal(), Some(Code::GaplessGuarantee | Code::OutOfOrderSequenceNumber))
 }
 
 async fn probe(producer: &Arc<Producer>, setup: &Arc<Setup>, timeout: Duration) -> View {
@@ -553,8 +522,5 @@ fn closed() -> Failure {
 }
 
 fn cluster_failure(failure: Failure) -> BatchOutcome {
-    BatchOutcome::Failed(SendFailure {
-        failure,
-        lane_only: false,
-    })
+    BatchOutcome::Failed(SendFailure { failure, lane_only: false })
 }

@@ -50,17 +50,12 @@ impl LogWatch {
         let (identity, partitions) = identify(client, name, self.timeout).ok()?;
         let mut starts = self.offsets(name, partitions, Offset::Beginning)?;
         let ends = self.offsets(name, partitions, Offset::End)?;
-        self.consumer
-            .verify(name, &Vec::from_iter(0..partitions))
-            .ok()?;
+        self.consumer.verify(name, &Vec::from_iter(0..partitions)).ok()?;
         let cleanup = Cleanup::from_settings(&topic.settings);
         if !topic.settings.contains_key("retention.ms") {
             starts.fill(0);
         }
-        let size_limit = topic
-            .settings
-            .get("retention.bytes")
-            .filter(|_| cleanup.limits_size);
+        let size_limit = topic.settings.get("retention.bytes").filter(|_| cleanup.limits_size);
         Some(LogBounds {
             read_at,
             identity,
@@ -76,10 +71,7 @@ impl LogWatch {
         for partition in 0..partitions {
             request.add_partition_offset(topic, partition, end).ok()?;
         }
-        let response = self
-            .consumer
-            .offsets_for_times(request, self.timeout)
-            .ok()?;
+        let response = self.consumer.offsets_for_times(request, self.timeout).ok()?;
         let offset = |partition| {
             let entry = response.find_partition(topic, partition)?;
             entry.error().ok()?;

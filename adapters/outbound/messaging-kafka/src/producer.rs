@@ -62,10 +62,7 @@ pub(crate) struct PendingSend {
 impl Producer {
     /// Creates a client, which connects in the background.
     pub(crate) fn start(
-        Setup {
-            configuration,
-            options,
-        }: &Setup,
+        Setup { configuration, options }: &Setup,
         role: Role,
         cluster: &Arc<ClusterStatus>,
     ) -> Result<Arc<Self>, Failure> {
@@ -74,14 +71,10 @@ impl Producer {
         let (connection, explain) = (&configuration.connection, |error| creation_failure(&error));
         let health = ClientWatch::new(connection, &mut config).map_err(explain)?;
         let reports = Reports::new(Arc::clone(cluster), Arc::clone(&health));
-        let client = connection
-            .create(&config, reports, BaseProducer::client)
-            .map_err(explain)?;
+        let client = connection.create(&config, reports, BaseProducer::client).map_err(explain)?;
         poll_in_background(Arc::clone(&client)).map_err(explain)?;
         let topic = configuration.destinations.values().next();
-        let topic = topic
-            .map(|binding| binding.topic.clone())
-            .unwrap_or_default();
+        let topic = topic.map(|binding| binding.topic.clone()).unwrap_or_default();
         let (owner, cluster) = (Arc::downgrade(&client), Arc::clone(cluster));
         let (expire, outdated) = watch::channel(false);
         let checks = tokio::spawn(async move {
@@ -130,12 +123,7 @@ impl Producer {
 
     /// Completes when it has been replaced, and cannot be expected to deliver its records.
     async fn lost(&self) {
-        let is_outdated = self
-            .outdated
-            .clone()
-            .wait_for(|outdated| *outdated)
-            .await
-            .is_ok();
+        let is_outdated = self.outdated.clone().wait_for(|outdated| *outdated).await.is_ok();
         if !is_outdated || !self.reports().watch.is_lost() {
             std::future::pending().await
         }
@@ -164,19 +152,9 @@ impl Producer {
         max_records: usize,
     ) -> PendingSend {
         let lane = &batch.lane;
-        let allowed = self
-            .reports()
-            .send_limit(lane.number, batch.follows)
-            .min(max_records);
+        let allowed = self.reports().send_limit(lane.number, batch.follows).min(max_records);
         let lane_batch = Some((lane.number, batch.window));
-        self.enqueue(
-            lane_batch,
-            topic,
-            lane.partition,
-            &batch.events,
-            formatted,
-            allowed,
-        )
+        self.enqueue(lane_batch, topic, lane.partition, &batch.events, formatted, allowed)
     }
 
     /// Enqueues up to `allowed` events, stopping at a full queue or a rejected record. `lane_batch` is the lane number
@@ -205,10 +183,7 @@ impl Producer {
         for record in records {
             let sent = record.and_then(|record| {
                 let sent = self.send(pending.tag + enqueued, record);
-                sent.map_err(|code| RecordError {
-                    code,
-                    failure: failure(code, Phase::Send, None),
-                })
+                sent.map_err(|code| RecordError { code, failure: failure(code, Phase::Send, None) })
             });
             match sent {
                 Ok(()) => enqueued += 1,
@@ -220,8 +195,7 @@ impl Producer {
             }
         }
         let complete = enqueued == events.len();
-        self.reports()
-            .enqueued(pending.tag, enqueued, complete, refused);
+        self.reports().enqueued(pending.tag, enqueued, complete, refused);
         pending
     }
 
@@ -231,24 +205,15 @@ impl Producer {
         let refused = self
             .send(pending.tag, record)
             .err()
-            .map(|code| RecordError {
-                code,
-                failure: failure(code, Phase::Send, None),
-            });
+            .map(|code| RecordError { code, failure: failure(code, Phase::Send, None) });
         let enqueued = usize::from(refused.is_none());
-        self.reports()
-            .enqueued(pending.tag, enqueued, true, refused);
+        self.reports().enqueued(pending.tag, enqueued, true, refused);
         pending
     }
 
     fn begin(self: &Arc<Self>, lane_batch: Option<(i32, [u8; 16])>, records: usize) -> PendingSend {
         let (tag, receiver) = self.reports().begin(lane_batch, records);
-        PendingSend {
-            producer: Arc::clone(self),
-            tag,
-            receiver,
-            since: Instant::now(),
-        }
+        PendingSend { producer: Arc::clone(self), tag, receiver, since: Instant::now() }
     }
 
     /// A record without a timestamp gets the current time. This keeps the topic's timestamp limits and retention from
@@ -269,8 +234,7 @@ impl Drop for Producer {
     fn drop(&mut self) {
         self.checks.abort();
         // Abandoned records must not be retried while the polling thread finishes its poll.
-        self.client
-            .purge(PurgeConfig::default().queue().inflight().non_blocking());
+        self.client.purge(PurgeConfig::default().queue().inflight().non_blocking());
     }
 }
 
@@ -291,20 +255,13 @@ fn poll_in_background(client: Arc<BaseProducer<Reports>>) -> KafkaResult<()> {
 impl PendingSend {
     /// Waits until every record has a delivery report, the deadline expires or the producer has lost the cluster.
     pub(crate) async fn outcome(self) -> SendOutcome {
-        let Self {
-            producer,
-            tag,
-            receiver,
-            since,
-        } = self;
+        let Self { producer, tag, receiver, since } = self;
         let outcome = tokio::select! {
             biased;
             outcome = tokio::time::timeout_at((since + producer.deadline).into(), receiver) => outcome.ok(),
             () = producer.lost() => None,
         };
-        outcome
-            .and_then(Result::ok)
-            .unwrap_or_else(|| producer.reports().abandon(tag, since))
+        outcome.and_then(Result::ok).unwrap_or_else(|| producer.reports().abandon(tag, since))
     }
 }
 
@@ -337,11 +294,7 @@ fn record<'r>(
         key: Some(event.key.as_bytes()),
         value: Some(&event.envelope),
         timestamp: None,
-        headers: headers_of(
-            headers
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value?))),
-        ),
+        headers: headers_of(headers.into_iter().filter_map(|(name, value)| Some((name, value?)))),
     })
 }
 
@@ -366,13 +319,7 @@ pub(crate) fn formatted_record<'r>(
 }
 
 pub(crate) fn headers_of<'h>(headers: impl Iterator<Item = (&'h str, &'h str)>) -> OwnedHeaders {
-    headers.fold(
-        OwnedHeaders::new_with_capacity(5),
-        |headers, (key, value)| {
-            headers.insert(Header {
-                key,
-                value: Some(value),
-            })
-        },
-    )
+    headers.fold(OwnedHeaders::new_with_capacity(5), |headers, (key, value)| {
+        headers.insert(Header { key, value: Some(value) })
+    })
 }

@@ -107,11 +107,7 @@ impl Reports {
     const PRODUCER_STATE_TTL: Duration = Duration::from_hours(1);
 
     pub(crate) fn new(cluster: Arc<ClusterStatus>, watch: Arc<ClientWatch>) -> Self {
-        Self {
-            tracker: Mutex::default(),
-            cluster,
-            watch,
-        }
+        Self { tracker: Mutex::default(), cluster, watch }
     }
 
     fn tracker(&self) -> MutexGuard<'_, Tracker> {
@@ -200,11 +196,7 @@ impl Reports {
                 "Kafka did not acknowledge the batch within {} seconds; it will be sent again",
                 since.elapsed().as_secs()
             );
-            Failure::new(
-                Certainty::Indeterminate,
-                FailureClass::DeadlineExceeded,
-                reason,
-            )
+            Failure::new(Certainty::Indeterminate, FailureClass::DeadlineExceeded, reason)
         });
         let failure = self.cluster.explain(failure);
         let record_error = RecordError { code, failure };
@@ -216,10 +208,7 @@ impl Reports {
                 tracker.fail(pending.lane);
                 pending.outcome()
             }
-            None => SendOutcome {
-                offsets: Vec::new(),
-                record_error: Some(record_error),
-            },
+            None => SendOutcome { offsets: Vec::new(), record_error: Some(record_error) },
         }
     }
 
@@ -272,11 +261,7 @@ fn split_tag(tag: Tag) -> (u32, usize) {
 impl SendState {
     /// Keeps the error with the lowest record index, since later records fail as a consequence of it.
     fn keep_first_error(&mut self, index: usize, record_error: RecordError) {
-        if self
-            .record_error
-            .as_ref()
-            .is_none_or(|(first, _)| index < *first)
-        {
+        if self.record_error.as_ref().is_none_or(|(first, _)| index < *first) {
             self.record_error = Some((index, record_error));
         }
     }
@@ -285,10 +270,7 @@ impl SendState {
         let offsets = std::mem::take(&mut self.offsets);
         SendOutcome {
             offsets: offsets.into_iter().map_while(|offset| offset).collect(),
-            record_error: self
-                .record_error
-                .take()
-                .map(|(_, record_error)| record_error),
+            record_error: self.record_error.take().map(|(_, record_error)| record_error),
         }
     }
 }
@@ -323,9 +305,7 @@ impl ClientContext for Reports {
 
     fn stats(&self, statistics: Statistics) {
         let statistics = Told::of(&statistics);
-        self.cluster
-            .throttle
-            .record(statistics.throttled, Instant::now());
+        self.cluster.throttle.record(statistics.throttled, Instant::now());
         self.tracker().statistics = Some(statistics);
     }
 
@@ -335,9 +315,7 @@ impl ClientContext for Reports {
             self.tracker().refusal = Some((Instant::now(), refusal));
             self.cluster.request_probe(None);
         } else if code == Code::AllBrokersDown {
-            let failure = self
-                .cluster
-                .explain(failure(code, Phase::Send, Some(message)));
+            let failure = self.cluster.explain(failure(code, Phase::Send, Some(message)));
             self.cluster.request_probe(Some(failure));
         }
     }
@@ -373,10 +351,7 @@ mod tests {
     }
 
     fn record_error(code: Code) -> RecordError {
-        RecordError {
-            code,
-            failure: failure(code, Phase::Send, None),
-        }
+        RecordError { code, failure: failure(code, Phase::Send, None) }
     }
 
     #[test]
@@ -392,10 +367,7 @@ mod tests {
         reports.report(tag + 1, Ok(-1));
         let outcome = receiver.try_recv().expect("all reported");
         assert_eq!(outcome.offsets, [10, -1]);
-        assert_eq!(
-            outcome.record_error,
-            Some(record_error(Code::InvalidRecord))
-        );
+        assert_eq!(outcome.record_error, Some(record_error(Code::InvalidRecord)));
         // No batch may follow a failed one.
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0);
     }
@@ -406,11 +378,7 @@ mod tests {
         assert_eq!(reports.send_limit(LANE, None), 1);
         let (tag, _receiver) = reports.begin(Some((LANE, [1; 16])), 1);
         reports.enqueued(tag, 1, true, None);
-        assert_eq!(
-            reports.send_limit(LANE, Some([1; 16])),
-            0,
-            "not acknowledged yet"
-        );
+        assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0, "not acknowledged yet");
         reports.report(tag, Ok(0));
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), usize::MAX);
         assert_eq!(reports.send_limit(LANE, Some([9; 16])), 0);
@@ -432,9 +400,7 @@ mod tests {
         reports.report(tag, Ok(7));
         let outcome = reports.abandon(tag, Instant::now());
         assert_eq!(outcome.offsets, [7]);
-        let class = outcome
-            .record_error
-            .map(|record_error| record_error.failure.class);
+        let class = outcome.record_error.map(|record_error| record_error.failure.class);
         assert_eq!(class, Some(FailureClass::DeadlineExceeded));
         reports.report(tag + 1, Ok(8));
         assert_eq!(reports.send_limit(LANE, Some([1; 16])), 0);

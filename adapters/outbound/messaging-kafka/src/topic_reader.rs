@@ -53,10 +53,7 @@ impl KafkaTopicReader {
     /// Creates a reader. It connects at each read.
     pub fn new(connection: Connection) -> Self {
         let options = Options::default();
-        Self {
-            connection,
-            options,
-        }
+        Self { connection, options }
     }
 
     /// Assumes the declared topic settings where the brokers report none.
@@ -196,9 +193,7 @@ impl Client {
         let start = Instant::now();
         loop {
             let stable = self.ends()?;
-            let hidden = stable
-                .iter()
-                .find(|(partition, end)| written.get(partition) > Some(end));
+            let hidden = stable.iter().find(|(partition, end)| written.get(partition) > Some(end));
             let Some((partition, offset)) = hidden else {
                 return Ok(());
             };
@@ -267,9 +262,7 @@ impl Client {
         for partition in partitions {
             request.add_partition_offset(&self.topic, *partition, position)?;
         }
-        let response = self
-            .consumer
-            .list_offsets(&self.topic, request, self.timeout)?;
+        let response = self.consumer.list_offsets(&self.topic, request, self.timeout)?;
         let mut offsets = Offsets::new();
         for entry in response.elements() {
             entry.error()?;
@@ -320,10 +313,7 @@ impl Client {
             }
         }
         if self.consumer.is_foreign() {
-            return Err(unavailable(
-                &self.topic,
-                "a broker's address has led to another cluster",
-            ));
+            return Err(unavailable(&self.topic, "a broker's address has led to another cluster"));
         }
         Ok((!records.is_empty()).then_some(records))
     }
@@ -356,8 +346,5 @@ fn interrupted(topic: &str) -> TopicReadError {
 }
 
 fn unavailable(topic: &str, reason: impl Into<String>) -> TopicReadError {
-    TopicReadError::Unavailable {
-        topic: topic.to_owned(),
-        reason: reason.into(),
-    }
+    TopicReadError::Unavailable { topic: topic.to_owned(), reason: reason.into() }
 }

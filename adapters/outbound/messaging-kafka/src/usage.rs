@@ -40,10 +40,7 @@ impl Told {
 
     /// Combines two producers' statistics, keeping the worse value of each field.
     pub(crate) fn and(self, other: Self) -> Self {
-        Self {
-            room: self.room.min(other.room),
-            throttled: self.throttled.max(other.throttled),
-        }
+        Self { room: self.room.min(other.room), throttled: self.throttled.max(other.throttled) }
     }
 }
 
@@ -55,37 +52,19 @@ mod tests {
     #[test]
     fn the_slowest_broker_and_the_fullest_buffer_count() {
         let broker = |max| Broker {
-            throttle: Some(Window {
-                max,
-                ..Window::default()
-            }),
+            throttle: Some(Window { max, ..Window::default() }),
             ..Broker::default()
         };
-        let brokers = [
-            ("a", broker(0)),
-            ("b", broker(70)),
-            ("c", Broker::default()),
-        ];
+        let brokers = [("a", broker(0)), ("b", broker(70)), ("c", Broker::default())];
         let busy = Told::of(&Statistics {
             msg_size: 300,
             msg_size_max: 1_000,
-            brokers: brokers
-                .map(|(name, broker)| (name.to_owned(), broker))
-                .into(),
+            brokers: brokers.map(|(name, broker)| (name.to_owned(), broker)).into(),
             ..Statistics::default()
         });
         let throttled = Duration::from_millis(70);
-        assert_eq!(
-            busy,
-            Told {
-                room: 700,
-                throttled
-            }
-        );
-        let idle = Told {
-            room: 1_000,
-            throttled: Duration::ZERO,
-        };
+        assert_eq!(busy, Told { room: 700, throttled });
+        let idle = Told { room: 1_000, throttled: Duration::ZERO };
         assert_eq!(idle.and(busy), busy);
     }
 }

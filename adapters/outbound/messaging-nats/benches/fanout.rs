@@ -45,11 +45,8 @@ impl Timer for Time {
 #[tokio::main]
 async fn main() {
     let quick = std::env::args().any(|argument| argument == "--quick");
-    let (sizes, turns, operations): (&[usize], _, _) = if quick {
-        (&[10, 100], 1, 2)
-    } else {
-        (&[10, 100, 1000], 5, 6)
-    };
+    let (sizes, turns, operations): (&[usize], _, _) =
+        if quick { (&[10, 100], 1, 2) } else { (&[10, 100, 1000], 5, 6) };
     println!(
         "| Peers | Bare JetStream, ms | Executor, ms | Executor per peer, µs | Ratio |\n|---|---|---|---|---|"
     );
@@ -62,17 +59,10 @@ async fn main() {
         });
         let (ratio, per_peer) = (bare[1] / executor[1], executor[1] * 1e3 / peers as f64);
         let cell = |[low, median, high]: [f64; 3]| format!("{median:.1} ({low:.1}–{high:.1})");
-        println!(
-            "| {peers} | {} | {} | {per_peer:.0} | {ratio:.2} |",
-            cell(bare),
-            cell(executor)
-        );
+        println!("| {peers} | {} | {} | {per_peer:.0} | {ratio:.2} |", cell(bare), cell(executor));
         rows.push(json!({"peers": peers, "bareMs": bare, "executorMs": executor, "ratio": ratio}));
     }
-    println!(
-        "Medians of {} operations, with the 10th and 90th percentiles.",
-        turns * operations
-    );
+    println!("Medians of {} operations, with the 10th and 90th percentiles.", turns * operations);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/bench");
     std::fs::create_dir_all(&folder).unwrap();
     let report =
@@ -105,10 +95,7 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
         }
         answers.unsubscribe().await.unwrap();
         // The response proves that the server has processed the unsubscription.
-        client
-            .request("$JS.API.CONSUMER.INFO.CREW.planner", "".into())
-            .await
-            .unwrap();
+        client.request("$JS.API.CONSUMER.INFO.CREW.planner", "".into()).await.unwrap();
 
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let running = executor.clone();
@@ -116,10 +103,8 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
             tokio::spawn(async move { running.run_until(async { stopped.await.unwrap() }).await });
         for number in 0..=operations {
             let input = json!({"crew": "all", "site": SITE});
-            let (invocation, start) = (
-                Invocation::new("inspect", format!("{turn}-{number}"), input),
-                Instant::now(),
-            );
+            let (invocation, start) =
+                (Invocation::new("inspect", format!("{turn}-{number}"), input), Instant::now());
             let id = executor.start(&invocation).await.unwrap();
             let operation = executor.wait(&id).await.unwrap().unwrap();
             ours.extend((number > 0).then(|| start.elapsed()));
@@ -138,27 +123,18 @@ async fn measure(size: usize, turns: usize, operations: usize) -> [Vec<Duration>
 /// Provisions the plant example with one replica, and returns an executor that waits for every peer.
 async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
     let plant = plant::Plant::new();
-    for (field, old, new) in [
-        ("num_replicas", "3", "1"),
-        ("max_msgs", "100000", "10000000"),
-    ] {
+    for (field, old, new) in [("num_replicas", "3", "1"), ("max_msgs", "100000", "10000000")] {
         plant.edit(&["P", &format!("{field}: {old}"), &format!("{field}: {new}")]);
-        plant.edit(&[
-            "S",
-            &format!("\"{field}\": {old}"),
-            &format!("\"{field}\": {new}"),
-        ]);
+        plant.edit(&["S", &format!("\"{field}\": {old}"), &format!("\"{field}\": {new}")]);
     }
     plant.edit(&["P", "numerator: 2", "numerator: 3"]);
     plant.sign();
     plant.lock().unwrap();
     let (bundle, options) = (Bundle::read(plant.folder()).unwrap(), Options::default());
-    let connection = Connection::open(&Settings {
-        servers: vec![url.to_owned()],
-        ..Settings::default()
-    })
-    .await
-    .unwrap();
+    let connection =
+        Connection::open(&Settings { servers: vec![url.to_owned()], ..Settings::default() })
+            .await
+            .unwrap();
     let values = BTreeMap::from([("peer".to_owned(), peers.to_vec())]);
     for resource in bundle.resources(None, &values, &options).unwrap() {
         let wanted = Wanted {
@@ -168,29 +144,17 @@ async fn prepare(url: &str, peers: &[String], store: &Path) -> Arc<Executor> {
             config: resource.config,
         };
         assert_eq!(
-            Provisioner::new(connection.clone())
-                .apply(&wanted)
-                .await
-                .unwrap(),
+            Provisioner::new(connection.clone()).apply(&wanted).await.unwrap(),
             State::Created
         );
     }
-    let (runtime, time) = (
-        bundle.runtime(None, &options).unwrap(),
-        Arc::new(Time(Instant::now())),
-    );
+    let (runtime, time) = (bundle.runtime(None, &options).unwrap(), Arc::new(Time(Instant::now())));
     let groups = BTreeMap::from([("all".to_owned(), peers.to_vec())]);
     let [principal, sender_peer, system, account, jetstream_domain] =
         ["bench"; 5].map(str::to_owned);
     Arc::new(Executor::new(Setup {
         contract: runtime.contract().clone(),
-        identity: Identity {
-            principal,
-            sender_peer,
-            system,
-            account,
-            jetstream_domain,
-        },
+        identity: Identity { principal, sender_peer, system, account, jetstream_domain },
         adapters: Adapters::shipped(Arc::new(Directory::new(groups, BTreeSet::new()))),
         store: Arc::new(SqliteInteractions::open(store).await.unwrap()),
         memory: Arc::new(MemoryStore::new(time.clone(), 0)),
@@ -212,10 +176,7 @@ async fn pull(client: &Client, consumer: &str) -> Subscriber {
     let inbox = client.new_inbox();
     let messages = client.subscribe(inbox.clone()).await.unwrap();
     let subject = format!("$JS.API.CONSUMER.MSG.NEXT.CREW.{consumer}");
-    client
-        .publish_with_reply(subject, inbox, r#"{"batch":1000000}"#.into())
-        .await
-        .unwrap();
+    client.publish_with_reply(subject, inbox, r#"{"batch":1000000}"#.into()).await.unwrap();
     messages
 }
 
@@ -223,10 +184,8 @@ async fn pull(client: &Client, consumer: &str) -> Subscriber {
 async fn store(client: &Client, subject: String, id: String, payload: &Value) {
     let mut headers = HeaderMap::new();
     headers.insert("Nats-Msg-Id", id);
-    let ack = client
-        .request_with_headers(subject, headers, payload.to_string().into())
-        .await
-        .unwrap();
+    let ack =
+        client.request_with_headers(subject, headers, payload.to_string().into()).await.unwrap();
     assert!(serde_json::from_slice::<Value>(&ack.payload).unwrap()["error"].is_null());
 }
 
@@ -236,17 +195,9 @@ async fn respond(client: Client, mut asks: Subscriber) {
         answer.as_object_mut().unwrap().remove("site");
         answer["approved"] = true.into();
         let [op, peer] = ["op", "peer"].map(|field| answer[field].as_str().unwrap());
-        store(
-            &client,
-            format!("crew.{peer}.answer"),
-            format!("{op}.{peer}.1.result"),
-            &answer,
-        )
-        .await;
-        client
-            .publish(ask.reply.unwrap(), "+ACK".into())
-            .await
-            .unwrap();
+        store(&client, format!("crew.{peer}.answer"), format!("{op}.{peer}.1.result"), &answer)
+            .await;
+        client.publish(ask.reply.unwrap(), "+ACK".into()).await.unwrap();
     }
 }
 
@@ -255,13 +206,7 @@ async fn scatter_gather(client: &Client, answers: &mut Subscriber, peers: &[Stri
     let scatter = peers.iter().map(|peer| async move {
         let ask =
             json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "site": SITE});
-        store(
-            client,
-            format!("crew.{peer}.ask"),
-            format!("{id}.{peer}.1"),
-            &ask,
-        )
-        .await;
+        store(client, format!("crew.{peer}.ask"), format!("{id}.{peer}.1"), &ask).await;
     });
     let gather = async {
         let mut voters = BTreeSet::new();
@@ -271,10 +216,7 @@ async fn scatter_gather(client: &Client, answers: &mut Subscriber, peers: &[Stri
             if answer["op"] == id && answer["approved"] == true {
                 voters.insert(message.subject);
             }
-            client
-                .publish(message.reply.unwrap(), "+ACK".into())
-                .await
-                .unwrap();
+            client.publish(message.reply.unwrap(), "+ACK".into()).await.unwrap();
         }
     };
     join(join_all(scatter), gather).await;

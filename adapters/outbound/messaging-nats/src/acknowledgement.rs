@@ -82,30 +82,25 @@ impl Connection {
         payload: Vec<u8>,
     ) -> Result<(), Failure> {
         let mut headers = HeaderMap::new();
-        for (name, value) in [
-            ("Nats-Msg-Id", message_id),
-            ("Nats-Expected-Stream", stream),
-        ] {
+        for (name, value) in [("Nats-Msg-Id", message_id), ("Nats-Expected-Stream", stream)] {
             if let Some(value) = value {
                 headers.insert(name, value);
             }
         }
         let domain = self.domain.as_deref();
         let response = self.publish_to(Target { stream, domain }, subject, headers, payload);
-        let PublishAck {
-            stream, seq, error, ..
-        } = response.await?;
+        let PublishAck { stream, seq, error, .. } = response.await?;
         match error.filter(|_| !stream.is_empty()) {
             Some(error) if error.err_code == DUPLICATE_IN_PROGRESS => {
                 Err(Failure::Unknown(error.to_string()))
             }
-            Some(error) => Err(Failure::Refused(format!(
-                "stream {stream} rejected the message: {error}"
-            ))),
+            Some(error) => {
+                Err(Failure::Refused(format!("stream {stream} rejected the message: {error}")))
+            }
             None if seq > 0 && !stream.is_empty() => Ok(()),
-            None => Err(Failure::Unknown(
-                "the response is not a stream's acknowledgement".to_owned(),
-            )),
+            None => {
+                Err(Failure::Unknown("the response is not a stream's acknowledgement".to_owned()))
+            }
         }
     }
 
@@ -118,9 +113,7 @@ impl Connection {
         payload: Vec<u8>,
     ) -> Result<PublishAck, Failure> {
         if self.has_other_streams.load(Ordering::Relaxed) {
-            return self
-                .publish_with_inbox(target, subject, headers, payload)
-                .await;
+            return self.publish_with_inbox(target, subject, headers, payload).await;
         }
         let request = Request::new().headers(headers).payload(payload.into());
         let response = self.exchange(subject, request, TIMEOUT, ABSENT).await?;
@@ -152,8 +145,7 @@ impl Connection {
                 headers,
                 payload.into(),
             );
-            sent.await
-                .map_err(|error| Failure::Refused(error.to_string()))?;
+            sent.await.map_err(|error| Failure::Refused(error.to_string()))?;
             while let Some(response) = responses.next().await {
                 let ack = PublishAck::of(&response.payload);
                 if response.status == Some(StatusCode::NO_RESPONDERS) {

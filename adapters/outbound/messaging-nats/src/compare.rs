@@ -19,17 +19,9 @@ pub struct Difference {
 impl std::fmt::Display for Difference {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let text = |value: &Option<Value>| {
-            value
-                .as_ref()
-                .map_or("the default".to_owned(), Value::to_string)
+            value.as_ref().map_or("the default".to_owned(), Value::to_string)
         };
-        write!(
-            f,
-            "{} is {}, expected {}",
-            self.field,
-            text(&self.found),
-            text(&self.wanted)
-        )
+        write!(f, "{} is {}, expected {}", self.field, text(&self.found), text(&self.wanted))
     }
 }
 
@@ -41,19 +33,14 @@ pub(crate) fn differences(wanted: &Value, found: &Value) -> Vec<Difference> {
         wanted: wanted.get(field).cloned(),
         found: found.get(field).cloned(),
     };
-    let mismatched = wanted
-        .iter()
-        .filter(|(field, value)| found.get(*field) != Some(*value));
+    let mismatched = wanted.iter().filter(|(field, value)| found.get(*field) != Some(*value));
     // The server may also have settings that a contract cannot express.
     let unexpected = found.iter().filter(|(field, value)| {
         !wanted.contains_key(*field)
             && !IGNORED.contains(&field.as_str())
             && !is_default(field, value)
     });
-    mismatched
-        .chain(unexpected)
-        .map(|(field, _)| difference(field))
-        .collect()
+    mismatched.chain(unexpected).map(|(field, _)| difference(field)).collect()
 }
 
 /// Whether servers report this value for an unset field.
@@ -82,10 +69,8 @@ mod tests {
             "metadata": {"_nats.ver": "2.15.1"}, "compression": "none", "consumer_limits": {}});
         assert_eq!(differences(&wanted, &found), []);
         let found = json!({"name": "A", "max_msgs": 11, "max_msgs_per_subject": 1});
-        let messages: Vec<_> = differences(&wanted, &found)
-            .iter()
-            .map(ToString::to_string)
-            .collect();
+        let messages: Vec<_> =
+            differences(&wanted, &found).iter().map(ToString::to_string).collect();
         assert_eq!(
             messages,
             [

@@ -158,9 +158,7 @@ impl Settings {
             logins.extend(login);
         }
         if servers.is_empty() {
-            return Err(invalid(
-                "no server is set; add a URL such as nats://127.0.0.1:4222",
-            ));
+            return Err(invalid("no server is set; add a URL such as nats://127.0.0.1:4222"));
         }
         match (&self.user, &self.password) {
             (Some(user), Some(password)) => {
@@ -183,14 +181,10 @@ impl Settings {
             None => options,
         };
         if let Some(file) = &self.credentials_file {
-            options = options
-                .credentials(&read(file, CREDENTIALS)?)
-                .map_err(|_| {
-                    let file = file.display();
-                    invalid(format!(
-                        "{file} is not a credentials file with a user JWT and seed"
-                    ))
-                })?;
+            options = options.credentials(&read(file, CREDENTIALS)?).map_err(|_| {
+                let file = file.display();
+                invalid(format!("{file} is not a credentials file with a user JWT and seed"))
+            })?;
         }
         if let Some(file) = &self.nkey_file {
             let text = read(file, CREDENTIALS)?;
@@ -198,9 +192,7 @@ impl Settings {
             let seed = words.find(|word| word.starts_with("SU") && word.len() == 58);
             let seed = seed.ok_or_else(|| {
                 let file = file.display();
-                invalid(format!(
-                    "{file} has no NKey user seed (58 characters, starting with SU)"
-                ))
+                invalid(format!("{file} has no NKey user seed (58 characters, starting with SU)"))
             })?;
             options = options.nkey(seed.to_owned());
         }
@@ -221,10 +213,8 @@ impl Settings {
     pub fn preloaded_tls_files(&self) -> Option<[Option<String>; 3]> {
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
         let texts = files.map(|file| CERTIFICATES.read_to_string(file.as_ref()?).ok());
-        let is_needed = texts
-            .iter()
-            .flatten()
-            .any(|text| library_input::pem::needs_separating(text));
+        let is_needed =
+            texts.iter().flatten().any(|text| library_input::pem::needs_separating(text));
         is_needed.then_some(texts)
     }
 
@@ -232,9 +222,7 @@ impl Settings {
         // The client reads these on every reconnect, where a wrong path would look like an outage.
         let files = [&self.ca_file, &self.certificate_file, &self.key_file];
         for file in files.into_iter().flatten() {
-            CERTIFICATES
-                .check(file)
-                .map_err(|error| unreadable(file, &error))?;
+            CERTIFICATES.check(file).map_err(|error| unreadable(file, &error))?;
             if !read(file, CERTIFICATES)?.contains("-----BEGIN ") {
                 return Err(invalid(format!("{} is not a PEM file", file.display())));
             }
@@ -248,9 +236,7 @@ impl Settings {
             }
             (None, None) => options,
             _ => {
-                return Err(invalid(
-                    "the client certificate and its key must be set together",
-                ));
+                return Err(invalid("the client certificate and its key must be set together"));
             }
         };
         if let Some([ca, certificate, key]) = self.preloaded_tls_files() {
@@ -259,11 +245,7 @@ impl Settings {
             options =
                 options.tls_client_config(config.map_err(|error| invalid(error.to_string()))?);
         }
-        Ok(if self.tls_first {
-            options.tls_first()
-        } else {
-            options
-        })
+        Ok(if self.tls_first { options.tls_first() } else { options })
     }
 }
 
@@ -278,10 +260,7 @@ fn split(url: &str) -> io::Result<(ServerAddr, Option<Login>)> {
         None => (None, rest),
     };
     let known = ["nats", "tls"].contains(&scheme.to_ascii_lowercase().as_str());
-    let server = format!("{scheme}://{address}")
-        .parse()
-        .ok()
-        .filter(|_| known);
+    let server = format!("{scheme}://{address}").parse().ok().filter(|_| known);
     let server = server.ok_or_else(|| {
         invalid("a server URL is invalid; expected nats://HOST:PORT or tls://HOST:PORT")
     })?;
@@ -309,16 +288,11 @@ pub(crate) fn redacted(url: &str) -> &str {
 }
 
 pub(crate) fn read(file: &Path, limit: Limit) -> io::Result<String> {
-    limit
-        .read_to_string(file)
-        .map_err(|error| unreadable(file, &error))
+    limit.read_to_string(file).map_err(|error| unreadable(file, &error))
 }
 
 fn unreadable(file: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(
-        error.kind(),
-        format!("cannot read {}: {error}", file.display()),
-    )
+    io::Error::new(error.kind(), format!("cannot read {}: {error}", file.display()))
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {
@@ -328,16 +302,12 @@ fn invalid(reason: impl Into<String>) -> io::Error {
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let servers: Vec<_> = self.servers.iter().map(|url| redacted(url)).collect();
-        f.debug_struct("Settings")
-            .field("servers", &servers)
-            .finish_non_exhaustive()
+        f.debug_struct("Settings").field("servers", &servers).finish_non_exhaustive()
     }
 }
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connection")
-            .field("api", &self.api)
-            .finish_non_exhaustive()
+        f.debug_struct("Connection").field("api", &self.api).finish_non_exhaustive()
     }
 }

@@ -138,10 +138,7 @@ impl Provisioner {
             return Ok(state);
         }
         let (subject, body) = match &wanted.consumer {
-            None => (
-                format!("STREAM.CREATE.{}", wanted.stream),
-                wanted.config.clone(),
-            ),
+            None => (format!("STREAM.CREATE.{}", wanted.stream), wanted.config.clone()),
             // Without `action`, the request would update a consumer that was created concurrently.
             Some(consumer) => (
                 format!("CONSUMER.DURABLE.CREATE.{}.{consumer}", wanted.stream),
@@ -154,15 +151,8 @@ impl Provisioner {
 
     async fn request(&self, wanted: &Wanted, subject: &str, body: &Value) -> Result<Value, Error> {
         let subject = format!("{}.{subject}", self.connection.api);
-        let response = self
-            .connection
-            .client
-            .request(subject, body.to_string().into())
-            .await;
-        let response = response.map_err(|source| Error::Unknown {
-            what: name(wanted),
-            source,
-        })?;
+        let response = self.connection.client.request(subject, body.to_string().into()).await;
+        let response = response.map_err(|source| Error::Unknown { what: name(wanted), source })?;
         serde_json::from_slice(&response.payload).map_err(|_| Error::Answer(name(wanted)))
     }
 }
@@ -173,27 +163,16 @@ fn state_from(wanted: &Wanted, response: &Value, equal: State) -> Result<State, 
         if error.get("code") == Some(&json!(404)) {
             return Ok(State::Missing);
         }
-        let description = error
-            .get("description")
-            .and_then(Value::as_str)
-            .unwrap_or("no reason given");
+        let description =
+            error.get("description").and_then(Value::as_str).unwrap_or("no reason given");
         return Err(Error::Refused {
             what: name(wanted),
-            reason: format!(
-                "{description} ({})",
-                error.get("err_code").unwrap_or(&Value::Null)
-            ),
+            reason: format!("{description} ({})", error.get("err_code").unwrap_or(&Value::Null)),
         });
     }
-    let found = response
-        .get("config")
-        .ok_or_else(|| Error::Answer(name(wanted)))?;
+    let found = response.get("config").ok_or_else(|| Error::Answer(name(wanted)))?;
     let differences = differences(&wanted.config, found);
-    Ok(if differences.is_empty() {
-        equal
-    } else {
-        State::Different(differences)
-    })
+    Ok(if differences.is_empty() { equal } else { State::Different(differences) })
 }
 
 fn name(wanted: &Wanted) -> String {

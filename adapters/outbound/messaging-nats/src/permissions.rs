@@ -38,9 +38,7 @@ impl ServerErrors {
     pub(crate) async fn recent_denial(&self, subject: &str) {
         let (denial, mut errors) = (denial(subject), self.0.subscribe());
         let denied = errors.wait_for(|recent| {
-            recent
-                .iter()
-                .any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
+            recent.iter().any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
         });
         drop(denied.await);
     }
@@ -79,7 +77,5 @@ fn denial(subject: &str) -> String {
 }
 
 fn mentions(recent: &HashMap<String, Instant>, text: &str, since: Instant) -> bool {
-    recent
-        .iter()
-        .any(|(error, at)| *at >= since && error.contains(text))
+    recent.iter().any(|(error, at)| *at >= since && error.contains(text))
 }

@@ -30,15 +30,9 @@ impl Connection {
     pub(crate) async fn send(&self, subject: &str, payload: Vec<u8>) -> Result<(), Failure> {
         self.require_connected().await?;
         let sent = async {
-            let queued = self
-                .client
-                .publish(subject.to_owned(), payload.into())
-                .await;
+            let queued = self.client.publish(subject.to_owned(), payload.into()).await;
             queued.map_err(|error| Failure::Refused(error.to_string()))?;
-            self.client
-                .flush()
-                .await
-                .map_err(|error| Failure::Unknown(error.to_string()))
+            self.client.flush().await.map_err(|error| Failure::Unknown(error.to_string()))
         };
         timeout(TIMEOUT, sent).await.map_err(|_| timed_out())?
     }
@@ -51,11 +45,7 @@ impl Connection {
         limit: Duration,
         absent: &str,
     ) -> Result<Vec<u8>, Failure> {
-        Ok(self
-            .first_response(subject, request, limit, absent)
-            .await?
-            .payload
-            .into())
+        Ok(self.first_response(subject, request, limit, absent).await?.payload.into())
     }
 
     /// Like [`Self::exchange`], with the response's headers.
@@ -68,9 +58,7 @@ impl Connection {
     ) -> Result<Message, Failure> {
         self.require_connected().await?;
         // The client's own timeout does not cover the wait for room in its queue.
-        let response = self
-            .client
-            .send_request(subject.to_owned(), request.timeout(None));
+        let response = self.client.send_request(subject.to_owned(), request.timeout(None));
         match timeout(limit, response).await.map_err(|_| timed_out())? {
             Ok(response) => Ok(response),
             Err(error) => Err(match error.kind() {

@@ -36,9 +36,7 @@ pub(crate) struct PullSubscription {
 
 impl CoreSubscription {
     pub(crate) async fn open(connection: &Connection, filter: &str) -> Result<Self, Cause> {
-        Ok(Self(
-            timeout(TIMEOUT, connection.client.subscribe(filter.to_owned())).await??,
-        ))
+        Ok(Self(timeout(TIMEOUT, connection.client.subscribe(filter.to_owned())).await??))
     }
 }
 
@@ -65,9 +63,7 @@ impl PullSubscription {
                 "{}.CONSUMER.MSG.NEXT.{}.{}",
                 connection.api, consumer.stream, consumer.name
             ),
-            messages: CoreSubscription::open(connection, &format!("{inbox}.*"))
-                .await?
-                .0,
+            messages: CoreSubscription::open(connection, &format!("{inbox}.*")).await?.0,
             inbox,
             pulls: 0,
             receipts: Vec::new(),
@@ -93,11 +89,7 @@ impl Subscription for PullSubscription {
         timeout(TIMEOUT, sent).await??;
         let mut batch = Vec::new();
         while batch.len() < limit {
-            let max_wait = if batch.is_empty() {
-                PULL_TIMEOUT
-            } else {
-                LINGER
-            };
+            let max_wait = if batch.is_empty() { PULL_TIMEOUT } else { LINGER };
             let message = match timeout(max_wait, self.messages.next()).await {
                 Ok(message) => message.ok_or(CLOSED)?,
                 Err(_) if batch.is_empty() => {
@@ -118,10 +110,8 @@ impl Subscription for PullSubscription {
                 Some(StatusCode::TIMEOUT | StatusCode::NOT_FOUND) => break,
                 Some(_) if !batch.is_empty() => break,
                 Some(status) => {
-                    let reason = message
-                        .description
-                        .as_deref()
-                        .unwrap_or("the consumer is unavailable");
+                    let reason =
+                        message.description.as_deref().unwrap_or("the consumer is unavailable");
                     return Err(format!("{}: {reason} ({status})", self.next).into());
                 }
             }
@@ -149,11 +139,7 @@ impl Subscription for PullSubscription {
 }
 
 fn incoming(message: &Message, stored_ms: Option<u64>) -> Incoming {
-    Incoming {
-        subject: message.subject.to_string(),
-        payload: message.payload.to_vec(),
-        stored_ms,
-    }
+    Incoming { subject: message.subject.to_string(), payload: message.payload.to_vec(), stored_ms }
 }
 
 /// Reads the time from `$JS.ACK.[DOMAIN.ACCOUNT.]STREAM.CONSUMER.DELIVERIES.SEQUENCE.SEQUENCE.NANOSECONDS.PENDING`.
@@ -170,14 +156,8 @@ mod tests {
     #[test]
     fn reads_the_time_from_both_acknowledgement_formats() {
         assert_eq!(stored_ms("$JS.ACK.CREW.planner.1.2.3.4000000.5"), Some(4));
-        assert_eq!(
-            stored_ms("$JS.ACK.hub.HASH.CREW.planner.1.2.3.4000000.5"),
-            Some(4)
-        );
-        assert_eq!(
-            stored_ms("$JS.ACK._.HASH.CREW.planner.1.2.3.4000000.5.token"),
-            Some(4)
-        );
+        assert_eq!(stored_ms("$JS.ACK.hub.HASH.CREW.planner.1.2.3.4000000.5"), Some(4));
+        assert_eq!(stored_ms("$JS.ACK._.HASH.CREW.planner.1.2.3.4000000.5.token"), Some(4));
         assert_eq!(stored_ms("_INBOX.1.2.3.4.5.6.7.8"), None);
     }
 }

@@ -81,8 +81,7 @@ impl Transport for Connection {
             let outcome = match message.stream.as_deref() {
                 None => self.send(&message.subject, payload).await,
                 stream => {
-                    self.store(&message.subject, stream, Some(&message.message_id), payload)
-                        .await
+                    self.store(&message.subject, stream, Some(&message.message_id), payload).await
                 }
             };
             match outcome {
@@ -97,12 +96,7 @@ impl Transport for Connection {
     async fn request(&self, subject: &str, payload: &[u8], timeout: Duration) -> Response {
         let request = Request::new().payload(payload.to_vec().into());
         match self
-            .first_response(
-                subject,
-                request,
-                timeout,
-                "no responder subscribes to the subject",
-            )
+            .first_response(subject, request, timeout, "no responder subscribes to the subject")
             .await
         {
             Ok(message) => response(subject, message),
@@ -116,9 +110,7 @@ impl Transport for Connection {
         Ok(match source {
             Source::Core(filter) => Box::new(CoreSubscription::open(self, filter).await?),
             Source::Consumer(consumer) => {
-                self.consumer(consumer)
-                    .await?
-                    .ok_or_else(|| missing(consumer))?;
+                self.consumer(consumer).await?.ok_or_else(|| missing(consumer))?;
                 Box::new(PullSubscription::open(self, consumer).await?)
             }
         })
@@ -126,10 +118,7 @@ impl Transport for Connection {
 
     /// Whether the consumer has acknowledged every message that the stream stored up to `time_ms`.
     async fn is_drained(&self, consumer: &Consumer, time_ms: u64) -> Result<bool, Cause> {
-        let info = self
-            .consumer(consumer)
-            .await?
-            .ok_or_else(|| missing(consumer))?;
+        let info = self.consumer(consumer).await?.ok_or_else(|| missing(consumer))?;
         // A consumer that is still starting reports zeros.
         if info.delivered.stream_seq > 0 && info.num_pending == 0 && info.num_ack_pending == 0 {
             return Ok(true);
@@ -199,10 +188,7 @@ impl History for Connection {
         next: Option<u64>,
     ) -> Result<Page, Cause> {
         let start = OffsetDateTime::from_unix_timestamp_nanos(i128::from(first_ms) * 1_000_000)?;
-        let mut page = Page {
-            messages: Vec::new(),
-            next,
-        };
+        let mut page = Page { messages: Vec::new(), next };
         while page.messages.len() < PAGE {
             let query = match page.next.take() {
                 Some(sequence) => json!({"seq": sequence, "next_by_subj": filter}),
@@ -247,9 +233,7 @@ impl Connection {
         let time = OffsetDateTime::parse(&message.time, &Rfc3339)?;
         let incoming = Incoming {
             subject: message.subject,
-            payload: STANDARD
-                .decode(message.data)
-                .map_err(|error| error.to_string())?,
+            payload: STANDARD.decode(message.data).map_err(|error| error.to_string())?,
             stored_ms: Some(u64::try_from(time.unix_timestamp_nanos() / 1_000_000)?),
         };
         Ok(Some((message.seq, incoming)))
@@ -270,9 +254,7 @@ impl Connection {
     ) -> Result<Result<T, u64>, Cause> {
         let subject = format!("{}.{call}", self.api);
         let request = Request::new().payload(body.into());
-        let response = self
-            .exchange(&subject, request, TIMEOUT, "JetStream is unavailable")
-            .await;
+        let response = self.exchange(&subject, request, TIMEOUT, "JetStream is unavailable").await;
         let response: Value =
             serde_json::from_slice(&response.map_err(|error| format!("{subject}: {error}"))?)?;
         match response["error"]["err_code"].as_u64() {
@@ -310,9 +292,7 @@ fn is_full(info: &Value) -> bool {
     let [messages, bytes] =
         ["messages", "bytes"].map(|name| info["state"][name].as_u64().unwrap_or(0));
     let exceeds = |limit: &str, needed: u64| {
-        info["config"][limit]
-            .as_u64()
-            .is_some_and(|limit| (1..needed).contains(&limit))
+        info["config"][limit].as_u64().is_some_and(|limit| (1..needed).contains(&limit))
     };
     info["config"]["discard"] == "new"
         && (exceeds("max_msgs", messages + 1)

@@ -117,16 +117,9 @@ impl Worker {
         };
         // A lost acknowledgement only causes a redelivery.
         let acknowledge = async |word: &'static str| {
-            let _ = self
-                .connection
-                .client
-                .publish(receipt.clone(), word.into())
-                .await;
+            let _ = self.connection.client.publish(receipt.clone(), word.into()).await;
         };
-        let id = message
-            .headers
-            .as_ref()
-            .and_then(|headers| headers.get("Nats-Msg-Id"));
+        let id = message.headers.as_ref().and_then(|headers| headers.get("Nats-Msg-Id"));
         let id = id.map(|id| id.as_str());
         let Ok(request) = serde_json::from_slice(&message.payload) else {
             tracing::warn!(
@@ -139,9 +132,7 @@ impl Worker {
             let result = handler(request).await.map_err(|error| error.to_string())?;
             let payload = serde_json::to_vec(&result).map_err(|error| error.to_string())?;
             let id = id.map(|id| format!("{id}.result"));
-            let stored = self
-                .connection
-                .store(&self.result_subject, None, id.as_deref(), payload);
+            let stored = self.connection.store(&self.result_subject, None, id.as_deref(), payload);
             stored.await.map_err(|error| error.to_string())
         };
         let progress = async {
@@ -161,11 +152,9 @@ impl Worker {
         };
         match outcome {
             Ok(()) => acknowledge("+ACK").await,
-            Err(error) => tracing::warn!(
-                message_id = id,
-                error,
-                "the request failed and will be redelivered"
-            ),
+            Err(error) => {
+                tracing::warn!(message_id = id, error, "the request failed and will be redelivered")
+            }
         }
     }
 }

@@ -83,9 +83,7 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn mark_journaled(&self, position: i64) -> Result<(), StoreError> {
         let mark = "UPDATE countersign.outbox_reconciliation SET start_position = $1 + 1 WHERE countersign.journal_end() IS NOT NULL AND start_position <= $1";
-        self.run_query(|| sqlx::query(mark).bind(position))
-            .await
-            .map(drop)
+        self.run_query(|| sqlx::query(mark).bind(position)).await.map(drop)
     }
 
     /// Publishes contracts in one transaction, replacing published versions that differ. Requires the schema's owner.
@@ -105,8 +103,7 @@ impl PostgresStore {
                         .to_owned(),
                 ));
             }
-            tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows")
-                .await?;
+            tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows").await?;
             for one in contracts {
                 let changed = "DELETE FROM countersign.outbox_contract \
                                WHERE contract_id = $1 AND payload_version = $2 \
@@ -115,11 +112,9 @@ impl PostgresStore {
                         IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, \
                         $9, $10)";
                 tx.execute(with_contract(changed, one, formats)).await?;
-                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats))
-                    .await?;
+                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
             }
-            tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows")
-                .await?;
+            tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows").await?;
             tx.commit().await
         })
         .await

@@ -61,11 +61,7 @@ impl Fault {
             let alive = !matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic);
             alive && !error.code().starts_with("08")
         });
-        if answered {
-            Self::from(error)
-        } else {
-            Self::Unknown(advise(&error))
-        }
+        if answered { Self::from(error) } else { Self::Unknown(advise(&error)) }
     }
 
     /// Classifies an error from before any work was done. A dead connection causes a retry on a new one, unless it was
@@ -75,11 +71,7 @@ impl Fault {
             sqlx::Error::Io(error) => error.kind() != std::io::ErrorKind::TimedOut,
             error => database_error(error).is_some_and(|error| error.code().starts_with("57P")),
         };
-        if dead {
-            Self::Again(advise(&error))
-        } else {
-            Self::from(error)
-        }
+        if dead { Self::Again(advise(&error)) } else { Self::from(error) }
     }
 
     /// Whether the error is a serialization failure or deadlock, which can be retried immediately.
@@ -124,10 +116,7 @@ impl From<sqlx::Error> for Fault {
             ("23505", _) if answer.schema() == Some("countersign") => Self::Again(what),
             // Retention raced with a legal hold or a resend of the same event.
             ("23503", _)
-                if matches!(
-                    answer.table(),
-                    Some("outbox_legal_hold" | "outbox_placement")
-                ) =>
+                if matches!(answer.table(), Some("outbox_legal_hold" | "outbox_placement")) =>
             {
                 Self::Again(what)
             }
@@ -162,14 +151,8 @@ impl From<Fault> for StoreError {
             Fault::Denied(_) => fault.into_error(ANY_ROLE),
             Fault::Cutover(what) => Self::Unavailable(Box::new(Conflict(what))),
             Fault::Unknown(what) => Self::OutcomeUnknown(Cause::from(what)),
-            Fault::Refused(what) => Self::Refused {
-                what,
-                unready: false,
-            },
-            Fault::Unready(what) => Self::Refused {
-                what,
-                unready: true,
-            },
+            Fault::Refused(what) => Self::Refused { what, unready: false },
+            Fault::Unready(what) => Self::Refused { what, unready: true },
         }
     }
 }
@@ -226,10 +209,7 @@ pub(crate) fn describe_answer(answer: &PgDatabaseError) -> String {
     if let ("53" | "54" | "55", Some(hint)) = (&answer.code()[..2], answer.hint()) {
         what = format!("{what} ({hint})");
     }
-    for (kind, name) in [
-        ("table", answer.table()),
-        ("constraint", answer.constraint()),
-    ] {
+    for (kind, name) in [("table", answer.table()), ("constraint", answer.constraint())] {
         if let Some(name) = name {
             what = format!("{what}, {kind} {name}");
         }

@@ -98,22 +98,16 @@ impl Heartbeat {
     }
 
     pub(crate) fn record(&self, beat: Beat, began_at: Instant) {
-        self.with(&beat.consumer.clone(), |one| {
-            one.beat = Some((beat, began_at))
-        });
+        self.with(&beat.consumer.clone(), |one| one.beat = Some((beat, began_at)));
     }
 
     pub(crate) fn may_have_replays(&self, consumer: &str) -> bool {
-        self.with(consumer, |one| {
-            one.beat().is_none_or(|(beat, _)| beat.has_replays)
-        })
+        self.with(consumer, |one| one.beat().is_none_or(|(beat, _)| beat.has_replays))
     }
 
     /// Makes the next polls of a partition run, because a retry may be due before the next query.
     pub(crate) fn written(&self, consumer: &str, partition: String) {
-        self.with(consumer, |one| {
-            one.written_at.insert(partition, Instant::now())
-        });
+        self.with(consumer, |one| one.written_at.insert(partition, Instant::now()));
     }
 
     /// Reads a partition's deliverable records, unless it had none and nothing has changed since.
@@ -126,9 +120,8 @@ impl Heartbeat {
         let reads = self.with(consumer, |one| Arc::clone(&one.reads));
         // The version is read after the wait, because a result that arrives meanwhile can make the read unnecessary.
         let _permit = reads.acquire().await;
-        let (version, drained) = self.with(consumer, |one| {
-            (one.version(&partition), one.drained.remove(&partition))
-        });
+        let (version, drained) =
+            self.with(consumer, |one| (one.version(&partition), one.drained.remove(&partition)));
         let records = match version.is_some() && version == drained {
             true => Vec::new(),
             false => read.await?,
@@ -140,11 +133,7 @@ impl Heartbeat {
     }
 
     fn with<T>(&self, consumer: &str, work: impl FnOnce(&mut Consumer) -> T) -> T {
-        work(
-            lock(&self.consumers)
-                .entry(consumer.to_owned())
-                .or_insert_with(Consumer::new),
-        )
+        work(lock(&self.consumers).entry(consumer.to_owned()).or_insert_with(Consumer::new))
     }
 }
 
@@ -163,22 +152,14 @@ mod tests {
         let (heartbeat, started) = (Heartbeat::default(), Cell::new(0));
         let start = |consumer, partition: i32| {
             let mut poll =
-                Box::pin(
-                    heartbeat.poll::<(), ()>(consumer, partition.to_string(), async {
-                        started.set(started.get() + 1);
-                        std::future::pending().await
-                    }),
-                );
-            assert!(
-                poll.as_mut()
-                    .poll(&mut Context::from_waker(Waker::noop()))
-                    .is_pending()
-            );
+                Box::pin(heartbeat.poll::<(), ()>(consumer, partition.to_string(), async {
+                    started.set(started.get() + 1);
+                    std::future::pending().await
+                }));
+            assert!(poll.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             poll
         };
-        let _stuck: Vec<_> = (0..60)
-            .map(|partition| start("billing", partition))
-            .collect();
+        let _stuck: Vec<_> = (0..60).map(|partition| start("billing", partition)).collect();
         assert_eq!(started.get(), CONCURRENT_READS);
         let _other = start("shipping", 0);
         assert_eq!(started.get(), CONCURRENT_READS + 1);

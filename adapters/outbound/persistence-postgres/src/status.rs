@@ -18,10 +18,7 @@ impl StatusStore for PostgresStore {
         findings: &[ReportedFinding],
     ) -> Result<(), StoreError> {
         let json = serde_json::json!(findings).to_string();
-        let ages: Vec<_> = findings
-            .iter()
-            .map(|one| one.seconds.cast_signed())
-            .collect();
+        let ages: Vec<_> = findings.iter().map(|one| one.seconds.cast_signed()).collect();
         let report = "SELECT countersign.report_process($1, $2, $3, $4, $5::jsonb, $6)";
         let report = || {
             sqlx::query(report)

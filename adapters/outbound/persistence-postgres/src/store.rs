@@ -108,10 +108,7 @@ impl PostgresStore {
     /// The time of a transaction with this deadline if every attempt uses up its timeouts.
     #[doc(hidden)]
     pub fn longest_call(&self, deadline: Duration) -> Duration {
-        self.pool
-            .longest_acquire()
-            .saturating_add(deadline)
-            .saturating_mul(REPEATS + 1)
+        self.pool.longest_acquire().saturating_add(deadline).saturating_mul(REPEATS + 1)
     }
 
     /// Closes the connection pool.
@@ -159,11 +156,7 @@ impl PostgresStore {
     where
         F: Future<Output = Result<T, Fault>> + Send + 'a,
     {
-        self.retry(
-            self.deadline,
-            first,
-            Box::new(move |tx, rows| Box::pin(work(tx, rows))),
-        )
+        self.retry(self.deadline, first, Box::new(move |tx, rows| Box::pin(work(tx, rows))))
     }
 
     /// Runs one statement in its own transaction. `statement` is called for each attempt.
@@ -183,9 +176,7 @@ impl PostgresStore {
         Box::pin(async move {
             let (mut fault, mut retries) = (None, 0);
             loop {
-                let (tx, rows) = self
-                    .next_attempt(deadline, first, fault, &mut retries)
-                    .await?;
+                let (tx, rows) = self.next_attempt(deadline, first, fault, &mut retries).await?;
                 match work(tx, rows).await {
                     Ok(value) => return Ok(value),
                     Err(next) => fault = Some(next),
@@ -252,9 +243,7 @@ impl PostgresStore {
         deadline: Duration,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
-        self.pool
-            .begin_with(deadline, &settings(deadline), first)
-            .await
+        self.pool.begin_with(deadline, &settings(deadline), first).await
     }
 }
 
@@ -311,9 +300,7 @@ impl Tx {
         // sqlx accepts any statement in place of BEGIN if a transaction is open after it. Since
         // 0.9.1 it also rolls that transaction back if this call is cancelled.
         let adopted = Transaction::begin(connection.into_inner(), Some(SqlStr::from_static(first)));
-        timeout_at(self.deadline, adopted)
-            .await
-            .unwrap_or_else(|_| Err(late()))
+        timeout_at(self.deadline, adopted).await.unwrap_or_else(|_| Err(late()))
     }
 
     /// Runs a statement and returns its rows undecoded.
@@ -369,9 +356,7 @@ impl Tx {
     pub(crate) async fn execute(&mut self, query: Statement<'_>) -> Result<u64, sqlx::Error> {
         let deadline = self.deadline;
         let done = query.persistent(self.prepares).execute(self.connection());
-        let done = timeout_at(deadline, done)
-            .await
-            .unwrap_or_else(|_| Err(late()))?;
+        let done = timeout_at(deadline, done).await.unwrap_or_else(|_| Err(late()))?;
         Ok(done.rows_affected())
     }
 

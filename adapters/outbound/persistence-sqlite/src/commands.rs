@@ -90,9 +90,7 @@ impl CommandStore for SqliteStore {
     ) -> Result<Reported, StoreError> {
         let mut tx = self.begin().await?;
         let held = "SELECT session, owner IS $2 AS held FROM command_pending WHERE command_id = $1";
-        let held = sqlx::query(held)
-            .bind(command.as_str())
-            .bind(&worker.as_bytes()[..]);
+        let held = sqlx::query(held).bind(command.as_str()).bind(&worker.as_bytes()[..]);
         let held = fetch(&mut *tx, held).await?;
         let session = match held.first(|row| Ok((row.get("held")?, row.id("session")?)))? {
             Some((true, session)) => session,
@@ -162,15 +160,7 @@ pub(crate) async fn admit(tx: &mut SqliteConnection, command: &Command) -> Resul
         return Ok(receipt);
     }
     let (kind, name) = (UpdateKind::Accepted, Some(&command.name));
-    let admitted = append(
-        tx,
-        &command.session,
-        &command.id,
-        kind,
-        name,
-        &command.input,
-    )
-    .await?;
+    let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
     if let Some(sequence) = admitted {
         return Ok(Receipt::Accepted(sequence));
     }
@@ -203,11 +193,8 @@ pub(crate) async fn append(
 ) -> Result<Option<i64>> {
     let next = "UPDATE command_session SET head = head + 1, taken = taken + $2 \
                  WHERE session = $1 AND taken + $2 <= capacity RETURNING head";
-    let next = sqlx::query(next)
-        .bind(session.as_str())
-        .bind(kind.room())
-        .fetch_optional(&mut *tx)
-        .await?;
+    let next =
+        sqlx::query(next).bind(session.as_str()).bind(kind.room()).fetch_optional(&mut *tx).await?;
     let Some(next) = next else {
         return Ok(None);
     };

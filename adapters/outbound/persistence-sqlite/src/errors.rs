@@ -21,10 +21,7 @@ const REFUSALS: [i32; 5] = [1, 11, 19, 20, 26];
 impl Fault {
     /// A violation of the store's own rules.
     pub(crate) fn refused(what: impl Into<String>) -> Self {
-        Self(StoreError::Refused {
-            what: what.into(),
-            unready: false,
-        })
+        Self(StoreError::Refused { what: what.into(), unready: false })
     }
 
     /// Classifies an error from COMMIT. After a failed sync the transaction may still be in the WAL, so its outcome is
@@ -39,10 +36,8 @@ impl Fault {
 
 impl From<sqlx::Error> for Fault {
     fn from(error: sqlx::Error) -> Self {
-        let damaged = matches!(
-            error,
-            sqlx::Error::ColumnDecode { .. } | sqlx::Error::ColumnNotFound(_)
-        );
+        let damaged =
+            matches!(error, sqlx::Error::ColumnDecode { .. } | sqlx::Error::ColumnNotFound(_));
         if damaged || code(&error).is_some_and(|code| REFUSALS.contains(&code)) {
             Self::refused(error.to_string())
         } else {

@@ -65,9 +65,7 @@ impl SqliteInbox {
 
     /// Binds the consumer as `$1` and `$2`.
     fn query(&self, sql: impl SqlSafeStr) -> Statement<'_> {
-        sqlx::query(sql)
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
+        sqlx::query(sql).bind(self.consumer.id.as_str()).bind(self.consumer.effect_generation)
     }
 
     /// Binds the parameters of [`THIS_RECORD`].
@@ -82,9 +80,7 @@ impl SqliteInbox {
     /// harmless, because no later event has an inbox row yet.
     async fn handle(&self, mut tx: Tx, event: &Arc<Received>) -> Result<Option<Tx>, ApplyError> {
         let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
-        tx.execute("SAVEPOINT countersign_guard")
-            .await
-            .map_err(store_error)?;
+        tx.execute("SAVEPOINT countersign_guard").await.map_err(store_error)?;
         let limit = self.handler_timeout;
         let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event)).await;
         let handled =
@@ -145,9 +141,7 @@ impl SqliteInbox {
         event: &Arc<Received>,
     ) -> Result<Option<(Tx, Answer)>, ApplyError> {
         let record = &event.record;
-        self.vacate_offset(&mut tx, record)
-            .await
-            .map_err(store_error)?;
+        self.vacate_offset(&mut tx, record).await.map_err(store_error)?;
         let first = format!(
             "SELECT partition, record_offset, trouble IS NOT NULL AND NOT released FROM inbox_hold WHERE {THIS_KEY} \
              ORDER BY rowid LIMIT 1"
@@ -227,10 +221,7 @@ impl SqliteInbox {
             return Ok(());
         }
         let reason = "the record is older than the inbox's retention, so it may have been applied";
-        Err(ApplyError::Failed(Trouble::new(
-            TroubleClass::Forgotten,
-            reason,
-        )))
+        Err(ApplyError::Failed(Trouble::new(TroubleClass::Forgotten, reason)))
     }
 
     /// The statement that stores a failed or blocked record, if there is room.
@@ -288,27 +279,20 @@ impl Inbox for SqliteInbox {
         match commit(tx).await.map_err(StoreError::from) {
             Ok(()) => Ok(answers),
             // A deferred constraint that fails at commit is the handler's failure.
-            Err(StoreError::Refused { what, .. }) => Err(ApplyError::Failed(Trouble::new(
-                TroubleClass::HandlerFailed,
-                what,
-            ))),
+            Err(StoreError::Refused { what, .. }) => {
+                Err(ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, what)))
+            }
             Err(error) => Err(error.into()),
         }
     }
 
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
         let mut tx = self.store.begin().await?;
-        self.vacate_offset(&mut tx, record)
-            .await
-            .map_err(Fault::from)?;
+        self.vacate_offset(&mut tx, record).await.map_err(Fault::from)?;
         let stored = self.store_record(record, Some(failure)).execute(&mut *tx);
         let stored = stored.await.map_err(Fault::from)?.rows_affected();
         commit(tx).await?;
-        Ok(if stored == 0 {
-            HoldOutcome::Full
-        } else {
-            HoldOutcome::Stored
-        })
+        Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {

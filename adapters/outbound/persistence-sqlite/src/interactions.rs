@@ -13,10 +13,8 @@ use std::sync::Arc;
 
 /// These tables have their own migration history, so the file needs no outbox.
 const HISTORY: &str = "interaction_migration";
-const MIGRATIONS: [(&str, &str); 1] = [(
-    "operations",
-    include_str!("../migrations/interactions/0001_operations.sql"),
-)];
+const MIGRATIONS: [(&str, &str); 1] =
+    [("operations", include_str!("../migrations/interactions/0001_operations.sql"))];
 
 macro_rules! now_ms {
     () => {
@@ -39,10 +37,7 @@ impl SqliteInteractions {
     /// [`StoreError`].
     pub async fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let file = SqliteStore::open_migrated(path.as_ref(), HISTORY, &MIGRATIONS, |_| ()).await?;
-        Ok(Self {
-            file,
-            writer: Arc::default(),
-        })
+        Ok(Self { file, writer: Arc::default() })
     }
 
     /// Closes its connections.
@@ -60,11 +55,7 @@ impl SqliteInteractions {
                LEFT JOIN interaction_entry e ON e.operation_id = ?1 AND e.revision > ?2
               ORDER BY e.revision"
         ));
-        let rows = query
-            .bind(id)
-            .bind(signed(after))
-            .fetch_all(self.file.reads())
-            .await?;
+        let rows = query.bind(id).bind(signed(after)).fetch_all(self.file.reads()).await?;
         let first = rows.first().ok_or(sqlx::Error::RowNotFound)?;
         let entries = rows.iter().filter_map(|row| row.try_get(2).transpose());
         Ok(Loaded {
@@ -109,12 +100,7 @@ impl SqliteInteractions {
         let append = sqlx::query(
             "INSERT INTO interaction_entry (operation_id, revision, entry) VALUES (?1, ?2, ?3)",
         );
-        append
-            .bind(&row.id)
-            .bind(revision)
-            .bind(&change.entry)
-            .execute(&mut *tx)
-            .await?;
+        append.bind(&row.id).bind(revision).bind(&change.entry).execute(&mut *tx).await?;
         commit(tx).await?;
         Ok(Committed::Saved)
     }
@@ -132,9 +118,7 @@ impl SqliteInteractions {
                 now_ms!(),
                 " ORDER BY due_ms LIMIT ?2"
             );
-            sqlx::query_scalar::<_, String>(select)
-                .bind(closure_digest)
-                .bind(limit)
+            sqlx::query_scalar::<_, String>(select).bind(closure_digest).bind(limit)
         };
         // An idle poll does not take the write lock.
         if due().fetch_optional(self.file.reads()).await?.is_none() {
@@ -149,9 +133,7 @@ impl SqliteInteractions {
             " + ?2
               WHERE operation_id IN (SELECT value FROM json_each(?1))"
         ));
-        let postpone = postpone
-            .bind(serde_json::json!(ids).to_string())
-            .bind(signed(postpone_ms));
+        let postpone = postpone.bind(serde_json::json!(ids).to_string()).bind(signed(postpone_ms));
         postpone.execute(&mut *tx).await?;
         commit(tx).await?;
         Ok(ids)
@@ -174,9 +156,7 @@ impl InteractionStore for SqliteInteractions {
         limit: u32,
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
-        Ok(self
-            .postpone_due(closure_digest, limit, postpone_ms)
-            .await?)
+        Ok(self.postpone_due(closure_digest, limit, postpone_ms).await?)
     }
 
     async fn list(&self, filter: &ListFilter) -> Result<Vec<Summary>, StoreError> {
@@ -207,11 +187,7 @@ impl InteractionStore for SqliteInteractions {
             " - ?1 LIMIT ?2)"
         ));
         let _writer = self.writer.lock().await;
-        let done = purge
-            .bind(signed(age_ms))
-            .bind(limit)
-            .execute(self.file.reads())
-            .await;
+        let done = purge.bind(signed(age_ms)).bind(limit).execute(self.file.reads()).await;
         Ok(done.map_err(Fault::from)?.rows_affected())
     }
 }

@@ -39,8 +39,7 @@ impl SqliteStore {
         maximum_envelope_bytes: u32,
         tenants: TenantMode,
     ) -> Result<(), StoreError> {
-        self.publish_with(contracts, |_| Some((maximum_envelope_bytes, tenants)))
-            .await
+        self.publish_with(contracts, |_| Some((maximum_envelope_bytes, tenants))).await
     }
 
     /// `limits` gives a destination's envelope size limit and tenant mode.
@@ -59,13 +58,9 @@ impl SqliteStore {
             })?;
             // A reformatted schema is the same contract, and keeps its published text.
             let published = "SELECT schema FROM outbox_contract WHERE contract_id = $1 AND payload_version = $2";
-            let published = sqlx::query_scalar(published)
-                .bind(&one.name)
-                .bind(one.version);
-            let published: Option<String> = published
-                .fetch_optional(&mut *tx)
-                .await
-                .map_err(Fault::from)?;
+            let published = sqlx::query_scalar(published).bind(&one.name).bind(one.version);
+            let published: Option<String> =
+                published.fetch_optional(&mut *tx).await.map_err(Fault::from)?;
             let same = |text: &&String| {
                 identity(text).is_some_and(|hash| Some(hash) == identity(&one.schema))
             };
@@ -82,12 +77,7 @@ impl SqliteStore {
                 .bind(schema)
                 .bind(maximum_envelope_bytes)
                 .bind(tenants.as_str());
-            if publish
-                .fetch_optional(&mut *tx)
-                .await
-                .map_err(Fault::from)?
-                .is_none()
-            {
+            if publish.fetch_optional(&mut *tx).await.map_err(Fault::from)?.is_none() {
                 let what =
                     "already published with different content; publish the change as a new version";
                 return Err(Fault::refused(format!(

@@ -47,11 +47,7 @@ impl RelayStore for SqliteStore {
 async fn lease(store: &SqliteStore, lease: &LeaseRequest) -> Result<Vec<Lane>, Fault> {
     // A leaving worker with no batch in flight releases the lane.
     let keeps_lane = !lease.leaving || !lease.busy.is_empty();
-    let duration = if keeps_lane {
-        lease.duration
-    } else {
-        Duration::ZERO
-    };
+    let duration = if keeps_lane { lease.duration } else { Duration::ZERO };
     let mut tx = store.begin().await?;
     let held = sqlx::query(include_str!("sql/lease.sql"))
         .bind(lease.token.as_bytes().to_vec())
@@ -121,10 +117,7 @@ async fn write(
 ) -> Result<Vec<WriteOutcome>, Fault> {
     let mut tx = store.begin().await?;
     let lane = "SELECT revision, owner IS $1 AND lease_until > (SELECT now FROM outbox_clock) AS held FROM outbox_lane";
-    let lane = sqlx::query(lane)
-        .bind(token.as_bytes().to_vec())
-        .fetch_one(&mut *tx)
-        .await?;
+    let lane = sqlx::query(lane).bind(token.as_bytes().to_vec()).fetch_one(&mut *tx).await?;
     let (held, revision) = (lane.try_get("held")?, lane.try_get("revision")?);
     let mut written = Vec::new();
     for entry in entries {
@@ -141,14 +134,7 @@ async fn write_entry(
     current_revision: i64,
 ) -> Result<WriteOutcome, Fault> {
     match entry {
-        LaneWrite::Settle {
-            window,
-            positions,
-            offsets,
-            producer,
-            failure,
-            ..
-        } => {
+        LaneWrite::Settle { window, positions, offsets, producer, failure, .. } => {
             // A batch that is not recorded as opened predates a restore, and its positions may now belong to other
             // events.
             let settles = held && is_opened(tx, *window).await?;
@@ -157,21 +143,12 @@ async fn write_entry(
             // Repeating a recorded settlement changes nothing.
             if record_batch(tx, *window, phase, positions, result).await? && settles {
                 let dequeue = "DELETE FROM outbox_waiting WHERE position IN (SELECT value FROM json_each($1))";
-                sqlx::query(dequeue)
-                    .bind(json_list(positions))
-                    .execute(tx)
-                    .await?;
+                sqlx::query(dequeue).bind(json_list(positions)).execute(tx).await?;
             }
-            return Ok(if held {
-                WriteOutcome::Done
-            } else {
-                WriteOutcome::Fenced
-            });
+            return Ok(if held { WriteOutcome::Done } else { WriteOutcome::Fenced });
         }
         _ if !held => return Ok(WriteOutcome::Fenced),
-        LaneWrite::Open {
-            window, revision, ..
-        } if revision.acts != current_revision => {
+        LaneWrite::Open { window, revision, .. } if revision.acts != current_revision => {
             return Ok(if is_opened(tx, *window).await? {
                 WriteOutcome::Done
             } else {
@@ -183,18 +160,11 @@ async fn write_entry(
         {
             return Ok(WriteOutcome::Stale);
         }
-        LaneWrite::Open {
-            window, positions, ..
-        } => {
+        LaneWrite::Open { window, positions, .. } => {
             record_batch(tx, *window, "OPENED", positions, None).await?;
         }
         LaneWrite::Park { positions, .. } => park(tx, positions).await?,
-        LaneWrite::Trouble {
-            position,
-            state,
-            failure,
-            ..
-        } => {
+        LaneWrite::Trouble { position, state, failure, .. } => {
             let mark_failed = sqlx::query(include_str!("sql/trouble.sql"))
                 .bind(position)
                 .bind(state.as_str())

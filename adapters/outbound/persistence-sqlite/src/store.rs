@@ -21,10 +21,7 @@ const TABLE: &str = "outbox_migration";
 const MIGRATIONS: [(&str, &str); 4] = [
     ("outbox", include_str!("../migrations/0001_outbox.sql")),
     ("inbox", include_str!("../migrations/0002_inbox.sql")),
-    (
-        "unverified",
-        include_str!("../migrations/0003_unverified.sql"),
-    ),
+    ("unverified", include_str!("../migrations/0003_unverified.sql")),
     ("host", include_str!("../migrations/0004_host.sql")),
 ];
 
@@ -75,10 +72,7 @@ impl SqliteStore {
             .busy_timeout(LOCK_TIMEOUT)
             .disable_statement_logging();
         // WAL mode is persistent, and keeps readers and the writer from blocking each other.
-        let first = options
-            .clone()
-            .create_if_missing(true)
-            .journal_mode(SqliteJournalMode::Wal);
+        let first = options.clone().create_if_missing(true).journal_mode(SqliteJournalMode::Wal);
         // When two processes switch a new file to WAL at once, SQLite fails one without waiting.
         let started = Instant::now();
         let mut first = loop {
@@ -140,22 +134,16 @@ async fn migrate(
     });
     let mut migrator = Migrator::with_migrations(migrations.collect());
     migrator.dangerous_set_table_name(table);
-    let mut tx = connection
-        .begin_with("BEGIN IMMEDIATE")
-        .await
-        .map_err(Fault::from)?;
+    let mut tx = connection.begin_with("BEGIN IMMEDIATE").await.map_err(Fault::from)?;
     let has_layout1 = table == TABLE && layout1::set_aside(&mut tx).await?;
     // `run` takes any `Acquire`, which makes this future not `Send`.
-    migrator
-        .run_direct(None, &mut *tx, false)
-        .await
-        .map_err(|error| match error {
-            MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
-                Fault::from(error).into()
-            }
-            // A migration was applied with different content, or by a later version.
-            other => StoreError::Unavailable(Cause::from(other)),
-        })?;
+    migrator.run_direct(None, &mut *tx, false).await.map_err(|error| match error {
+        MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _) => {
+            Fault::from(error).into()
+        }
+        // A migration was applied with different content, or by a later version.
+        other => StoreError::Unavailable(Cause::from(other)),
+    })?;
     if has_layout1 {
         layout1::import(&mut tx, &mut report).await?;
     }

@@ -87,9 +87,8 @@ impl Registry {
     /// # Errors
     /// The URL or the certificates are invalid.
     pub fn new(url: &str, ca: Option<&str>) -> Result<Self, RegistryError> {
-        let is_http = url
-            .parse::<Uri>()
-            .is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        let is_http =
+            url.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
         if !is_http || url.contains(['@', '?', '#']) {
             return Err(RegistryError::Configuration(
                 "its URL must be http or https, without credentials or a query".to_owned(),
@@ -147,11 +146,8 @@ impl Registry {
         };
         let (mut links, mut pending) = (Vec::new(), Vec::from_iter(&schema.references));
         while !pending.is_empty() {
-            let has_pending_import = |one: &&Reference| {
-                pending
-                    .iter()
-                    .any(|other| one.imports.contains(&other.name))
-            };
+            let has_pending_import =
+                |one: &&Reference| pending.iter().any(|other| one.imports.contains(&other.name));
             let next = pending.iter().position(|one| !has_pending_import(one));
             let one = pending.remove(next.unwrap_or(0));
             let imports = select(&links, &one.imports);
@@ -175,11 +171,7 @@ impl Registry {
                     }
                 }
             };
-            links.push(Link {
-                name: one.name.clone(),
-                subject: own.clone(),
-                version,
-            });
+            links.push(Link { name: one.name.clone(), subject: own.clone(), version });
         }
         let body = body(&schema.schema, &select(&links, &schema.imports));
         let found = self.look_up(subject, &body, register).await?;
@@ -330,9 +322,7 @@ impl Registry {
             .filter(|letter| !letter.is_control())
             .take(2_000)
             .collect();
-        let has_own_code = answer["error_code"]
-            .as_u64()
-            .is_some_and(|code| code > 40_400);
+        let has_own_code = answer["error_code"].as_u64().is_some_and(|code| code > 40_400);
         let foreign = || {
             RegistryError::Unavailable(format!(
                 "its answer with status {status} is not a registry's; check the URL"
@@ -368,24 +358,21 @@ impl Registry {
             .header(ACCEPT, format!("{MEDIA_TYPE}, application/json"))
             .header(CONTENT_TYPE, MEDIA_TYPE);
         if let Some(login) = &self.login {
-            request = request.header(
-                AUTHORIZATION,
-                login().map_err(RegistryError::Configuration)?.header()?,
-            );
+            request = request
+                .header(AUTHORIZATION, login().map_err(RegistryError::Configuration)?.header()?);
         }
         let request = request
             .body(body.map(Value::to_string).unwrap_or_default())
             .map_err(|error| RegistryError::Configuration(error.to_string()))?;
         let host = self.client.route(request.uri());
-        let response = self
-            .client
-            .fetch(request, 4 * MAX_SCHEMA_BYTES, TIMEOUT)
-            .await
-            .map_err(|error| match error {
-                library_http::Error::TooLarge(_) => RegistryError::Rejected(format!(
-                    "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes"
-                )),
-                _ => RegistryError::Unavailable(format!("{host}: {}", chain(&error))),
+        let response =
+            self.client.fetch(request, 4 * MAX_SCHEMA_BYTES, TIMEOUT).await.map_err(|error| {
+                match error {
+                    library_http::Error::TooLarge(_) => RegistryError::Rejected(format!(
+                        "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes"
+                    )),
+                    _ => RegistryError::Unavailable(format!("{host}: {}", chain(&error))),
+                }
             })?;
         Ok((
             response.status().as_u16(),
@@ -432,10 +419,7 @@ fn subject_path(subject: &str) -> String {
 
 /// A reference's subject belongs to its parent's context, as in `:.payments:orders-value`, unless it names its own.
 fn in_context_of(parent: &str, subject: &str) -> String {
-    match parent
-        .strip_prefix(":.")
-        .and_then(|rest| rest.split_once(':'))
-    {
+    match parent.strip_prefix(":.").and_then(|rest| rest.split_once(':')) {
         Some((context, _)) if !subject.starts_with(":.") => format!(":.{context}:{subject}"),
         _ => subject.to_owned(),
     }

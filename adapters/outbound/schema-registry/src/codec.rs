@@ -33,9 +33,7 @@ pub fn incompatibilities(writer: &RegistrySchema, reader: &RegistrySchema) -> Ve
             protobuf::incompatibilities(&writer, &reader)
         }
         (Codec::Json { .. }, Codec::Json { .. }) => Ok(Vec::new()),
-        _ => Ok(vec![
-            "the versions are encoded in different formats".to_owned(),
-        ]),
+        _ => Ok(vec!["the versions are encoded in different formats".to_owned()]),
     };
     compare().unwrap_or_else(|invalid| vec![invalid.to_string()])
 }
@@ -65,18 +63,15 @@ impl Codec {
             SchemaType::Avro => {
                 let texts = std::iter::once(&schema.schema)
                     .chain(schema.references.iter().map(|one| &one.schema));
-                let documents = texts
-                    .map(|text| avro::read(text))
-                    .collect::<Result<Vec<_>, _>>()?;
+                let documents =
+                    texts.map(|text| avro::read(text)).collect::<Result<Vec<_>, _>>()?;
                 avro::Schema::parse(&avro::inline(&documents[0], &documents)?, &schema.message)
                     .map(Self::Avro)
             }
             SchemaType::Protobuf => protobuf::Schema::compile(schema).map(Self::Protobuf),
             SchemaType::Json => {
                 let document: Value = serde_json::from_str(&schema.schema).unwrap_or_default();
-                Ok(Self::Json {
-                    title: document["title"].as_str().unwrap_or_default().to_owned(),
-                })
+                Ok(Self::Json { title: document["title"].as_str().unwrap_or_default().to_owned() })
             }
             _ => Err(SchemaError::new("the schema's type is not supported")),
         }

@@ -34,10 +34,7 @@ impl Registry {
     /// A decoder with its own cache. Use it within a tokio runtime.
     #[doc(hidden)]
     pub fn decoder(self) -> Arc<dyn Decoder> {
-        Arc::new(Cache {
-            registry: self,
-            entries: Arc::default(),
-        })
+        Arc::new(Cache { registry: self, entries: Arc::default() })
     }
 }
 
@@ -60,9 +57,7 @@ impl Decoder for Cache {
         id: SchemaId,
         body: &[u8],
     ) -> Result<RecordType, DecodeError> {
-        Ok(self
-            .codec((id, Some(format!("{topic}-value"))))?
-            .record_type(body))
+        Ok(self.codec((id, Some(format!("{topic}-value"))))?.record_type(body))
     }
 }
 
@@ -82,9 +77,7 @@ impl Cache {
         let (mut entries, now) = (self.entries(), Instant::now());
         let is_new = !entries.contains_key(&key);
         if is_new && entries.len() >= MAX_SCHEMAS {
-            let fetched = entries
-                .iter()
-                .filter(|(_, entry)| entry.fetched_at.is_some());
+            let fetched = entries.iter().filter(|(_, entry)| entry.fetched_at.is_some());
             let oldest = fetched
                 .min_by_key(|(_, entry)| entry.used_at)
                 .ok_or(DecodeError::Loading)?
@@ -100,10 +93,7 @@ impl Cache {
         entry.used_at = now;
         if is_new
             || entry.codec.is_err()
-                && entry
-                    .fetched_at
-                    .take_if(|at| now - *at > FAILURE_LIFETIME)
-                    .is_some()
+                && entry.fetched_at.take_if(|at| now - *at > FAILURE_LIFETIME).is_some()
         {
             // An outage stays reported during the next attempt, but an absent id may exist by now.
             if matches!(entry.codec, Err(DecodeError::Unreadable(_))) {
@@ -124,9 +114,9 @@ impl Cache {
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
             Ok((schema, rules)) => match rules.for_reading() {
-                None => Codec::compile(&schema)
-                    .map(Arc::new)
-                    .map_err(|error| unreadable(error.into())),
+                None => {
+                    Codec::compile(&schema).map(Arc::new).map_err(|error| unreadable(error.into()))
+                }
                 Some(rules) => Err(unreadable(format!(
                     "its values are changed by {rules}, which Countersign cannot run; \
                      read this topic with Confluent's deserializer"
@@ -135,9 +125,9 @@ impl Cache {
             Err(error @ (RegistryError::NotFound | RegistryError::Rejected(_))) => {
                 Err(unreadable(error.to_string()))
             }
-            Err(error) => Err(DecodeError::Unavailable(format!(
-                "records wait for schema {id}: {error}"
-            ))),
+            Err(error) => {
+                Err(DecodeError::Unavailable(format!("records wait for schema {id}: {error}")))
+            }
         };
         if let Some(entry) = self.entries().get_mut(&key) {
             (entry.codec, entry.fetched_at) = (codec, Some(Instant::now()));

@@ -28,11 +28,7 @@ pub(crate) enum EncodeError {
     #[error("{}: {rule}", if pointer.is_empty() { "payload" } else { pointer.as_str() })]
     Avro { pointer: String, rule: String },
     #[error("the value at line {line}, column {column} does not fit its field of {message}")]
-    Protobuf {
-        line: usize,
-        column: usize,
-        message: String,
-    },
+    Protobuf { line: usize, column: usize, message: String },
     #[error("the encoded message cannot be read back")]
     Unreadable,
     #[error(transparent)]

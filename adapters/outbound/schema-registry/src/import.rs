@@ -13,18 +13,11 @@ use std::path::{Component, Path, PathBuf};
 /// # Errors
 /// A file is unreadable or invalid, or `message` does not identify one record.
 pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySchema, String> {
-    let texts = files
-        .iter()
-        .map(|file| read(file))
-        .collect::<Result<Vec<_>, _>>()?;
+    let texts = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
     let parse = |(text, file): (&String, &PathBuf)| {
         avro::read(text).map_err(|error| format!("{}: {error}", file.display()))
     };
-    let documents = texts
-        .iter()
-        .zip(files)
-        .map(parse)
-        .collect::<Result<Vec<_>, _>>()?;
+    let documents = texts.iter().zip(files).map(parse).collect::<Result<Vec<_>, _>>()?;
     let root = avro::inline(&choose_record(&documents, message)?.into(), &documents)?;
     // A registry may compare texts, so a self-contained file keeps its own.
     let text = match &documents[..] {
@@ -40,21 +33,17 @@ pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySch
 
 /// The full name of the record that `message` names, or else of the only one that could be meant.
 fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, SchemaError> {
-    let types = documents.iter().flat_map(|one| {
-        one.as_array()
-            .map_or(std::slice::from_ref(one), Vec::as_slice)
-    });
+    let types = documents
+        .iter()
+        .flat_map(|one| one.as_array().map_or(std::slice::from_ref(one), Vec::as_slice));
     let records: Vec<_> = types
         .filter(|one| one["type"] == "record")
         .filter_map(|one| avro::full_name(one, ""))
         .collect();
     let needs_every_file = |name: &str| {
         (0..documents.len()).all(|omitted| {
-            avro::inline(
-                &name.into(),
-                &[&documents[..omitted], &documents[omitted + 1..]].concat(),
-            )
-            .is_err()
+            avro::inline(&name.into(), &[&documents[..omitted], &documents[omitted + 1..]].concat())
+                .is_err()
         })
     };
     let mut candidates = records.iter().filter(|name| match message {
@@ -98,9 +87,7 @@ fn add_import(
         return Ok(());
     }
     if depth > MAX_REFERENCES
-        || !Path::new(&name)
-            .components()
-            .all(|part| matches!(part, Component::Normal(_)))
+        || !Path::new(&name).components().all(|part| matches!(part, Component::Normal(_)))
     {
         return Err(SchemaError(format!(
             "the import of {name} is circular, or is not a plain relative path"
@@ -138,10 +125,7 @@ pub fn contract_of(schema: &mut RegistrySchema) -> Result<Option<(Value, Value)>
         Codec::Protobuf(protobuf) => protobuf.contract()?,
         Codec::Json { .. } => return Ok(None),
     };
-    contract["title"]
-        .as_str()
-        .unwrap_or_default()
-        .clone_into(&mut schema.message);
+    contract["title"].as_str().unwrap_or_default().clone_into(&mut schema.message);
     let example = json_schema::example(&contract);
     Ok(Some((contract, example)))
 }

@@ -12,10 +12,7 @@ const EXAMPLE_VALUES: usize = 2_000;
 pub(crate) fn document(name: &str, mut definitions: Map<String, Value>) -> Value {
     let mut root = definitions[name].clone();
     let own = reference(name).to_string();
-    if !definitions
-        .values()
-        .any(|one| one.to_string().contains(&own))
-    {
+    if !definitions.values().any(|one| one.to_string().contains(&own)) {
         definitions.remove(name);
     }
     root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
@@ -57,11 +54,7 @@ pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
     };
     match minimum {
         0 => format!("^(?:0|{})$", up_to(maximum)),
-        _ => format!(
-            "^(?:0|{}|-(?:{}))$",
-            up_to(maximum),
-            up_to(minimum.unsigned_abs())
-        ),
+        _ => format!("^(?:0|{}|-(?:{}))$", up_to(maximum), up_to(minimum.unsigned_abs())),
     }
 }
 
@@ -71,16 +64,9 @@ pub(crate) fn text(pattern: &str, example: &str) -> Value {
 
 /// Padded Base64 of any length, or of exactly `size` bytes.
 pub(crate) fn base64(size: Option<usize>) -> Value {
-    const ENDINGS: [&str; 3] = [
-        "",
-        "[A-Za-z0-9+/][AQgw]==",
-        "[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=",
-    ];
+    const ENDINGS: [&str; 3] = ["", "[A-Za-z0-9+/][AQgw]==", "[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]="];
     let Some(size) = size else {
-        return text(
-            &format!("(?:[A-Za-z0-9+/]{{4}})*(?:{}|{})?", ENDINGS[1], ENDINGS[2]),
-            "AQID",
-        );
+        return text(&format!("(?:[A-Za-z0-9+/]{{4}})*(?:{}|{})?", ENDINGS[1], ENDINGS[2]), "AQID");
     };
     let example = "AAAA".repeat(size / 3) + ["", "AA==", "AAA="][size % 3];
     let mut schema = text(&format!("[A-Za-z0-9+/]*{}", ENDINGS[size % 3]), &example);
@@ -120,15 +106,10 @@ fn sample<'a>(
     let mut inner = |schema| sample(schema, root, path, count);
     let value = if let Some(given) = schema["examples"].get(0).or(schema["enum"].get(0)) {
         given.clone()
-    } else if let Some(target) = schema["$ref"]
-        .as_str()
-        .and_then(|name| root.pointer(&name[1..]))
-    {
+    } else if let Some(target) = schema["$ref"].as_str().and_then(|name| root.pointer(&name[1..])) {
         inner(target)
     } else if let Some(branches) = schema["anyOf"].as_array() {
-        let preferred = branches
-            .iter()
-            .find(|one| (one["type"] == "null") == is_minimal);
+        let preferred = branches.iter().find(|one| (one["type"] == "null") == is_minimal);
         preferred.or(branches.first()).map_or(Value::Null, inner)
     } else {
         match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
@@ -136,10 +117,7 @@ fn sample<'a>(
             Some("integer") => json!(1),
             Some("number") => json!(1.5),
             Some("string") => json!("text"),
-            Some("array") => (!is_minimal)
-                .then(|| inner(&schema["items"]))
-                .into_iter()
-                .collect(),
+            Some("array") => (!is_minimal).then(|| inner(&schema["items"])).into_iter().collect(),
             Some("object") => {
                 let is_required = |name: &str| {
                     schema["required"]

@@ -14,10 +14,7 @@ pub(crate) struct Output {
 impl Output {
     /// The limit depends on the body, because a few bytes can declare any number of empty items.
     pub(crate) fn for_body(body: &[u8]) -> Self {
-        Self {
-            json: Vec::new(),
-            limit: MAX_BYTES.min((16 << 10) + body.len() * 100),
-        }
+        Self { json: Vec::new(), limit: MAX_BYTES.min((16 << 10) + body.len() * 100) }
     }
 
     pub(crate) fn raw(&mut self, text: &str) -> Result<(), BodyError> {

@@ -36,11 +36,7 @@ impl RuleSet {
     }
 
     fn describe(&self, applies: impl Fn(&Rule) -> bool) -> Option<String> {
-        let rules = self
-            .domain_rules
-            .iter()
-            .chain(&self.encoding_rules)
-            .flatten();
+        let rules = self.domain_rules.iter().chain(&self.encoding_rules).flatten();
         let active = rules.filter(|rule| rule.disabled != Some(true) && applies(rule));
         let text =
             |part: &Option<String>| part.as_deref().unwrap_or("?").escape_debug().to_string();

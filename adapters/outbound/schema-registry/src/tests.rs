@@ -49,11 +49,7 @@ impl Case {
     fn encode(&self, payload: &Value) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         let encoded = self.codec.encode(&payload.to_string(), &mut body);
-        assert_eq!(
-            self.contract.check(payload).is_ok(),
-            encoded.is_ok(),
-            "{payload}: {encoded:?}"
-        );
+        assert_eq!(self.contract.check(payload).is_ok(), encoded.is_ok(), "{payload}: {encoded:?}");
         encoded.map(|()| body)
     }
 
@@ -89,41 +85,16 @@ fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
     let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
     let decimal = json!({"type": "fixed", "name": "D", "size": 3, "logicalType": "decimal", "precision": 4, "scale": 2});
     for (kind, good, golden, bad) in [
-        (
-            json!("int"),
-            json!(i32::MIN),
-            "ffffffff0f",
-            json!(2_147_483_648_i64),
-        ),
-        (
-            json!("long"),
-            json!(i64::MAX),
-            "feffffffffffffffff01",
-            json!(1.5),
-        ),
+        (json!("int"), json!(i32::MIN), "ffffffff0f", json!(2_147_483_648_i64)),
+        (json!("long"), json!(i64::MAX), "feffffffffffffffff01", json!(1.5)),
         (json!("float"), json!(0.1), "cdcccc3d", json!(1e39)),
         (json!("bytes"), json!("/w=="), "02ff", json!("secret")),
         (json!(["string", "boolean"]), json!(true), "0201", json!(1)),
-        (
-            json!(["string", "bytes"]),
-            json!({"bytes": ""}),
-            "0200",
-            json!("secret"),
-        ),
+        (json!(["string", "bytes"]), json!({"bytes": ""}), "0200", json!("secret")),
         (decimal.clone(), json!("-0.05"), "fffffb", json!("0.001")),
         (decimal, json!("99.99"), "00270f", json!("100")),
-        (
-            logical("int", "date"),
-            json!("1969-12-31"),
-            "01",
-            json!("2026-02-30"),
-        ),
-        (
-            logical("int", "time-millis"),
-            json!("00:00:00.001"),
-            "02",
-            json!("24:00:00"),
-        ),
+        (logical("int", "date"), json!("1969-12-31"), "01", json!("2026-02-30")),
+        (logical("int", "time-millis"), json!("00:00:00.001"), "02", json!("24:00:00")),
         (
             logical("long", "timestamp-millis"),
             json!("1969-12-31T23:59:59.999Z"),
@@ -147,17 +118,10 @@ fn each_avro_type_keeps_a_fitting_value_and_rejects_another() {
         let record =
             json!({"type": "record", "name": "R", "fields": [{"name": "v", "type": kind}]});
         let case = Case::of(RegistrySchema::new(SchemaType::Avro, record.to_string()));
-        assert_eq!(
-            case.encode(&json!({"v": good})),
-            Ok(bytes(golden)),
-            "{kind}"
-        );
+        assert_eq!(case.encode(&json!({"v": good})), Ok(bytes(golden)), "{kind}");
         assert_eq!(case.decode(&bytes(golden)), Ok(json!({"v": good})));
         let error = case.encode(&json!({"v": bad})).unwrap_err();
-        assert!(
-            error.starts_with("/v: ") && !error.contains("secret"),
-            "{error}"
-        );
+        assert!(error.starts_with("/v: ") && !error.contains("secret"), "{error}");
         case.encode(&case.example).unwrap();
         case.encode(&json!({"v": good, "extra": 1})).unwrap_err();
     }
@@ -182,34 +146,15 @@ fn protobuf_fills_in_defaults_and_rejects_what_it_would_drop() {
 #[test]
 fn inlines_types_from_other_files() {
     let folder = tempfile::tempdir().unwrap();
-    let (order, own) = (
-        Path::new(GOLDEN).join("order.avsc"),
-        folder.path().join("own.avsc"),
-    );
+    let (order, own) = (Path::new(GOLDEN).join("order.avsc"), folder.path().join("own.avsc"));
     let record = |name: &str| json!({"type": "record", "name": name, "fields": [{"name": "a", "type": "shop.State"}, {"name": "b", "type": "shop.Order"}]});
     std::fs::write(&own, record("app.Paid").to_string()).unwrap();
     let files = [order, own.clone()];
-    assert!(
-        read_avro(&files[1..], None)
-            .unwrap_err()
-            .contains("shop.State is not defined")
-    );
-    assert_eq!(
-        Case::of(read_avro(&files, None).unwrap()).schema.message,
-        "app.Paid"
-    );
-    std::fs::write(
-        &own,
-        json!([record("app.Paid"), record("app.Sent")]).to_string(),
-    )
-    .unwrap();
+    assert!(read_avro(&files[1..], None).unwrap_err().contains("shop.State is not defined"));
+    assert_eq!(Case::of(read_avro(&files, None).unwrap()).schema.message, "app.Paid");
+    std::fs::write(&own, json!([record("app.Paid"), record("app.Sent")]).to_string()).unwrap();
     assert!(read_avro(&files, None).unwrap_err().contains("--message"));
-    assert_eq!(
-        Case::of(read_avro(&files, Some("Sent")).unwrap())
-            .schema
-            .message,
-        "app.Sent"
-    );
+    assert_eq!(Case::of(read_avro(&files, Some("Sent")).unwrap()).schema.message, "app.Sent");
 }
 
 #[test]
@@ -271,18 +216,10 @@ fn refuses_huge_lengths_and_deep_nesting() {
     for (case, body, expected) in [
         (&AVRO, bytes(huge), "truncated"),
         (&AVRO, bytes(&format!("{head} {huge}")), "exceeds the limit"),
-        (
-            &AVRO,
-            bytes(&format!("{head} 00 02").repeat(10_000)),
-            "64 levels",
-        ),
+        (&AVRO, bytes(&format!("{head} 00 02").repeat(10_000)), "64 levels"),
         (&PROTOBUF, bytes(&format!("00 0a {huge}")), "underflow"),
         (&PROTOBUF, bytes(huge), "message indexes"),
-        (
-            &PROTOBUF,
-            [bytes("0202"), nested].concat(),
-            "recursion limit",
-        ),
+        (&PROTOBUF, [bytes("0202"), nested].concat(), "recursion limit"),
     ] {
         let error = case.decode(&body).unwrap_err();
         assert!(error.contains(expected), "{error}");

@@ -21,13 +21,12 @@ impl TracedInbox {
     fn span(&self, event: &Received) -> Option<impl Span + use<>> {
         let record = &event.record;
         let parent = record.headers.traceparent.as_deref();
-        self.spans
-            .begin("process", SpanKind::Consumer, &record.topic, parent, || {
-                [
-                    KeyValue::new("messaging.kafka.offset", record.offset),
-                    KeyValue::new("messaging.message.id", event.event_id.to_string()),
-                ]
-            })
+        self.spans.begin("process", SpanKind::Consumer, &record.topic, parent, || {
+            [
+                KeyValue::new("messaging.kafka.offset", record.offset),
+                KeyValue::new("messaging.message.id", event.event_id.to_string()),
+            ]
+        })
     }
 }
 

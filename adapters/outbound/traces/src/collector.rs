@@ -36,18 +36,13 @@ impl HttpClient for Collector {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client = self.client.clone();
         let route = client.route(request.uri());
-        let sending = self.runtime.spawn(async move {
-            client
-                .fetch(request, MAX_RESPONSE_BYTES, EXPORT_TIMEOUT)
-                .await
-        });
+        let sending = self
+            .runtime
+            .spawn(async move { client.fetch(request, MAX_RESPONSE_BYTES, EXPORT_TIMEOUT).await });
         let sent = sending.await?;
         let failure = match &sent {
             Ok(response) if response.status().is_success() => None,
-            Ok(response) => Some(format!(
-                "the collector responded with {}",
-                response.status()
-            )),
+            Ok(response) => Some(format!("the collector responded with {}", response.status())),
             Err(error) => Some(chain(error)),
         };
         let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);

@@ -37,35 +37,23 @@ impl Traces {
     /// The exporter or its HTTP client cannot be built from the environment.
     pub fn from_environment() -> Result<Self, Cause> {
         let variable = |name: &str| std::env::var(name).unwrap_or_default();
-        let has_endpoint = [
-            "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT",
-            "OTEL_EXPORTER_OTLP_ENDPOINT",
-        ]
-        .iter()
-        .any(|name| !variable(name).is_empty());
+        let has_endpoint = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"]
+            .iter()
+            .any(|name| !variable(name).is_empty());
         let disabled = variable("OTEL_SDK_DISABLED").eq_ignore_ascii_case("true")
-            || variable("OTEL_TRACES_EXPORTER")
-                .trim()
-                .eq_ignore_ascii_case("none");
+            || variable("OTEL_TRACES_EXPORTER").trim().eq_ignore_ascii_case("none");
         if !has_endpoint || disabled {
             return Ok(Self(None));
         }
-        let exporter = SpanExporter::builder()
-            .with_http()
-            .with_http_client(Collector::new()?)
-            .build()?;
+        let exporter =
+            SpanExporter::builder().with_http().with_http_client(Collector::new()?).build()?;
         // The SDK's default detectors let OTEL_RESOURCE_ATTRIBUTES override OTEL_SERVICE_NAME, which must win.
-        let attribute = EnvResourceDetector::new()
-            .detect()
-            .get(&"service.name".into());
-        let service = [
-            Some(variable("OTEL_SERVICE_NAME")),
-            attribute.map(|name| name.to_string()),
-        ]
-        .into_iter()
-        .flatten()
-        .find(|name| !name.is_empty())
-        .unwrap_or_else(|| "countersign".to_owned());
+        let attribute = EnvResourceDetector::new().detect().get(&"service.name".into());
+        let service = [Some(variable("OTEL_SERVICE_NAME")), attribute.map(|name| name.to_string())]
+            .into_iter()
+            .flatten()
+            .find(|name| !name.is_empty())
+            .unwrap_or_else(|| "countersign".to_owned());
         let resource = Resource::builder().with_service_name(service);
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
@@ -82,11 +70,7 @@ impl Traces {
     ) -> Arc<dyn Broker> {
         match self.0.clone() {
             None => broker,
-            Some(spans) => Arc::new(TracedBroker {
-                broker,
-                topics,
-                spans,
-            }),
+            Some(spans) => Arc::new(TracedBroker { broker, topics, spans }),
         }
     }
 

@@ -34,10 +34,7 @@ impl Broker for TracedBroker {
         records: WireRecords,
     ) -> BoxFuture<'static, PublishResult> {
         let lane = &batch.lane;
-        let topic = self
-            .topics
-            .get(&lane.destination)
-            .map_or("", String::as_str);
+        let topic = self.topics.get(&lane.destination).map_or("", String::as_str);
         let offset_attribute = match StreamSubject::parse(topic) {
             Some(_) => "messaging.nats.stream.sequence",
             None => "messaging.kafka.offset",
@@ -109,10 +106,7 @@ fn fail(span: &mut impl opentelemetry::trace::Span, failure: &Failure) {
 }
 
 /// Spans use the wall clock, because the collector combines those of several machines.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "span timestamps are compared across machines"
-)]
+#[expect(clippy::disallowed_methods, reason = "span timestamps are compared across machines")]
 fn now() -> SystemTime {
     SystemTime::now()
 }

@@ -80,36 +80,20 @@ const LOCAL: Case = Case {
     rounds: &[&[LIGHT, STEADY], &[TPC_B, SATURATED, RECOVERY]],
 };
 const CASES: [Case; 5] = [
-    Case {
-        name: "single",
-        rounds: &[&[SINGLE], &[IDLE]],
-        ..LOCAL
-    },
+    Case { name: "single", rounds: &[&[SINGLE], &[IDLE]], ..LOCAL },
     LOCAL,
     Case {
         name: "distant",
         prefix: "distant_",
-        topology: Topology {
-            round_trip: Duration::from_millis(3),
-            ..Topology::LOCAL
-        },
+        topology: Topology { round_trip: Duration::from_millis(3), ..Topology::LOCAL },
         rounds: &[&[LIGHT]],
         ..LOCAL
     },
-    Case {
-        name: "large",
-        prefix: "payload_16k_",
-        padding: 16_000,
-        rounds: &[&[LIGHT]],
-        ..LOCAL
-    },
+    Case { name: "large", prefix: "payload_16k_", padding: 16_000, rounds: &[&[LIGHT]], ..LOCAL },
     Case {
         name: "wide",
         prefix: "partitions_240_",
-        topology: Topology {
-            partitions: 240,
-            ..Topology::LOCAL
-        },
+        topology: Topology { partitions: 240, ..Topology::LOCAL },
         rounds: &[&[STEADY], &[SATURATED, RECOVERY]],
         ..LOCAL
     },
@@ -124,17 +108,9 @@ pub(crate) async fn measure(
 ) {
     let known = CASES.map(|case| case.name);
     for name in names {
-        assert!(
-            known.contains(&name.as_str()),
-            "--case {name} is not one of {known:?}"
-        );
+        assert!(known.contains(&name.as_str()), "--case {name} is not one of {known:?}");
     }
-    let mut comparison = Comparison {
-        length,
-        worker,
-        is_cold: true,
-        report,
-    };
+    let mut comparison = Comparison { length, worker, is_cold: true, report };
     for case in &CASES {
         let by_default = names.is_empty() && (length != Length::Short || case.name != "single");
         if by_default || names.iter().any(|name| name == case.name) {
@@ -145,12 +121,7 @@ pub(crate) async fn measure(
 
 impl Comparison<'_> {
     async fn run(&mut self, case: &Case) {
-        let Case {
-            prefix,
-            topology,
-            rounds,
-            ..
-        } = *case;
+        let Case { prefix, topology, rounds, .. } = *case;
         let (second, turns) = match self.length {
             Length::Quick => (SECOND / 100, 1),
             Length::Short => (SECOND * 2 / 3, 1),
@@ -203,11 +174,7 @@ impl Comparison<'_> {
             }
         }
         if thorough {
-            show(
-                self.report,
-                "countersign",
-                &subjects[0].saturation(turns.min(3)).await,
-            );
+            show(self.report, "countersign", &subjects[0].saturation(turns.min(3)).await);
             show(self.report, "countersign", &subjects[0].retention().await);
         }
         subjects.into_iter().for_each(Subject::close);
@@ -236,20 +203,11 @@ pub(crate) async fn compare(binaries: [&str; 2], topology: Topology, report: &mu
         let medians = take_turns(&mut subjects, rates, 5).await;
         show(report, "countersign", &medians[0]);
         show(report, "baseline", &medians[1]);
-        for name in COMPARED
-            .into_iter()
-            .filter(|name| medians[0].contains_key(*name))
-        {
-            report.ratio(
-                &format!("{name}_vs_baseline"),
-                medians[0][name] / medians[1][name],
-            );
+        for name in COMPARED.into_iter().filter(|name| medians[0].contains_key(*name)) {
+            report.ratio(&format!("{name}_vs_baseline"), medians[0][name] / medians[1][name]);
         }
     }
-    report.ratio(
-        "memory_vs_baseline",
-        subjects[0].memory_mib / subjects[1].memory_mib,
-    );
+    report.ratio("memory_vs_baseline", subjects[0].memory_mib / subjects[1].memory_mib);
     subjects.into_iter().for_each(Subject::close);
     for bench in outboxes {
         bench.remove().await;
@@ -347,9 +305,7 @@ async fn take_turns(
 
 fn prefixed(prefix: &str, figures: Figures) -> Figures {
     let figures = figures.into_iter();
-    figures
-        .map(|(name, value)| (format!("{prefix}_{name}"), value))
-        .collect()
+    figures.map(|(name, value)| (format!("{prefix}_{name}"), value)).collect()
 }
 
 fn show(report: &mut Report, prefix: &str, figures: &Figures) {

@@ -14,11 +14,7 @@ pub(super) type Figures = BTreeMap<String, f64>;
 
 #[derive(Clone, Copy)]
 enum System<'s> {
-    Countersign {
-        bench: &'s BenchOutbox,
-        relays: usize,
-        statement: &'static str,
-    },
+    Countersign { bench: &'s BenchOutbox, relays: usize, statement: &'static str },
     Debezium(&'s Pipeline<'s>),
 }
 
@@ -47,16 +43,7 @@ impl<'s> Subject<'s> {
         // Only this function is timed, so appends do not pay for it.
         let track = "ALTER FUNCTION countersign.reconcile SET track_functions = 'pl'";
         bench.database.run(track.to_owned()).await;
-        Self::new(
-            System::Countersign {
-                bench,
-                relays,
-                statement,
-            },
-            second,
-            connect,
-        )
-        .await
+        Self::new(System::Countersign { bench, relays, statement }, second, connect).await
     }
 
     /// Debezium, with its connector stopped.
@@ -73,9 +60,9 @@ impl<'s> Subject<'s> {
 
     async fn new(system: System<'s>, second: Duration, connect: Option<u32>) -> Self {
         let (database, topic, statement) = match system {
-            System::Countersign {
-                bench, statement, ..
-            } => (&bench.database, &bench.topic, statement),
+            System::Countersign { bench, statement, .. } => {
+                (&bench.database, &bench.topic, statement)
+            }
             System::Debezium(pipeline) => (&pipeline.database, &pipeline.topic, INSERT),
         };
         Self {
@@ -91,9 +78,7 @@ impl<'s> Subject<'s> {
 
     pub(super) fn name(&self) -> &'static str {
         match self.system {
-            System::Countersign {
-                statement: INSERT, ..
-            } => "adopted",
+            System::Countersign { statement: INSERT, .. } => "adopted",
             System::Countersign { .. } => "countersign",
             System::Debezium(_) => "debezium",
         }
@@ -163,10 +148,7 @@ impl<'s> Subject<'s> {
         };
         let mut figures = vec![
             ("cores", (after.machine - before.machine) / elapsed - unused),
-            (
-                "transactions_per_s",
-                (after.transactions - before.transactions) / elapsed,
-            ),
+            ("transactions_per_s", (after.transactions - before.transactions) / elapsed),
         ];
         if !self.relays.is_empty() {
             let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
@@ -190,9 +172,7 @@ impl<'s> Subject<'s> {
             figures.extend(tail(&ledger, |committed| period.contains(committed)));
         }
         let groups = GROUPS.map(|group| (format!("cores_{group}"), cores(group)));
-        let figures = figures
-            .into_iter()
-            .map(|(name, value)| (name.to_owned(), value));
+        let figures = figures.into_iter().map(|(name, value)| (name.to_owned(), value));
         figures.chain(groups).collect()
     }
 
@@ -217,10 +197,7 @@ impl<'s> Subject<'s> {
             self.stop().await;
         }
         Figures::from([
-            (
-                "no_relay_committed_per_s".to_owned(),
-                alone / f64::from(turns),
-            ),
+            ("no_relay_committed_per_s".to_owned(), alone / f64::from(turns)),
             ("saturated_vs_no_relay".to_owned(), delivered / alone),
         ])
     }
@@ -253,21 +230,14 @@ impl<'s> Subject<'s> {
         self.traffic.start(Rate::Saturated, self.second);
         let (began, before) = (Instant::now(), self.traffic.started());
         self.spawn().await;
-        until(
-            "retention has finished",
-            Duration::from_millis(100),
-            async || {
-                let gone =
-                    "SELECT NOT EXISTS (SELECT FROM countersign.outbox_event WHERE position = $1)";
-                let gone = sqlx::query_scalar(gone).bind(last);
-                gone.fetch_one(&mut connection).await.expect("a lookup")
-            },
-        )
+        until("retention has finished", Duration::from_millis(100), async || {
+            let gone =
+                "SELECT NOT EXISTS (SELECT FROM countersign.outbox_event WHERE position = $1)";
+            let gone = sqlx::query_scalar(gone).bind(last);
+            gone.fetch_one(&mut connection).await.expect("a lookup")
+        })
         .await;
-        let (elapsed, appended) = (
-            began.elapsed().as_secs_f64(),
-            self.traffic.started() - before,
-        );
+        let (elapsed, appended) = (began.elapsed().as_secs_f64(), self.traffic.started() - before);
         self.traffic.stop().await;
         self.traffic.settle().await;
         self.stop().await;
@@ -275,10 +245,7 @@ impl<'s> Subject<'s> {
             ("stored_bytes_per_event".to_owned(), bytes / events),
             ("stored_bytes_per_batch".to_owned(), 2.0 * batch_row_bytes),
             ("retention_removed_per_s".to_owned(), events / elapsed),
-            (
-                "retention_appended_per_s".to_owned(),
-                appended as f64 / elapsed,
-            ),
+            ("retention_appended_per_s".to_owned(), appended as f64 / elapsed),
         ])
     }
 }
@@ -296,12 +263,8 @@ fn latencies(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> Vec<f64> {
 
 /// What the slowest 1% of the selected events waited for, on average.
 fn tail(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> [(&'static str, f64); 3] {
-    let mut slowest: Vec<_> = ledger
-        .committed
-        .iter()
-        .filter(|(_, at)| selected(at))
-        .map(|(serial, _)| serial)
-        .collect();
+    let mut slowest: Vec<_> =
+        ledger.committed.iter().filter(|(_, at)| selected(at)).map(|(serial, _)| serial).collect();
     slowest
         .sort_by_key(|serial| std::cmp::Reverse(ledger.arrived[serial] - ledger.inserted[serial]));
     slowest.truncate(slowest.len().div_ceil(100));
@@ -311,10 +274,8 @@ fn tail(ledger: &Ledger, selected: impl Fn(&Instant) -> bool) -> [(&'static str,
         ("tail_kafka_ms", &ledger.sent, &ledger.arrived),
     ];
     stages.map(|(name, from, to)| {
-        let total: Duration = slowest
-            .iter()
-            .map(|serial| to[serial].saturating_duration_since(from[serial]))
-            .sum();
+        let total: Duration =
+            slowest.iter().map(|serial| to[serial].saturating_duration_since(from[serial])).sum();
         (name, total.as_secs_f64() * 1_000.0 / slowest.len() as f64)
     })
 }

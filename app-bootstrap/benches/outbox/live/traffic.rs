@@ -107,11 +107,8 @@ impl Traffic {
     pub(super) fn pad(&mut self, bytes: usize) {
         let mut lines = r#""lines":["#.to_owned();
         while lines.len() < bytes {
-            let (sku, quantity, price) = (
-                Uuid::new_v4().as_fields().0,
-                random() * 20.0,
-                random() * 200.0,
-            );
+            let (sku, quantity, price) =
+                (Uuid::new_v4().as_fields().0, random() * 20.0, random() * 200.0);
             lines +=
                 &format!(r#"{{"sku":"SKU-{sku}","quantity":{quantity:.0},"price":"{price:.2}"}},"#);
         }
@@ -127,23 +124,16 @@ impl Traffic {
         };
         let gap = move || match rate {
             Rate::Single => Some(second.mul_f64(1.5 + random() / 4.0)),
-            Rate::PerSecond(rate) => Some(Duration::from_secs_f64(
-                -random().ln() * WRITERS as f64 / rate,
-            )),
+            Rate::PerSecond(rate) => {
+                Some(Duration::from_secs_f64(-random().ln() * WRITERS as f64 / rate))
+            }
             _ => None,
         };
-        let business: &[_] = if matches!(rate, Rate::TpcB) {
-            &TPC_B
-        } else {
-            &[]
-        };
+        let business: &[_] = if matches!(rate, Rate::TpcB) { &TPC_B } else { &[] };
         self.shared.writing.store(true, Ordering::Relaxed);
         for mut connection in self.connections.drain(..writers) {
-            let (shared, statement, payload) = (
-                Arc::clone(&self.shared),
-                self.statement,
-                Arc::clone(&self.payload),
-            );
+            let (shared, statement, payload) =
+                (Arc::clone(&self.shared), self.statement, Arc::clone(&self.payload));
             self.writers.spawn(async move {
                 let mut due = Instant::now();
                 while shared.writing.load(Ordering::Relaxed) {
@@ -170,29 +160,15 @@ impl Traffic {
     }
 
     pub(super) async fn write_one(&mut self) {
-        write(
-            &mut self.connections[0],
-            &[],
-            self.statement,
-            &self.payload,
-            &self.shared,
-        )
-        .await;
+        write(&mut self.connections[0], &[], self.statement, &self.payload, &self.shared).await;
     }
 
     /// Waits until every committed event has arrived, and returns the times since the last call.
     pub(super) async fn settle(&self) -> Ledger {
-        until(
-            "every event has arrived",
-            Duration::from_millis(50),
-            async || {
-                let ledger = self.shared.ledger();
-                ledger
-                    .committed
-                    .keys()
-                    .all(|serial| ledger.arrived.contains_key(serial))
-            },
-        )
+        until("every event has arrived", Duration::from_millis(50), async || {
+            let ledger = self.shared.ledger();
+            ledger.committed.keys().all(|serial| ledger.arrived.contains_key(serial))
+        })
         .await;
         std::mem::take(&mut self.shared.ledger())
     }
@@ -270,17 +246,13 @@ fn consume(consumer: &BaseConsumer, shared: &Shared) {
         let serial = serial[..19].parse().expect("a serial number");
         let timestamp = UNIX_EPOCH
             + Duration::from_millis(
-                record
-                    .timestamp()
-                    .to_millis()
-                    .expect("a timestamp")
-                    .unsigned_abs(),
+                record.timestamp().to_millis().expect("a timestamp").unsigned_abs(),
             );
         let mut ledger = shared.ledger();
-        ledger.sent.entry(serial).or_insert(
-            at.checked_sub(timestamp.elapsed().unwrap_or_default())
-                .unwrap_or(at),
-        );
+        ledger
+            .sent
+            .entry(serial)
+            .or_insert(at.checked_sub(timestamp.elapsed().unwrap_or_default()).unwrap_or(at));
         ledger.arrived.entry(serial).or_insert(at);
     }
 }

@@ -45,10 +45,7 @@ impl Usage {
             .expect("the function's statistics");
         let mut groups = BTreeMap::from(GROUPS.map(|group| (group, 0.0)));
         for entry in std::fs::read_dir("/proc").expect("/proc").flatten() {
-            let pid = entry
-                .file_name()
-                .to_str()
-                .and_then(|name| name.parse().ok());
+            let pid = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if let Some((group, seconds)) = pid.and_then(|pid| processes.cpu(pid)) {
                 *groups.entry(group).or_default() += seconds;
             }

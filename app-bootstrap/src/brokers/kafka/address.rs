@@ -39,9 +39,7 @@ pub(super) async fn check(
             if old.as_ref() != Some(active) || current.reachable().is_err() {
                 continue;
             }
-            store
-                .refuse_cluster(destination, &new, &worker_name())
-                .await?;
+            store.refuse_cluster(destination, &new, &worker_name()).await?;
         }
         errors.push(format!(
             "kafka.brokers leads to cluster {new}, but {destination} is served on cluster {active}; correct the \

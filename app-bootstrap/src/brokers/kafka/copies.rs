@@ -51,9 +51,7 @@ pub(crate) fn spawn(
         health: runtime.health.clone(),
         survey: GroupSurvey::new(topic.unwrap_or("countersign")),
     };
-    watch
-        .health
-        .set_findings(COPIES, vec![Finding::relay_starting()]);
+    watch.health.set_findings(COPIES, vec![Finding::relay_starting()]);
     let (inspected, may_start) = oneshot::channel();
     (runtime.supervisor).spawn_background(JOB, watch.run(inspected));
     may_start
@@ -134,11 +132,7 @@ impl Watch {
         };
         let starting = Finding::relay_starting();
         let text = format!("{}: {}", starting.text, chain(error));
-        let finding = Finding {
-            code,
-            text,
-            ..starting
-        };
+        let finding = Finding { code, text, ..starting };
         self.health.set_findings(COPIES, vec![finding]);
     }
 

@@ -64,11 +64,7 @@ fn own_logins(profile: &Profile) -> impl Iterator<Item = (Login, &str, Access)> 
             Access::Read,
         ));
         if let Some(topic) = &subscription.dead_letter_topic {
-            logins.push((
-                profile.dead_letter_login(subscription),
-                topic,
-                Access::Write,
-            ));
+            logins.push((profile.dead_letter_login(subscription), topic, Access::Write));
         }
     }
     logins.retain(|(login, _, _)| !login.is_the_relays());

@@ -92,9 +92,7 @@ impl ManagedBroker for KafkaBroker {
             address::check(profile, configuration.clone(), &self.producer, &self.store).await?;
         }
         let logins = in_use.logins.verify_changes(profile).await?;
-        self.producer
-            .renew_with(configuration, profile.kafka_options())
-            .await?;
+        self.producer.renew_with(configuration, profile.kafka_options()).await?;
         *in_use = InUse { brokers, logins };
         Ok(())
     }
@@ -106,12 +104,7 @@ pub(crate) fn configuration(profile: &Profile) -> anyhow::Result<Configuration> 
     let evidence = profile.kafka.evidence.as_ref().map(|files| {
         let [document, signature] = files.read().map_err(anyhow::Error::msg)?;
         let environment = profile.environment.as_str();
-        anyhow::Ok(Evidence::verify(
-            &document,
-            &signature,
-            &files.keys,
-            environment,
-        )?)
+        anyhow::Ok(Evidence::verify(&document, &signature, &files.keys, environment)?)
     });
     let binding = |destination: &Destination| {
         let binding = TopicBinding {

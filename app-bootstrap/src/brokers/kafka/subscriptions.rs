@@ -58,10 +58,8 @@ pub(super) fn spawn(
     for subscription in &profile.get().subscriptions {
         let name = subscription.consumer.to_string();
         let state: State = Arc::new(Mutex::new(Ok(Arc::default())));
-        let counts = Arc::new(ConsumerMetrics {
-            metrics: Arc::clone(metrics),
-            consumer: name.clone(),
-        });
+        let counts =
+            Arc::new(ConsumerMetrics { metrics: Arc::clone(metrics), consumer: name.clone() });
         let consume = run_with_restarts(
             Arc::clone(&shared),
             name.clone(),
@@ -72,12 +70,7 @@ pub(super) fn spawn(
         supervisor.spawn_worker(&format!("subscription {name}"), consume.map(Ok));
         states.insert(name, state);
     }
-    let monitor = monitor(
-        states,
-        stores.clone(),
-        runtime.health.clone(),
-        metrics.clone(),
-    );
+    let monitor = monitor(states, stores.clone(), runtime.health.clone(), metrics.clone());
     supervisor.spawn_background("subscription monitor", monitor);
 }
 
@@ -116,24 +109,15 @@ async fn monitor(
             let stalled =
                 (!reasons.is_empty()).then(|| Finding::subscription_stalled(name, &reasons));
             let stalled = stalled.or_else(|| {
-                let reason = state
-                    .as_ref()
-                    .ok()?
-                    .without_progress(health.delivery_limit())?;
+                let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
                 Some(Finding::subscription_without_progress(name, reason))
             });
-            let held = held
-                .get(name)
-                .map(|records| Finding::records_held(name, *records));
+            let held = held.get(name).map(|records| Finding::records_held(name, *records));
             let delay = state.as_ref().ok().and_then(|status| status.throttling());
             let throttled =
                 delay.map(|delay| Finding::throttled(About::Subscription(name.clone()), delay));
             let incidents = state.as_ref().map(|status| incidents(name, status));
-            stalled
-                .into_iter()
-                .chain(incidents.unwrap_or_default())
-                .chain(held)
-                .chain(throttled)
+            stalled.into_iter().chain(incidents.unwrap_or_default()).chain(held).chain(throttled)
         });
         health.set_findings("subscriptions", found.collect());
         ProcessTimer.sleep(Duration::from_secs(1)).await;
@@ -142,19 +126,12 @@ async fn monitor(
 
 /// A subscription's topic incidents, as health findings.
 fn incidents(name: &str, status: &ConsumerStatus) -> Vec<Finding> {
-    let incidents = status
-        .topic_incidents()
-        .into_iter()
-        .map(|incident| Finding {
-            code: incident.code,
-            about: About::Subscription(name.to_owned()),
-            stops: if incident.blocking {
-                &[Role::Consumer]
-            } else {
-                &[]
-            },
-            text: incident.text,
-        });
+    let incidents = status.topic_incidents().into_iter().map(|incident| Finding {
+        code: incident.code,
+        about: About::Subscription(name.to_owned()),
+        stops: if incident.blocking { &[Role::Consumer] } else { &[] },
+        text: incident.text,
+    });
     incidents.collect()
 }
 
@@ -183,11 +160,7 @@ async fn run_with_restarts(
                 let consumer = consumer.observed_by(Arc::clone(&counts) as _);
                 let mut run = std::pin::pin!(consumer.run(stop));
                 // The previous error may recur, so it is reported until this consumer has run for a while.
-                let delay = if has_failed {
-                    STABLE_AFTER
-                } else {
-                    Duration::ZERO
-                };
+                let delay = if has_failed { STABLE_AFTER } else { Duration::ZERO };
                 let ended = tokio::select! {
                     ended = &mut run => ended,
                     () = ProcessTimer.sleep(delay) => {
@@ -212,13 +185,8 @@ async fn run_with_restarts(
 
 async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Result<KafkaConsumer> {
     let Shared { stores, traces, .. } = shared;
-    let subscription = profile
-        .subscription(name)
-        .expect("a reload removes no subscription");
-    let consumer = Consumer {
-        id: subscription.consumer.clone(),
-        effect_generation: 0,
-    };
+    let subscription = profile.subscription(name).expect("a reload removes no subscription");
+    let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
     let callback = Arc::new(callback(profile, subscription)?);
     let inbox = Arc::new(stores.inboxes.forwarding_inbox(
         consumer.clone(),
@@ -249,18 +217,12 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
         contracts.set_decoder(registry.decoder());
     }
     contracts.set_mapping(
-        published
-            .iter()
-            .fold(profile.mapping(subscription), |mapping, one| {
-                mapping.aggregate_type(&one.name, &one.aggregate)
-            }),
+        published.iter().fold(profile.mapping(subscription), |mapping, one| {
+            mapping.aggregate_type(&one.name, &one.aggregate)
+        }),
     )?;
-    let consumer = KafkaConsumer::new(
-        configuration,
-        consumer,
-        traces.applying(inbox.clone()),
-        contracts,
-    )?;
+    let consumer =
+        KafkaConsumer::new(configuration, consumer, traces.applying(inbox.clone()), contracts)?;
     Ok(consumer
         .starting_at(profile.start(subscription))
         .by_key(profile.webhook(subscription).policy, inbox)

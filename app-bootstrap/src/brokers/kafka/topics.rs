@@ -42,9 +42,7 @@ pub(crate) async fn group(
     let id = store.store_id().await?;
     Ok(format!(
         "{}.{}.{id}",
-        profile
-            .group_prefix(subscription)
-            .map_or_else(|| store.database(), str::to_owned),
+        profile.group_prefix(subscription).map_or_else(|| store.database(), str::to_owned),
         subscription.consumer
     ))
 }
@@ -58,27 +56,17 @@ pub(super) async fn group_to_join(
     store: &PostgresStore,
     subscription: &Subscription,
 ) -> anyhow::Result<String> {
-    let (name, prefix) = (
-        subscription.consumer.as_str(),
-        profile.group_prefix(subscription),
-    );
+    let (name, prefix) = (subscription.consumer.as_str(), profile.group_prefix(subscription));
     let group = group(profile, store, subscription).await?;
-    let Some(former) = store
-        .change_group_prefix(name, prefix, &group, None)
-        .await?
-    else {
+    let Some(former) = store.change_group_prefix(name, prefix, &group, None).await? else {
         return Ok(group);
     };
     let login = connection(profile, &profile.subscription_login(subscription))?;
-    let is_vacant = GroupSurvey::new(&subscription.topic)
-        .is_vacant(store, &former, login)
-        .await;
+    let is_vacant = GroupSurvey::new(&subscription.topic).is_vacant(store, &former, login).await;
     let is_vacant = is_vacant
         .context("`group-prefix` has changed, and the former group cannot be inspected")?;
     let vacated = is_vacant.then_some(former.as_str());
-    let remaining = store
-        .change_group_prefix(name, prefix, &group, vacated)
-        .await?;
+    let remaining = store.change_group_prefix(name, prefix, &group, vacated).await?;
     anyhow::ensure!(
         remaining.is_none(),
         "`group-prefix` has changed; this process joins {group} once no process has used {former} for 10 seconds"
@@ -154,15 +142,10 @@ impl TopicInspector for KafkaInspector {
         let open = self.clients().remove(&key);
         let client = match open {
             Some(client) => client,
-            None => self
-                .connect(topic, group)
-                .await
-                .map_err(|error| format!("{error:#}"))?,
+            None => self.connect(topic, group).await.map_err(|error| format!("{error:#}"))?,
         };
         let (identity, existing) = client.identify().await?;
-        let offsets = client
-            .offsets((0..partitions.min(existing)).collect())
-            .await?;
+        let offsets = client.offsets((0..partitions.min(existing)).collect()).await?;
         self.clients().insert(key, client);
         Ok((identity, offsets.into_values().collect()))
     }
@@ -176,10 +159,8 @@ impl TopicInspector for KafkaInspector {
             }
             return None;
         }
-        let (mut slot, generation) = (
-            self.log_watch.lock().await,
-            self.producer.usage().generation,
-        );
+        let (mut slot, generation) =
+            (self.log_watch.lock().await, self.producer.usage().generation);
         let (open, profile, topic) = (slot.take(), self.profile.get(), topic.to_owned());
         let read = tokio::task::spawn_blocking(move || {
             let watch = match open {

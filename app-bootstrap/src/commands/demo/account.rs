@@ -48,16 +48,10 @@ impl Account {
         applied: u64,
         refusals: Vec<String>,
     ) -> anyhow::Result<Self> {
-        let mut lines: Vec<_> = refusals
-            .iter()
-            .filter_map(|refusal| refusal.split(':').next())
-            .collect();
+        let mut lines: Vec<_> =
+            refusals.iter().filter_map(|refusal| refusal.split(':').next()).collect();
         lines.dedup();
-        let mut account = Self {
-            applied,
-            refused: lines.len() as u64,
-            ..Self::default()
-        };
+        let mut account = Self { applied, refused: lines.len() as u64, ..Self::default() };
         for id in business.committed().await? {
             account.committed += 1;
             account.retried += u64::from(broker.get(&id).is_some_and(|times| *times > 1));
@@ -88,21 +82,9 @@ impl fmt::Display for Account {
         for line in self.refusals.iter().chain(&self.incident) {
             writeln!(f, "{line}")?;
         }
-        writeln!(
-            f,
-            "{:>6} events committed with their business data",
-            self.committed
-        )?;
-        writeln!(
-            f,
-            "{:>6} delivered: acknowledged and found in the broker",
-            self.recorded
-        )?;
-        writeln!(
-            f,
-            "{:>6} sent twice or more, after a lost acknowledgement",
-            self.retried
-        )?;
+        writeln!(f, "{:>6} events committed with their business data", self.committed)?;
+        writeln!(f, "{:>6} delivered: acknowledged and found in the broker", self.recorded)?;
+        writeln!(f, "{:>6} sent twice or more, after a lost acknowledgement", self.retried)?;
         for (count, what) in [
             (self.exhausted, "failed (EXHAUSTED)"),
             (self.held, "failed (HOLD)"),
@@ -115,10 +97,7 @@ impl fmt::Display for Account {
         writeln!(f, "{:>6} applied by the consumer, once each", self.applied)?;
         writeln!(f, "{:>6} input lines rejected", self.refused)?;
         for id in &self.missing {
-            writeln!(
-                f,
-                "event {id} was acknowledged but is missing from the broker"
-            )?;
+            writeln!(f, "event {id} was acknowledged but is missing from the broker")?;
         }
         let verdict = if self.accounted {
             "Every committed event is accounted for."

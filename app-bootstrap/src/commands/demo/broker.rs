@@ -19,10 +19,7 @@ pub(super) struct LosesOneAck {
 
 impl LosesOneAck {
     pub(super) fn new(broker: Arc<dyn Broker>) -> Self {
-        Self {
-            broker,
-            lost: Mutex::default(),
-        }
+        Self { broker, lost: Mutex::default() }
     }
 }
 
@@ -42,15 +39,9 @@ impl Broker for LosesOneAck {
         let lose = |mut published: PublishResult| {
             if published.offsets.pop().is_some() {
                 let reason = "the demo dropped this acknowledgement to show a retry";
-                let failure = Failure::new(
-                    Certainty::Indeterminate,
-                    FailureClass::DeadlineExceeded,
-                    reason,
-                );
-                published.end = BatchOutcome::Failed(SendFailure {
-                    failure,
-                    lane_only: false,
-                });
+                let failure =
+                    Failure::new(Certainty::Indeterminate, FailureClass::DeadlineExceeded, reason);
+                published.end = BatchOutcome::Failed(SendFailure { failure, lane_only: false });
             }
             published
         };

@@ -28,13 +28,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
             .with_context(|| format!("cannot open {}", file.display()))?,
     );
     let published: Vec<_> = portfolio::contracts().iter().map(Into::into).collect();
-    store
-        .publish(
-            &published,
-            u32::try_from(MAX_ENVELOPE_BYTES)?,
-            TenantMode::Optional,
-        )
-        .await?;
+    store.publish(&published, u32::try_from(MAX_ENVELOPE_BYTES)?, TenantMode::Optional).await?;
     let broker = Arc::new(crate::brokers::journal::open(&journal)?);
 
     let business = Business::in_file(&file).await?;
@@ -42,12 +36,7 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     let contracts = Arc::new(Published::from_catalog(store.clone()));
     let mut incident = Vec::new();
     if demo.failure {
-        relay(
-            &store,
-            Arc::new(failure::Rejecting(broker.clone())),
-            contracts.clone(),
-        )
-        .await?;
+        relay(&store, Arc::new(failure::Rejecting(broker.clone())), contracts.clone()).await?;
         incident = failure::requeue(&business, &store).await?;
     }
     let broken = async {

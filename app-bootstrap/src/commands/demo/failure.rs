@@ -25,25 +25,14 @@ pub(super) async fn requeue(
 ) -> anyhow::Result<Vec<String>> {
     let mut states = Vec::new();
     for id in business.committed().await? {
-        states.extend(
-            store
-                .story(&id.parse()?)
-                .await?
-                .map(|event| event.standing.state),
-        );
+        states.extend(store.story(&id.parse()?).await?.map(|event| event.standing.state));
     }
     let count = |state| states.iter().filter(|other| **other == state).count();
 
     let id = EventId::parse(REJECTED)?;
-    let failed = store
-        .story(&id)
-        .await?
-        .context("the first sample is missing")?;
+    let failed = store.story(&id).await?.context("the first sample is missing")?;
     let status = failed.standing;
-    let operators = Operators {
-        store: store.clone(),
-        view: store.clone(),
-    };
+    let operators = Operators { store: store.clone(), view: store.clone() };
     let api = Caller::Here(inbound_operator_http::local(
         operators,
         Principal::owner("demo-operator".parse()?),
@@ -52,26 +41,14 @@ pub(super) async fn requeue(
         "disposition": Disposition::Requeue.as_str(), "deliveryGeneration": status.generation, "rowVersion": status.row_version,
         "reasonCode": "BROKER_FIXED", "reason": "The broker accepts the record now", "reference": "INC-1",
     });
-    api.act(
-        &format!("{BASE}/outbox/{id}/dispositions"),
-        "demo-requeue",
-        &requeue,
-    )
-    .await?;
-    let audited = store
-        .history(&id)
-        .await?
-        .decisions
-        .pop()
-        .context("the requeue was not audited")?;
+    api.act(&format!("{BASE}/outbox/{id}/dispositions"), "demo-requeue", &requeue).await?;
+    let audited =
+        store.history(&id).await?.decisions.pop().context("the requeue was not audited")?;
     let (number, entry) = (audited.number, audited.entry);
     Ok(vec![
         format!("The broker rejects event {id}:"),
         format!("{:>6} failed ({})", count(status.state), status.state),
-        format!(
-            "{:>6} parked behind it, because they have the same aggregate",
-            failed.blocks
-        ),
+        format!("{:>6} parked behind it, because they have the same aggregate", failed.blocks),
         format!(
             "{:>6} delivered, because they have other aggregates",
             count(State::DeliveryRecorded)
@@ -91,18 +68,12 @@ pub(super) struct Rejecting(pub(super) Arc<dyn Broker>);
 #[async_trait::async_trait]
 impl Broker for Rejecting {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        if batch
-            .events
-            .first()
-            .is_none_or(|event| event.event_id != REJECTED)
-        {
+        if batch.events.first().is_none_or(|event| event.event_id != REJECTED) {
             return self.0.publish(batch);
         }
         let reason = "the demo rejected this record to show a failure";
         let failure = Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, reason);
-        Box::pin(ready(PublishResult::nothing(BatchOutcome::Refused(
-            failure,
-        ))))
+        Box::pin(ready(PublishResult::nothing(BatchOutcome::Refused(failure))))
     }
 
     fn reachable(&self) -> Result<(), Failure> {

@@ -83,18 +83,11 @@ pub(crate) async fn run(
     } else {
         write!(io::stdout(), "{account}")?;
     }
-    Ok(if account.accounted {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if account.accounted { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn consumer() -> anyhow::Result<Consumer> {
-    Ok(Consumer {
-        id: ConsumerId::parse("portfolio-activity")?,
-        effect_generation: 0,
-    })
+    Ok(Consumer { id: ConsumerId::parse("portfolio-activity")?, effect_generation: 0 })
 }
 
 /// Commits each line's business rows and event. Returns the errors of the rejected lines.
@@ -114,12 +107,7 @@ async fn commit(business: &Business, input: &str) -> anyhow::Result<Vec<String>>
             },
             Err(findings) => findings,
         };
-        refused.extend(
-            findings
-                .0
-                .iter()
-                .map(|finding| format!("line {number}: {finding}")),
-        );
+        refused.extend(findings.0.iter().map(|finding| format!("line {number}: {finding}")));
     }
     Ok(refused)
 }
@@ -180,9 +168,7 @@ impl Observer for IdleObserver {
                 self.idle_polls.fetch_add(1, Ordering::Relaxed);
                 return;
             }
-            Observation::Trouble {
-                event_id, failure, ..
-            } => {
+            Observation::Trouble { event_id, failure, .. } => {
                 self.failed_events.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!(%event_id, %failure, "event failed and needs an operator");
             }

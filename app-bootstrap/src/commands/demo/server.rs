@@ -62,9 +62,7 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     let copies = tokio::task::spawn_blocking(move || {
         let mut copies = BTreeMap::new();
         read_back_topic(&brokers, &read, READ_TIMEOUT, |record| {
-            *copies
-                .entry(record.id.unwrap_or_default().to_owned())
-                .or_default() += 1;
+            *copies.entry(record.id.unwrap_or_default().to_owned()).or_default() += 1;
         })?;
         anyhow::Ok(copies)
     });
@@ -89,12 +87,7 @@ async fn consume(
     // Each database has its own read model, and so needs its own consumer group.
     configuration.group = Some(format!("portfolio-activity-{}", &database[..12]));
     let max_stored = PostgresInbox::MOST_STORED;
-    let inbox = store.inbox(
-        super::consumer()?,
-        portfolio::effect_on_server(),
-        4,
-        max_stored,
-    );
+    let inbox = store.inbox(super::consumer()?, portfolio::effect_on_server(), 4, max_stored);
     let consumer = KafkaConsumer::new(
         configuration,
         super::consumer()?,
@@ -103,16 +96,10 @@ async fn consume(
     )?;
     let published = u64::try_from(published)?;
     let all_applied = async {
-        while business
-            .applied()
-            .await
-            .is_ok_and(|applied| applied.unsigned_abs() < published)
-        {
+        while business.applied().await.is_ok_and(|applied| applied.unsigned_abs() < published) {
             ProcessTimer.sleep(POLL_INTERVAL).await;
         }
     };
-    consumer
-        .run(timeout(READ_TIMEOUT, all_applied).map(drop))
-        .await?;
+    consumer.run(timeout(READ_TIMEOUT, all_applied).map(drop)).await?;
     Ok(business.applied().await?.unsigned_abs())
 }

@@ -32,17 +32,9 @@ struct Reporter {
 pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
     let program = match profile == Path::new(DEFAULT_FILE) {
         true => "countersign".to_owned(),
-        false => format!(
-            "countersign --profile {}",
-            shell_word(&profile.to_string_lossy())
-        ),
+        false => format!("countersign --profile {}", shell_word(&profile.to_string_lossy())),
     };
-    let mut reporter = Reporter {
-        store,
-        program,
-        failed: Vec::new(),
-        parked: BTreeSet::new(),
-    };
+    let mut reporter = Reporter { store, program, failed: Vec::new(), parked: BTreeSet::new() };
     loop {
         // The relay reports an outage, and the next poll catches up.
         drop(reporter.poll().await);
@@ -76,15 +68,8 @@ impl Reporter {
     }
 
     async fn print_parked(&mut self) -> Result<(), StoreError> {
-        let pending = EventQuery {
-            state: Some(State::Ready),
-            ..EventQuery::default()
-        };
-        let mut request = PageRequest {
-            cursor: None,
-            newest_first: false,
-            limit: PAGE,
-        };
+        let pending = EventQuery { state: Some(State::Ready), ..EventQuery::default() };
+        let mut request = PageRequest { cursor: None, newest_first: false, limit: PAGE };
         loop {
             let page = self.store.search(&pending, request).await?;
             for event in page.events.iter().filter(|event| event.parked) {

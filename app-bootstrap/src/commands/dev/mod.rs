@@ -48,10 +48,8 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     runtime.health.set_development();
     let configured = profile.operators.as_ref().map(|one| one.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
-    profile.operators = Some(Operators {
-        listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-        issuer: None,
-    });
+    profile.operators =
+        Some(Operators { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), issuer: None });
     let store = Arc::new(database::open(&profile, DATABASE, &profile.database)?);
     migrate(&store).await?;
     let journal = journal::open(&journal_path(&profile, &store).await?)
@@ -81,26 +79,17 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
             continue;
         }
         let supervisor = &mut runtime.supervisor;
-        let deliver = webhooks::start(
-            &profile,
-            subscription,
-            &store,
-            &journal,
-            supervisor.stopped(),
-        )?;
+        let deliver =
+            webhooks::start(&profile, subscription, &store, &journal, supervisor.stopped())?;
         supervisor.spawn_worker(&format!("subscription {}", subscription.consumer), deliver);
     }
     let mut relay = RelayOptions::of(&profile);
     relay.settings.limits.longest_wait = LONGEST_BACKOFF;
     runtime.spawn_relay(store.clone(), journal, reloader.contracts(), relay);
     runtime.spawn_jobs(&profile, &Stores::shared(&store), None);
-    runtime
-        .supervisor
-        .spawn_background("contract reload", reloader.run());
+    runtime.supervisor.spawn_background("contract reload", reloader.run());
     let blocked = blocked::report(store.clone(), profile.file.clone());
-    runtime
-        .supervisor
-        .spawn_background("blocked aggregates", blocked);
+    runtime.supervisor.spawn_background("blocked aggregates", blocked);
     print_stderr("waiting for events; press Ctrl-C to stop");
     runtime.run(signals, SHUTDOWN_TIMEOUT, || ()).await
 }
@@ -150,11 +139,8 @@ fn printable(json: &str) -> String {
 
 /// Migrates, with one line for all the routine steps. Waits and repairs are still printed as they happen.
 async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
-    const ROUTINE: [&str; 3] = [
-        "applied migration",
-        "recorded existing migration",
-        "installed functions",
-    ];
+    const ROUTINE: [&str; 3] =
+        ["applied migration", "recorded existing migration", "installed functions"];
     let mut migrated = false;
     let report = |line: String| match ROUTINE.iter().any(|start| line.starts_with(start)) {
         true => migrated = true,
@@ -162,9 +148,7 @@ async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
     };
     store.migrate_for_development(report).await?;
     if migrated {
-        print_stderr(format_args!(
-            "migrated the database to schema version {SCHEMA_VERSION}"
-        ));
+        print_stderr(format_args!("migrated the database to schema version {SCHEMA_VERSION}"));
     }
     Ok(())
 }

@@ -91,10 +91,8 @@ impl Reloader {
         let (mut publication, mut formats) =
             publish::prepare(&profile, &self.store, &loaded, true).await?;
         // The journal stores envelopes, so it needs no registry.
-        for one in formats
-            .destinations
-            .values_mut()
-            .filter(|one| one.format.schema_type().is_some())
+        for one in
+            formats.destinations.values_mut().filter(|one| one.format.schema_type().is_some())
         {
             one.format = application_core::wire::Format::Payload;
         }
@@ -102,16 +100,10 @@ impl Reloader {
         let edited = std::mem::take(&mut publication.contracts);
         // Without Kafka there are no consumer groups to wait for after a change of partitions.
         publication.handover_groups.clear();
-        self.store
-            .publish_catalog(&publication, &formats, &profile.destination_options())
-            .await?;
+        self.store.publish_catalog(&publication, &formats, &profile.destination_options()).await?;
         let published = overlay(edited.clone(), self.store.clone());
         published.refresh().await?;
-        *self
-            .contracts
-            .0
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
+        *self.contracts.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(published);
         self.store.replace_contracts(&edited, &formats).await?;
         self.store.publish_append_rules(&rules).await?;
 
@@ -121,10 +113,7 @@ impl Reloader {
                 locked.join("\n")
             ));
         }
-        let before = self
-            .applied
-            .as_ref()
-            .map(|(_, files)| files.get(&self.profile));
+        let before = self.applied.as_ref().map(|(_, files)| files.get(&self.profile));
         if before.is_some_and(|before| before != files.get(&self.profile)) {
             print_stderr(
                 "the profile changed; restart `countersign dev` to apply anything but its destinations",
@@ -148,10 +137,8 @@ fn overlay(files: Vec<PublishedContract>, store: Arc<PostgresStore>) -> Publishe
 fn snapshot(profile: &Path, folder: &Path) -> Snapshot {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = entries.map(|entry| entry.path());
-    let paths = paths.filter(|path| {
-        path.extension()
-            .is_some_and(|end| end == "toml" || end == "json")
-    });
+    let paths =
+        paths.filter(|path| path.extension().is_some_and(|end| end == "toml" || end == "json"));
     let read = |path: PathBuf| Some((path.clone(), library_input::SCHEMA.read(path).ok()?));
     paths.chain([profile.to_owned()]).filter_map(read).collect()
 }

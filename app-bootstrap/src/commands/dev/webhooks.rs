@@ -29,10 +29,7 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
     stop: Stop,
 ) -> anyhow::Result<impl Future<Output = anyhow::Result<()>> + use<Stop>> {
     let name = subscription.consumer.to_string();
-    let consumer = Consumer {
-        id: subscription.consumer.clone(),
-        effect_generation: 0,
-    };
+    let consumer = Consumer { id: subscription.consumer.clone(), effect_generation: 0 };
     let printer = Arc::new(Printer {
         name,
         callback: callback(profile, subscription)?,
@@ -52,17 +49,8 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         timer: Arc::new(ProcessTimer),
         observer: printer,
     };
-    let (clock, policy) = (
-        Arc::new(ProcessClock::start()),
-        profile.webhook(subscription).policy,
-    );
-    let keyed = Keyed::new(
-        Arc::new(consume),
-        inbox,
-        clock,
-        policy,
-        std::process::id().into(),
-    );
+    let (clock, policy) = (Arc::new(ProcessClock::start()), profile.webhook(subscription).policy);
+    let keyed = Keyed::new(Arc::new(consume), inbox, clock, policy, std::process::id().into());
     let feed = JournalFeed {
         reader: Mutex::new(journal.reader()?),
         destination: subscription.destination.clone(),
@@ -82,10 +70,7 @@ impl JournalFeed {
     fn next_record(&self) -> anyhow::Result<Option<Record>> {
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some((offset, published)) = reader.next_envelope()? {
-            let mut headers = Headers {
-                traceparent: published.traceparent,
-                ..Headers::default()
-            };
+            let mut headers = Headers { traceparent: published.traceparent, ..Headers::default() };
             // An envelope that cannot be decoded is passed on, so that the subscription holds it.
             if let Ok(event) = contracts::decode(&published.envelope) {
                 if event.destination.as_str() != self.destination {
@@ -158,10 +143,7 @@ impl Observer for Printer {
 impl Endpoint for Printer {
     async fn send(&self, event: &Received) -> Result<(), FailedAttempt> {
         self.callback.send(event).await?;
-        self.stall
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clear();
+        self.stall.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.print(&format!(
             "delivered {} v{}, event {}",
             event.contract_id,
@@ -174,10 +156,6 @@ impl Endpoint for Printer {
 
 impl Printer {
     fn print(&self, message: &str) {
-        print_stderr(format_args!(
-            "subscription {}: {}",
-            self.name,
-            super::printable(message)
-        ));
+        print_stderr(format_args!("subscription {}: {}", self.name, super::printable(message)));
     }
 }

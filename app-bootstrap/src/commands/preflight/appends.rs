@@ -18,10 +18,7 @@ pub(super) async fn check(
         Ok(settings) if settings.is_empty() => {}
         Ok(settings) => findings.unpublished(
             "append rules",
-            format!(
-                "not published: {}; run `countersign contracts publish`",
-                settings.join(", ")
-            ),
+            format!("not published: {}; run `countersign contracts publish`", settings.join(", ")),
         ),
         Err(error) => findings.fail("append rules", format!("{error:#}")),
     }

@@ -37,10 +37,7 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         }
     }
     for subscription in &profile.subscriptions {
-        let (login, topic) = (
-            profile.subscription_login(subscription),
-            &subscription.topic,
-        );
+        let (login, topic) = (profile.subscription_login(subscription), &subscription.topic);
         let label = format!("reading topic {topic}");
         if checked.insert((label.clone(), login.table.clone())) {
             let result = login::probe(profile, &login, topic, Access::Read).await;
@@ -138,10 +135,8 @@ async fn destinations(
                 if known.partitions < *found {
                     findings.warn(label, format!("{counts}. Delivery continues; to use the added partitions, run `countersign contracts publish`. The next `countersign prepare` or Helm upgrade does so too, and it cannot be undone"));
                 } else {
-                    findings.fail(
-                        label,
-                        format!("{counts}; add partitions until the counts match"),
-                    );
+                    findings
+                        .fail(label, format!("{counts}; add partitions until the counts match"));
                 }
             }
             _ => findings.pass(label, "exists with the required settings"),
@@ -195,11 +190,8 @@ async fn dead_letters(
     findings: &mut Findings,
 ) -> anyhow::Result<Result<(), Failure>> {
     let id = LogicalDestinationId::parse("dead-letters")?;
-    let binding = TopicBinding {
-        topic: topic.to_owned(),
-        message_bytes: 4_096,
-        in_sync_replicas: 1,
-    };
+    let binding =
+        TopicBinding { topic: topic.to_owned(), message_bytes: 4_096, in_sync_replicas: 1 };
     let configuration = Configuration {
         connection: login::connection(profile, login)?,
         destinations: [(id.clone(), binding)].into(),
@@ -220,9 +212,5 @@ fn with_advice(failure: &Failure) -> String {
 }
 
 fn first_lane(destination: &LogicalDestinationId) -> Lane {
-    Lane {
-        number: 0,
-        destination: destination.clone(),
-        partition: 0,
-    }
+    Lane { number: 0, destination: destination.clone(), partition: 0 }
 }

@@ -8,20 +8,14 @@ use application_core::relay::ports::Routes;
 
 pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Findings) {
     // Other checks report brokers or a database that do not answer.
-    let (Some(own), Ok(store)) = (
-        &routes.cluster_id,
-        database::open(profile, DATABASE, &profile.database),
-    ) else {
+    let (Some(own), Ok(store)) =
+        (&routes.cluster_id, database::open(profile, DATABASE, &profile.database))
+    else {
         return;
     };
     for recorded in store.destination_clusters().await.unwrap_or_default() {
         let (destination, active) = (&recorded.destination, &recorded.cluster_id);
-        if active == own
-            || !routes
-                .destinations
-                .iter()
-                .any(|one| one.as_str() == destination)
-        {
+        if active == own || !routes.destinations.iter().any(|one| one.as_str() == destination) {
             continue;
         }
         let subject = format!("cluster of {destination}");
@@ -31,10 +25,7 @@ pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Fin
             let remedy = format!(
                 "correct the profile, or run `countersign outbox accept-cluster {destination} --cluster-id={own}`"
             );
-            findings.fail(
-                subject,
-                format!("{difference}, which was refused; {remedy}"),
-            );
+            findings.fail(subject, format!("{difference}, which was refused; {remedy}"));
         } else {
             let effect = "`serve` moves the destination to it if no other relay is running, and is refused otherwise";
             findings.warn(subject, format!("{difference}; {effect}"));

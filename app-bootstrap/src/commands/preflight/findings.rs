@@ -35,8 +35,7 @@ impl Findings {
     }
 
     pub(super) fn fail(&mut self, check: impl Into<String>, reason: impl Into<String>) {
-        self.results
-            .push((check.into(), Verdict::Failed(reason.into())));
+        self.results.push((check.into(), Verdict::Failed(reason.into())));
     }
 
     /// A failure that `contracts publish` corrects.
@@ -47,8 +46,7 @@ impl Findings {
     }
 
     pub(super) fn warn(&mut self, check: impl Into<String>, reason: impl Into<String>) {
-        self.results
-            .push((check.into(), Verdict::Warning(reason.into())));
+        self.results.push((check.into(), Verdict::Warning(reason.into())));
     }
 
     /// Passes if there are no `problems`, and otherwise fails with all of them.

@@ -11,17 +11,10 @@ const BASE: u64 = 256 << 20;
 const RECORDS: u64 = 4;
 
 pub(super) fn check(profile: &Profile, findings: &mut Findings) {
-    let Some(largest) = profile
-        .subscriptions
-        .iter()
-        .max_by_key(|one| one.record_bytes)
-    else {
+    let Some(largest) = profile.subscriptions.iter().max_by_key(|one| one.record_bytes) else {
         return;
     };
-    let (budget, count) = (
-        profile.consumer_memory(),
-        profile.subscriptions.len() as u64,
-    );
+    let (budget, count) = (profile.consumer_memory(), profile.subscriptions.len() as u64);
     let needed = count * RECORDS * u64::from(largest.record_bytes);
     if budget < needed {
         findings.warn(KEY, format!(
@@ -38,27 +31,17 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
 
 /// Reads the limits of the process's control groups and their parents, in both versions of the interface.
 fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
-    let own = groups.lines().filter_map(|line| {
-        line.split_once("::/")
-            .or_else(|| line.split_once(":memory:/"))
+    let own = groups
+        .lines()
+        .filter_map(|line| line.split_once("::/").or_else(|| line.split_once(":memory:/")));
+    let files = own.flat_map(|(_, path)| Path::new(path).ancestors()).flat_map(|group| {
+        [
+            root.join(group).join("memory.max"),
+            root.join("memory").join(group).join("memory.limit_in_bytes"),
+        ]
     });
-    let files = own
-        .flat_map(|(_, path)| Path::new(path).ancestors())
-        .flat_map(|group| {
-            [
-                root.join(group).join("memory.max"),
-                root.join("memory")
-                    .join(group)
-                    .join("memory.limit_in_bytes"),
-            ]
-        });
-    let limits = files.filter_map(|file| {
-        std::fs::read_to_string(file)
-            .ok()?
-            .trim()
-            .parse::<u64>()
-            .ok()
-    });
+    let limits =
+        files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     let (limit, needed) = (limits.min()?, BASE + 2 * budget);
     (limit < needed).then(|| {
         format!(
@@ -82,22 +65,15 @@ mod tests {
             std::fs::write(file, limit).unwrap();
             container_warning(256 << 20, root.path(), groups).unwrap_or_default()
         };
-        assert_eq!(
-            warning("pod/relay/memory.max", "max\n", "0::/pod/relay"),
-            ""
-        );
+        assert_eq!(warning("pod/relay/memory.max", "max\n", "0::/pod/relay"), "");
         assert_eq!(warning("memory.max", "1073741824\n", "0::/"), "");
         assert!(
             warning("pod/memory.max", "536870912\n", "0::/pod/relay")
                 .contains("512 MiB, but `serve` can need 768 MiB")
         );
         assert!(
-            warning(
-                "memory/memory.limit_in_bytes",
-                "104857600\n",
-                "4:memory:/docker/1"
-            )
-            .contains("100 MiB")
+            warning("memory/memory.limit_in_bytes", "104857600\n", "4:memory:/docker/1")
+                .contains("100 MiB")
         );
     }
 }

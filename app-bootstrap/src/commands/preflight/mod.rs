@@ -49,10 +49,7 @@ pub(super) async fn finish(
 
 /// Runs the checks of a stage. Prints their results if one has failed, or if the stage is the last.
 pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyhow::Result<bool> {
-    let mut findings = Findings {
-        stage,
-        results: Vec::new(),
-    };
+    let mut findings = Findings { stage, results: Vec::new() };
     match Tuple::of(profile).admit(profile.environment) {
         Ok(()) => findings.pass("cards", "this build supports the profile"),
         Err(refused) => findings.fail("cards", refused.to_string()),
@@ -73,10 +70,7 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
         true => streams::check(profile, &mut findings).await,
         false => brokers::check(profile, &bound, &mut findings).await,
     }
-    let ready = !findings
-        .results
-        .iter()
-        .any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
+    let ready = !findings.results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
     if ready && !stage.is_last() {
         return Ok(true);
     }
@@ -237,9 +231,7 @@ fn database_problems(
     ];
     let problems = checks.into_iter().filter(|(failed, _)| *failed);
     let problems = problems.map(|(_, message)| message.to_owned());
-    let missing = roles
-        .iter()
-        .filter(|role| !fitness.roles.iter().any(|one| one == *role));
+    let missing = roles.iter().filter(|role| !fitness.roles.iter().any(|one| one == *role));
     let missing = missing.map(|role| {
         let alternative = match *role == "countersign_operator" {
             true => ", or set operators.database to a user who has it",
@@ -263,10 +255,7 @@ async fn schema(
         return Ok(());
     }
     if !store.is_migrated().await? {
-        findings.fail(
-            "schema",
-            "migrations are pending; run `countersign migrate`",
-        );
+        findings.fail("schema", "migrations are pending; run `countersign migrate`");
         return Ok(());
     }
     if let Some(reason) = crate::runtime::development_mark::rejection(profile, store).await? {
@@ -373,9 +362,7 @@ async fn published(
              change in a new contract version",
         );
     }
-    let missing = local
-        .iter()
-        .filter(|contract| published(contract).is_none());
+    let missing = local.iter().filter(|contract| published(contract).is_none());
     let missing: Vec<_> = missing.map(contracts::Contract::stem).collect();
     match missing.as_slice() {
         [] if contracts.is_empty() && !profile.destinations.is_empty() => findings.unpublished(
@@ -385,10 +372,7 @@ async fn published(
         [] => findings.pass("contracts", "all are published"),
         missing => findings.unpublished(
             "contracts",
-            format!(
-                "not published: {}; run `countersign contracts publish`",
-                missing.join(", ")
-            ),
+            format!("not published: {}; run `countersign contracts publish`", missing.join(", ")),
         ),
     }
     bound
@@ -438,9 +422,6 @@ mod tests {
             durable: false,
             roles: Vec::new(),
         };
-        assert_eq!(
-            database_problems(&unfit, &roles, "relay", at(6_000_000)).len(),
-            5
-        );
+        assert_eq!(database_problems(&unfit, &roles, "relay", at(6_000_000)).len(), 5);
     }
 }

@@ -11,9 +11,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
         Ok(probe) => probe,
         Err(error) => return findings.fail("nats", format!("{error:#}")),
     };
-    probe
-        .check_permissions(&connection, &profile.stream_bindings())
-        .await;
+    probe.check_permissions(&connection, &profile.stream_bindings()).await;
     for destination in &profile.destinations {
         let subject = format!("stream {}", destination.topic);
         match probe.stream(&destination.id) {
@@ -24,10 +22,8 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
                 }
                 findings.pass(subject, "exists with the required settings");
             }
-            Err(failure) => findings.fail(
-                subject,
-                format!("{failure}. {}", BrokerKind::JetStream.advice(&failure)),
-            ),
+            Err(failure) => findings
+                .fail(subject, format!("{failure}. {}", BrokerKind::JetStream.advice(&failure))),
         }
     }
 }

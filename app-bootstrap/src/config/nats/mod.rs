@@ -10,11 +10,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The keys that are valid outside `[nats]` in a profile without an outbox.
-const SHARED: [&str; 3] = [
-    keys::ENVIRONMENT.name,
-    keys::EXPECTED_STATE.name,
-    keys::METRICS_LISTEN.name,
-];
+const SHARED: [&str; 3] =
+    [keys::ENVIRONMENT.name, keys::EXPECTED_STATE.name, keys::METRICS_LISTEN.name];
 
 /// The NATS settings of a profile.
 #[derive(Debug, Clone)]
@@ -53,22 +50,15 @@ impl Nats {
             let file = file.to_owned();
             ProfileError::Refused(Problems { file, problems })
         })?;
-        let misspelled = problems
-            .iter()
-            .any(|problem| problem.key.starts_with("nats."));
+        let misspelled = problems.iter().any(|problem| problem.key.starts_with("nats."));
         if !rules::is_configured(Values(&settings)) && !misspelled {
             return Ok(None);
         }
         let is_ours = |name: &str| name.starts_with("nats.") || SHARED.contains(&name);
-        let has_outbox = settings
-            .iter()
-            .any(|setting| setting.line.is_some() && !is_ours(&setting.name));
+        let has_outbox =
+            settings.iter().any(|setting| setting.line.is_some() && !is_ours(&setting.name));
         if has_outbox {
-            return Ok(Some(Self {
-                file: file.to_owned(),
-                has_outbox,
-                settings,
-            }));
+            return Ok(Some(Self { file: file.to_owned(), has_outbox, settings }));
         }
         settings.retain(|setting| is_ours(&setting.name));
         problems.retain(|problem| problem.line.is_some() || is_ours(&problem.key));
@@ -78,16 +68,9 @@ impl Nats {
         validation.reject_literal_secrets();
         problems.extend(validation.problems);
         if !problems.is_empty() {
-            return Err(ProfileError::Refused(Problems {
-                file: file.to_owned(),
-                problems,
-            }));
+            return Err(ProfileError::Refused(Problems { file: file.to_owned(), problems }));
         }
-        Ok(Some(Self {
-            file: file.to_owned(),
-            has_outbox,
-            settings,
-        }))
+        Ok(Some(Self { file: file.to_owned(), has_outbox, settings }))
     }
 
     pub(crate) fn environment(&self) -> Environment {
@@ -129,9 +112,7 @@ impl Nats {
 
     pub(crate) fn groups(&self) -> BTreeMap<String, Vec<String>> {
         let groups = self.values().each(keys::NATS_GROUP_PEERS);
-        groups
-            .map(|(name, peers)| (name.to_owned(), peers.to_vec()))
-            .collect()
+        groups.map(|(name, peers)| (name.to_owned(), peers.to_vec())).collect()
     }
 
     fn values(&self) -> Values<'_> {
@@ -155,27 +136,15 @@ mod tests {
     fn nats_can_stand_alone_or_beside_an_outbox() {
         let development = "environment = 'development'\n";
         let outbox = "database = 'postgres://db.invalid'\nkafka.brokers = ['kafka.invalid:9092']\ndestinations.orders.topic = 'orders'\n";
-        let nats = load(&format!(
-            "{development}{NATS}groups.north.peers = ['ada', 'bob']"
-        ))
-        .unwrap()
-        .unwrap();
+        let nats = load(&format!("{development}{NATS}groups.north.peers = ['ada', 'bob']"))
+            .unwrap()
+            .unwrap();
         assert!(!nats.has_outbox);
         assert_eq!(nats.groups()["north"], ["ada", "bob"]);
-        assert_eq!(
-            nats.path(keys::NATS_BUNDLE),
-            Some(nats.file.with_file_name("plant"))
-        );
-        assert!(
-            load(&format!("{development}{outbox}{NATS}"))
-                .unwrap()
-                .unwrap()
-                .has_outbox
-        );
+        assert_eq!(nats.path(keys::NATS_BUNDLE), Some(nats.file.with_file_name("plant")));
+        assert!(load(&format!("{development}{outbox}{NATS}")).unwrap().unwrap().has_outbox);
         assert!(load(&format!("{development}{outbox}")).unwrap().is_none());
-        let partial = load(&format!(
-            "{development}database = 'postgres://db.invalid'\n{NATS}"
-        ));
+        let partial = load(&format!("{development}database = 'postgres://db.invalid'\n{NATS}"));
         assert!(partial.unwrap_err().contains("kafka.brokers: missing"));
     }
 
@@ -183,45 +152,21 @@ mod tests {
     fn reports_each_mistake_with_its_key() {
         let servers = |url: &str| format!("[nats]\nbundle = 'plant'\nservers = ['{url}']");
         for (text, expected) in [
-            (
-                "[nats]\nbundle = 'plant'".to_owned(),
-                "nats.servers: missing",
-            ),
-            (
-                "[nats]\nbundel = 'plant'".to_owned(),
-                "did you mean nats.bundle?",
-            ),
-            (
-                servers("nats://nats.invalid"),
-                "nats.servers: must be tls://",
-            ),
-            (
-                servers("tls://ada:hunter2@nats.invalid"),
-                "must not contain credentials",
-            ),
+            ("[nats]\nbundle = 'plant'".to_owned(), "nats.servers: missing"),
+            ("[nats]\nbundel = 'plant'".to_owned(), "did you mean nats.bundle?"),
+            (servers("nats://nats.invalid"), "nats.servers: must be tls://"),
+            (servers("tls://ada:hunter2@nats.invalid"), "must not contain credentials"),
             (format!("{NATS}user = 'ada'"), "nats.password: missing"),
-            (
-                format!("{NATS}user = 'ada'\npassword = 'hunter2'"),
-                "nats.password: literal secrets",
-            ),
-            (
-                format!("{NATS}evidence-keys = ['key']"),
-                "nats.evidence: missing",
-            ),
+            (format!("{NATS}user = 'ada'\npassword = 'hunter2'"), "nats.password: literal secrets"),
+            (format!("{NATS}evidence-keys = ['key']"), "nats.evidence: missing"),
             (
                 format!("{NATS}database = 'secret://env/URL'\nstate-file = 'x'"),
                 "nats.state-file: cannot be combined",
             ),
-            (
-                format!("{NATS}groups.north.peers = ['a.*']"),
-                "nats.groups.north.peers: a peer ID",
-            ),
+            (format!("{NATS}groups.north.peers = ['a.*']"), "nats.groups.north.peers: a peer ID"),
         ] {
             let message = load(&format!("environment = 'production'\n{text}")).unwrap_err();
-            assert!(
-                message.contains(expected) && !message.contains("hunter2"),
-                "{message}"
-            );
+            assert!(message.contains(expected) && !message.contains("hunter2"), "{message}");
             assert!(!message.contains("kafka"), "{message}");
         }
     }

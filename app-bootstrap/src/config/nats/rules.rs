@@ -28,10 +28,7 @@ pub(in crate::config) fn check(validation: &mut Validation<'_>) {
         return;
     }
     if has_operations && !values.is_written(keys::NATS_BUNDLE) {
-        validation.reject(
-            keys::NATS_BUNDLE,
-            "missing; set it to the directory of a locked bundle",
-        );
+        validation.reject(keys::NATS_BUNDLE, "missing; set it to the directory of a locked bundle");
     }
     if !values.is_written(keys::NATS_SERVERS) {
         validation.reject(
@@ -65,10 +62,8 @@ pub(in crate::config) fn check(validation: &mut Validation<'_>) {
                 "a peer ID must be 1 to 128 ASCII letters, digits, underscores or hyphens",
             );
         } else if peers.iter().collect::<BTreeSet<_>>().len() > MAX_BRANCHES {
-            validation.reject(
-                key,
-                format!("a group can have at most {MAX_BRANCHES} peers; split it"),
-            );
+            validation
+                .reject(key, format!("a group can have at most {MAX_BRANCHES} peers; split it"));
         }
     }
 }

@@ -104,25 +104,16 @@ impl Descriptor {
             maturity: card.maturity,
             evidence_fingerprint: card.evidence_fingerprint.clone(),
         };
-        let not = tuple
-            .cards
-            .iter()
-            .flat_map(|card| card.explicit_non_guarantees.iter().cloned());
+        let not = tuple.cards.iter().flat_map(|card| card.explicit_non_guarantees.iter().cloned());
         let production = profile.environment == Environment::Production;
-        let settings = profile
-            .settings
-            .iter()
-            .fold(String::new(), |mut all, setting| {
-                if let Some(value) = &setting.value {
-                    let _ = writeln!(all, "{}={value}", setting.name);
-                }
-                all
-            });
+        let settings = profile.settings.iter().fold(String::new(), |mut all, setting| {
+            if let Some(value) = &setting.value {
+                let _ = writeln!(all, "{}={value}", setting.name);
+            }
+            all
+        });
         let evidence = Status::of_this_build();
-        let eligible = tuple
-            .cards
-            .iter()
-            .all(|card| card.maturity == Maturity::ReleaseEligible);
+        let eligible = tuple.cards.iter().all(|card| card.maturity == Maturity::ReleaseEligible);
         let runbooks = tuple.cards.iter().flat_map(Card::runbook_ids);
         Self {
             expected_state: "ACTIVE",
@@ -141,11 +132,7 @@ impl Descriptor {
                 .iter()
                 .map(|destination| (destination.id.to_string(), destination.topic.clone()))
                 .collect(),
-            readiness_level: if evidence.stamped && eligible {
-                "R2"
-            } else {
-                "R1"
-            },
+            readiness_level: if evidence.stamped && eligible { "R2" } else { "R1" },
             evidence,
             runbook_ids: runbooks.map(str::to_owned).collect(),
             live: watch::Sender::new(Live {
@@ -180,8 +167,7 @@ impl Descriptor {
     }
 
     pub(super) fn set_certificates(&self, certificates: Certificates) {
-        self.live
-            .send_modify(|live| live.client_certificates = certificates);
+        self.live.send_modify(|live| live.client_certificates = certificates);
     }
 
     /// A digest that is equal for processes with the same settings.
@@ -197,11 +183,6 @@ impl Descriptor {
             (_, true) => "ACTIVE_READY",
             (_, false) => "QUALIFICATION_ONLY",
         };
-        Described {
-            runtime_state,
-            descriptor: self,
-            live: self.live.borrow().clone(),
-            report,
-        }
+        Described { runtime_state, descriptor: self, live: self.live.borrow().clone(), report }
     }
 }

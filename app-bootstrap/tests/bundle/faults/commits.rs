@@ -58,17 +58,9 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     harness.execute(&url, ANNOUNCE).unwrap();
     let trap: Arc<Mutex<Option<Trap>>> = Arc::default();
     let (shared, mut proxied) = (trap.clone(), url::Url::parse(&url).unwrap());
-    let upstream = format!(
-        "{}:{}",
-        proxied.host_str().unwrap(),
-        proxied.port().unwrap_or(5432)
-    );
+    let upstream = format!("{}:{}", proxied.host_str().unwrap(), proxied.port().unwrap_or(5432));
     let port = proxy(upstream, move |history| {
-        let cut = shared
-            .lock()
-            .unwrap()
-            .as_mut()
-            .is_some_and(|trap| trap.springs(history));
+        let cut = shared.lock().unwrap().as_mut().is_some_and(|trap| trap.springs(history));
         // ReadyForQuery outside a transaction.
         if contains(history, "Z\0\0\0\x05I") {
             history.clear();
@@ -88,15 +80,7 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
             let mut armed = trap.lock().unwrap();
             let process = harness.spawn(
                 "proxied",
-                &[
-                    "operation",
-                    "start",
-                    "approveSite",
-                    "--key",
-                    &key,
-                    "--input",
-                    INPUT,
-                ],
+                &["operation", "start", "approveSite", "--key", &key, "--input", INPUT],
             );
             *armed = Some(Trap {
                 process,
@@ -107,16 +91,11 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
             drop(armed);
             keys.push(key);
             let output = until("the command ends", || {
-                trap.lock()
-                    .unwrap()
-                    .take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
+                trap.lock().unwrap().take_if(|trap| trap.process.0.try_wait().unwrap().is_some())
             });
             if !output.sprung {
                 println!("{fault:?}: {name} has {} commits", revision - 1);
-                assert!(
-                    revision > 2,
-                    "{name} has at least an admission and a decision"
-                );
+                assert!(revision > 2, "{name} has at least an admission and a decision");
                 break;
             }
         }
@@ -126,15 +105,9 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
     }
 
     let _executor = harness.serve();
-    let ids: Vec<_> = keys
-        .iter()
-        .map(|key| harness.start("approveSite", key))
-        .collect();
+    let ids: Vec<_> = keys.iter().map(|key| harness.start("approveSite", key)).collect();
     for id in &ids {
-        assert_eq!(
-            harness.wait_for_success(id)["steps"][1]["state"],
-            json!("SUCCEEDED")
-        );
+        assert_eq!(harness.wait_for_success(id)["steps"][1]["state"], json!("SUCCEEDED"));
     }
     let count = ids.len() as u64;
     assert_eq!(
@@ -147,29 +120,20 @@ fn at_every_commit(mut harness: PlantHarness, fault: Fault) {
 #[test]
 fn resumes_after_sigkill_before_every_commit() {
     on_version(VERSIONS[0], |deployment| {
-        at_every_commit(
-            PlantHarness::on_postgres(deployment, &[]),
-            Fault::KillBeforeCommit,
-        )
+        at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::KillBeforeCommit)
     });
 }
 
 #[test]
 fn resumes_after_sigkill_after_every_commit() {
     on_version(VERSIONS[1], |deployment| {
-        at_every_commit(
-            PlantHarness::on_postgres(deployment, &[]),
-            Fault::KillAfterCommit,
-        )
+        at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::KillAfterCommit)
     });
 }
 
 #[test]
 fn resumes_after_losing_the_reply_to_every_commit() {
     on_version(VERSIONS[1], |deployment| {
-        at_every_commit(
-            PlantHarness::on_postgres(deployment, &[]),
-            Fault::LoseCommitReply,
-        )
+        at_every_commit(PlantHarness::on_postgres(deployment, &[]), Fault::LoseCommitReply)
     });
 }

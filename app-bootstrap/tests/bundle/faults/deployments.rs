@@ -44,13 +44,8 @@ const REQUESTS: [[&str; 3]; 5] = [
     ],
 ];
 
-const PLAN_TWICE: [&str; 5] = [
-    "operation",
-    "start",
-    "planTwice",
-    "--key=key",
-    r#"--input={"approvals":0}"#,
-];
+const PLAN_TWICE: [&str; 5] =
+    ["operation", "start", "planTwice", "--key=key", r#"--input={"approvals":0}"#];
 
 /// Holds the requests to `plans.next` until the test replies.
 struct Responder {
@@ -72,10 +67,7 @@ impl Responder {
                 received.lock().unwrap().extend(message.reply);
             }
         });
-        Self {
-            connection,
-            inboxes,
-        }
+        Self { connection, inboxes }
     }
 
     fn count(&self) -> usize {
@@ -84,9 +76,7 @@ impl Responder {
 
     /// Waits for the request at this position, and returns its reply subject.
     fn received(&self, index: usize) -> String {
-        until("the request arrives", || {
-            self.inboxes.lock().unwrap().get(index).cloned()
-        })
+        until("the request arrives", || self.inboxes.lock().unwrap().get(index).cloned())
     }
 
     fn reply(&self, index: usize) {
@@ -102,9 +92,7 @@ fn exit_code(process: &mut Process) -> Option<i32> {
 /// Waits until the result consumer has delivered `count` messages and awaits no acknowledgement.
 fn wait_until_consumed(harness: &PlantHarness, count: u64) {
     until("the results are consumed", || {
-        let info = harness
-            .nats
-            .answer("CONSUMER.INFO.CREW.planner", &json!({}));
+        let info = harness.nats.answer("CONSUMER.INFO.CREW.planner", &json!({}));
         let idle = info["num_pending"] == 0 && info["num_ack_pending"] == 0;
         (idle && info["delivered"]["consumer_seq"].as_u64() >= Some(count)).then_some(())
     });
@@ -119,9 +107,8 @@ fn commands_leave_the_requests_of_other_pipelines_to_serve() {
         let (responder, _serve) = (Responder::start(&harness), harness.serve());
         harness.answering.send_replace(false);
         harness.start_workers();
-        let ids: Vec<_> = (0..8)
-            .map(|key| harness.start("approveSite", &key.to_string()))
-            .collect();
+        let ids: Vec<_> =
+            (0..8).map(|key| harness.start("approveSite", &key.to_string())).collect();
         let mut commands = ["--key=a", "--key=b"].map(|key| {
             let arguments = ["operation", "start", "inspect", key, "--input", INPUT];
             harness.spawn("direct", &arguments)
@@ -160,15 +147,10 @@ fn stopping_finishes_the_request_in_flight_and_leaves_the_next_step() {
         serve.signal(Signal::TERM);
         // Longer than the shutdown timeout of an executor without requests.
         let stopped = Instant::now();
-        until("the reply is late", || {
-            (stopped.elapsed() > Duration::from_secs(11)).then_some(())
-        });
+        until("the reply is late", || (stopped.elapsed() > Duration::from_secs(11)).then_some(()));
         responder.reply(1);
         assert_eq!(exit_code(&mut serve), Some(0));
-        assert_eq!(
-            exit_code(&mut harness.spawn("direct", &PLAN_TWICE)),
-            Some(0)
-        );
+        assert_eq!(exit_code(&mut harness.spawn("direct", &PLAN_TWICE)), Some(0));
         assert_eq!(responder.count(), 2);
     });
 }
@@ -186,10 +168,7 @@ fn no_wait_leaves_a_request_to_serve_and_a_reload_does_not_interrupt_it() {
         harness.edit_profile("direct", "[nats]", "[nats]\nretention = '1d'");
         harness.wait_for_log("secrets reloaded");
         (0..2).for_each(|index| responder.reply(index));
-        assert_eq!(
-            exit_code(&mut harness.spawn("direct", &PLAN_TWICE)),
-            Some(0)
-        );
+        assert_eq!(exit_code(&mut harness.spawn("direct", &PLAN_TWICE)), Some(0));
         assert_eq!(responder.count(), 2);
     });
 }
@@ -257,20 +236,15 @@ fn results_that_the_consumer_lost_count_at_the_deadline() {
         wait_until_consumed(&harness, 3);
         drop(other);
         let _serve = harness.serve();
-        assert_eq!(
-            harness.wait_for_success(&id)["output"],
-            json!({"approvals": 3})
-        );
+        assert_eq!(harness.wait_for_success(&id)["output"], json!({"approvals": 3}));
     });
 }
 
 #[test]
 fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
     on_each_version(|deployment| {
-        let (harness, [port]) = (
-            PlantHarness::on_sqlite(deployment, &[]),
-            testkit::ports::reserve(),
-        );
+        let (harness, [port]) =
+            (PlantHarness::on_sqlite(deployment, &[]), testkit::ports::reserve());
         let address = format!("127.0.0.1:{port}");
         let listen = format!("metrics.listen = '{address}'\n[nats]");
         harness.edit_profile("direct", "[nats]", &listen);
@@ -284,10 +258,7 @@ fn readiness_fails_while_a_stream_or_consumer_is_deleted() {
         becomes_ready(true);
         for (call, name) in [
             ("CONSUMER.DELETE.CREW.planner", "consumer planner of"),
-            (
-                "CONSUMER.DELETE.CREW.worker-east",
-                "consumer worker-east of",
-            ),
+            ("CONSUMER.DELETE.CREW.worker-east", "consumer worker-east of"),
             ("STREAM.DELETE.CREW", "\"stream CREW does not exist"),
         ] {
             let deleted: Value = harness.nats.answer(call, &json!({}));

@@ -67,11 +67,7 @@ pub(super) fn on_each_version(test: fn(Deployment)) {
 
 /// Like [`on_each_version`], but a slow test runs on only one single server by default.
 pub(super) fn on_version(version: (&'static str, &'static str), test: fn(Deployment)) {
-    if is_cluster_run() {
-        on_each_version(test)
-    } else {
-        test(Deployment { version, nodes: 1 })
-    }
+    if is_cluster_run() { on_each_version(test) } else { test(Deployment { version, nodes: 1 }) }
 }
 
 fn is_cluster_run() -> bool {
@@ -83,9 +79,7 @@ pub(super) fn with_nodes(nodes: usize, test: fn(Deployment)) {
         for version in versions() {
             let thread =
                 std::thread::Builder::new().name(format!("nats-server {} x{nodes}", version.0));
-            thread
-                .spawn_scoped(scope, move || test(Deployment { version, nodes }))
-                .unwrap();
+            thread.spawn_scoped(scope, move || test(Deployment { version, nodes })).unwrap();
         }
     });
 }
@@ -94,11 +88,7 @@ impl PlantHarness {
     pub(super) fn on_sqlite(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
         let plant = Plant::new();
         EDITS.iter().chain(edits).for_each(|edit| plant.edit(edit));
-        plant.edit(&[
-            "P",
-            "num_replicas: 3",
-            &format!("num_replicas: {}", deployment.nodes),
-        ]);
+        plant.edit(&["P", "num_replicas: 3", &format!("num_replicas: {}", deployment.nodes)]);
         plant.edit(&[
             "S",
             "\"num_replicas\": 3",
@@ -122,9 +112,7 @@ impl PlantHarness {
     pub(super) fn on_postgres(deployment: Deployment, edits: &[[&str; 3]]) -> Self {
         let mut harness = Self::on_sqlite(deployment, edits);
         let name = testkit::unique_name("nats_faults");
-        harness
-            .execute(&postgres(), &format!("CREATE DATABASE {name}"))
-            .unwrap();
+        harness.execute(&postgres(), &format!("CREATE DATABASE {name}")).unwrap();
         let url = testkit::postgres::url(&postgres(), &name);
         harness.write_profile("direct", &harness.nats.urls(), Some(&url));
         harness.database = Some(url);
@@ -156,10 +144,7 @@ impl PlantHarness {
     }
 
     fn connect(&self) -> Connection {
-        let settings = Settings {
-            servers: self.nats.urls(),
-            ..Settings::default()
-        };
+        let settings = Settings { servers: self.nats.urls(), ..Settings::default() };
         until("a server accepts connections", || {
             self.runtime.block_on(Connection::open(&settings)).ok()
         })
@@ -174,19 +159,15 @@ impl PlantHarness {
             };
             let mut config = Config::new(self.plant.folder().to_owned(), store);
             config.nats.servers = self.nats.urls();
-            config
-                .policy
-                .groups
-                .insert("day".to_owned(), PEERS.map(str::to_owned).into());
+            config.policy.groups.insert("day".to_owned(), PEERS.map(str::to_owned).into());
             config.policy.attestation = Attestation::TrustSubjects;
             self.runtime.block_on(Operations::open(config)).unwrap()
         })
     }
 
     pub(super) fn write_profile(&self, name: &str, servers: &[String], database: Option<&str>) {
-        let database = database
-            .map(|url| format!("database = \"{url}?sslmode=disable\""))
-            .unwrap_or_default();
+        let database =
+            database.map(|url| format!("database = \"{url}?sslmode=disable\"")).unwrap_or_default();
         let text = format!(
             "environment = \"development\"\n[nats]\nbundle = \"plant\"\nservers = {servers:?}\n{database}\n\
              [nats.groups.day]\npeers = {PEERS:?}\n"
@@ -224,22 +205,13 @@ impl PlantHarness {
 
     pub(super) fn command(&self, profile: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
-        command
-            .arg("--profile")
-            .arg(self.path(&format!("{profile}.toml")))
-            .args(arguments);
+        command.arg("--profile").arg(self.path(&format!("{profile}.toml"))).args(arguments);
         command
     }
 
     /// Starts a command whose output goes to the harness's log.
     pub(super) fn spawn(&self, profile: &str, arguments: &[&str]) -> Process {
-        let log = || {
-            File::options()
-                .create(true)
-                .append(true)
-                .open(self.path("log"))
-                .unwrap()
-        };
+        let log = || File::options().create(true).append(true).open(self.path("log")).unwrap();
         testkit::require_qualification();
         Process(
             self.command(profile, arguments)
@@ -267,10 +239,8 @@ impl PlantHarness {
 
     /// Admits an operation without waiting for it, and returns its id.
     pub(super) fn start(&self, name: &str, key: &str) -> String {
-        let (client, invocation) = (
-            self.client(),
-            Invocation::new(name, key, serde_json::from_str(INPUT).unwrap()),
-        );
+        let (client, invocation) =
+            (self.client(), Invocation::new(name, key, serde_json::from_str(INPUT).unwrap()));
         self.runtime.block_on(client.start(&invocation)).unwrap()
     }
 
@@ -294,9 +264,8 @@ impl PlantHarness {
 
     /// Waits until the operation is settled, and checks that it succeeded.
     pub(super) fn wait_for_success(&self, id: &str) -> Value {
-        let operation = self.wait_for(id, "the operation is settled", |operation| {
-            operation["settled"] == true
-        });
+        let operation =
+            self.wait_for(id, "the operation is settled", |operation| operation["settled"] == true);
         assert_eq!(operation["state"], "SUCCEEDED", "{operation}");
         operation
     }
@@ -312,16 +281,9 @@ impl PlantHarness {
         let answering = self.answering.subscribe();
         let handler = move |ask: Value| {
             let mut answering = answering.clone();
-            async move {
-                answering
-                    .wait_for(|open| *open)
-                    .await
-                    .map(|_| approval(ask))
-            }
+            async move { answering.wait_for(|open| *open).await.map(|_| approval(ask)) }
         };
-        self.runtime
-            .spawn(async move { worker.run(handler).await })
-            .abort_handle()
+        self.runtime.spawn(async move { worker.run(handler).await }).abort_handle()
     }
 
     pub(super) fn start_workers(&self) {
@@ -345,9 +307,7 @@ impl PlantHarness {
     /// Stores a message on the peer's answer subject, at least once.
     pub(super) fn answer(&self, peer: &str, payload: &Value) {
         until("the stream stores the answer", || {
-            let ack = self
-                .nats
-                .request(&format!("crew.{peer}.answer"), &payload.to_string())?;
+            let ack = self.nats.request(&format!("crew.{peer}.answer"), &payload.to_string())?;
             serde_json::from_slice::<Value>(&ack.payload).ok()?["seq"]
                 .as_u64()
                 .filter(|seq| *seq > 0)
@@ -358,10 +318,7 @@ impl PlantHarness {
     pub(super) fn stored_count(&self, kind: &str) -> u64 {
         let filter = json!({"subjects_filter": format!("crew.*.{kind}")});
         let state = until("the stream reports its state", || {
-            self.nats
-                .answer("STREAM.INFO.CREW", &filter)
-                .get("state")
-                .cloned()
+            self.nats.answer("STREAM.INFO.CREW", &filter).get("state").cloned()
         });
         state["subjects"]
             .as_object()
@@ -393,10 +350,7 @@ impl PlantHarness {
     pub(super) fn execute(&self, url: &str, sql: &str) -> sqlx::Result<()> {
         self.runtime.block_on(async {
             let mut connection = PgConnection::connect(url).await?;
-            sqlx::raw_sql(AssertSqlSafe(sql))
-                .execute(&mut connection)
-                .await
-                .map(drop)
+            sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut connection).await.map(drop)
         })
     }
 
@@ -409,10 +363,7 @@ impl Drop for PlantHarness {
     fn drop(&mut self) {
         self.runtime.block_on(async { drop(self.client.take()) });
         if std::thread::panicking() {
-            eprintln!(
-                "{}",
-                std::fs::read_to_string(self.path("log")).unwrap_or_default()
-            );
+            eprintln!("{}", std::fs::read_to_string(self.path("log")).unwrap_or_default());
         }
         if let Some((_, name)) = self.database.as_ref().and_then(|url| url.rsplit_once('/')) {
             // A database that is left over does no harm.

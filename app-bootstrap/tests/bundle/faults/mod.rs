@@ -35,11 +35,7 @@ const LEASES: [[&str; 3]; 3] = [
 
 /// Asks only one peer at a time, starting with the lowest id.
 const ONE_ELIGIBLE: [[&str; 3]; 3] = [
-    [
-        "P",
-        "mode: independent,",
-        "mode: one-eligible, selector: least,",
-    ],
+    ["P", "mode: independent,", "mode: one-eligible, selector: least,"],
     [
         "P",
         "    store: {kind",
@@ -65,14 +61,11 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
     on_each_version(|deployment| {
         let mut harness = PlantHarness::on_sqlite(deployment, &[]);
         let lost = AtomicBool::new(false);
-        let port = proxy::proxy(
-            format!("127.0.0.1:{}", harness.nats.port()),
-            move |history| {
-                // The proxy stays down from the first acknowledgement on, or the command might confirm its own retry.
-                let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
-                lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
-            },
-        );
+        let port = proxy::proxy(format!("127.0.0.1:{}", harness.nats.port()), move |history| {
+            // The proxy stays down from the first acknowledgement on, or the command might confirm its own retry.
+            let acknowledged = proxy::contains(history, "{\"stream\":\"CREW\"");
+            lost.fetch_or(acknowledged, Ordering::SeqCst) || acknowledged
+        });
         harness.write_profile("proxied", &[format!("nats://127.0.0.1:{port}")], None);
         let arguments = [
             "--json",
@@ -87,10 +80,8 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
         ];
         let started = crate::capture(&mut harness.command("proxied", &arguments));
         assert_eq!(started.code, Some(0), "{}", started.err);
-        let id = serde_json::from_str::<Value>(&started.out).unwrap()["id"]
-            .as_str()
-            .unwrap()
-            .to_owned();
+        let id =
+            serde_json::from_str::<Value>(&started.out).unwrap()["id"].as_str().unwrap().to_owned();
         let unconfirmed = harness.wait_for(&id, "the timeout is recorded", |operation| {
             operation["lastError"].is_string()
         });
@@ -104,10 +95,7 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
             all_branches_are(operation, "DISPATCHED")
         });
         harness.start_workers();
-        assert_eq!(
-            harness.wait_for_success(&id)["output"],
-            json!({"approvals": 3})
-        );
+        assert_eq!(harness.wait_for_success(&id)["output"], json!({"approvals": 3}));
         assert_eq!(harness.stored_count("ask"), 3);
     });
 }
@@ -116,31 +104,14 @@ fn republishes_after_a_lost_acknowledgement_without_a_duplicate() {
 fn reports_a_full_stream_and_resumes_when_it_has_room() {
     on_each_version(|deployment| {
         // A replicated 2.11 stream blocks a refused message id; the adapter's tests show that.
-        let nodes = if deployment.version == VERSIONS[0] {
-            1
-        } else {
-            deployment.nodes
-        };
-        let mut harness = PlantHarness::on_sqlite(
-            harness::Deployment {
-                nodes,
-                ..deployment
-            },
-            &[],
-        );
+        let nodes = if deployment.version == VERSIONS[0] { 1 } else { deployment.nodes };
+        let mut harness = PlantHarness::on_sqlite(harness::Deployment { nodes, ..deployment }, &[]);
         let limit = |harness: &PlantHarness, messages: u64| {
             until("the stream is updated", || {
-                let mut config = harness
-                    .nats
-                    .answer("STREAM.INFO.CREW", &json!({}))
-                    .get("config")?
-                    .clone();
+                let mut config =
+                    harness.nats.answer("STREAM.INFO.CREW", &json!({})).get("config")?.clone();
                 config["max_msgs"] = messages.into();
-                harness
-                    .nats
-                    .answer("STREAM.UPDATE.CREW", &config)
-                    .get("config")
-                    .cloned()
+                harness.nats.answer("STREAM.UPDATE.CREW", &config).get("config").cloned()
             })
         };
         limit(&harness, 1);
@@ -156,11 +127,7 @@ fn reports_a_full_stream_and_resumes_when_it_has_room() {
         harness.start_workers();
         let operation = harness.wait_for_success(&id);
         assert!(
-            operation["branches"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .all(|branch| branch["attempt"] == 1),
+            operation["branches"].as_array().unwrap().iter().all(|branch| branch["attempt"] == 1),
             "{operation}"
         );
         assert_eq!(harness.stored_count("ask"), 3);
@@ -207,10 +174,7 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
         );
         harness.answer("north", &north);
         harness.answer("south", &south);
-        assert_eq!(
-            harness.wait_for_success(&id)["output"],
-            json!({"approvals": 3})
-        );
+        assert_eq!(harness.wait_for_success(&id)["output"], json!({"approvals": 3}));
     });
 }
 
@@ -219,11 +183,8 @@ fn ignores_forged_repeated_stale_and_invalid_results() {
 #[test]
 fn judges_results_by_when_they_were_stored_after_sigkill() {
     on_each_version(|deployment| {
-        let edits = [[
-            "P",
-            "deadlineMs: 1800000, onTimeout: fail",
-            "deadlineMs: 8000, onTimeout: partial",
-        ]];
+        let edits =
+            [["P", "deadlineMs: 1800000, onTimeout: fail", "deadlineMs: 8000, onTimeout: partial"]];
         let mut harness = PlantHarness::on_sqlite(deployment, &edits);
         harness.replace_leader();
         let killed = harness.serve();
@@ -231,9 +192,8 @@ fn judges_results_by_when_they_were_stored_after_sigkill() {
         let id = harness.start("inspect", "key");
         let [east, north, south] = PEERS.map(|peer| harness.approval(peer));
         harness.answer("east", &east);
-        let voted = harness.wait_for(&id, "one peer has voted", |operation| {
-            operation["votes"]["succeeded"] == 1
-        });
+        let voted = harness
+            .wait_for(&id, "one peer has voted", |operation| operation["votes"]["succeeded"] == 1);
         drop(killed);
         harness.answer("north", &north);
         wait_past(voted["deadlineMs"].as_u64().unwrap() + 1);
@@ -264,16 +224,10 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         let id = harness.start("inspect", "first");
         let old = harness.approval("east");
         wait_past(
-            harness.wait_for(&id, "it is shown", |_| true)["createdMs"]
-                .as_u64()
-                .unwrap()
-                + 6000,
+            harness.wait_for(&id, "it is shown", |_| true)["createdMs"].as_u64().unwrap() + 6000,
         );
         let renewed = harness.wait_for(&id, "it is shown", |_| true);
-        assert_eq!(
-            renewed["branches"][0]["attempt"], 1,
-            "a pulling peer keeps its claim"
-        );
+        assert_eq!(renewed["branches"][0]["attempt"], 1, "a pulling peer keeps its claim");
 
         first.signal(Signal::STOP);
         east.abort();
@@ -289,10 +243,7 @@ fn fences_a_silent_peer_while_an_executor_is_stopped_past_the_lease() {
         harness.answering.send_replace(true);
         let decided = harness.wait_for_success(&id);
         assert_eq!(
-            (
-                &decided["branches"][0]["result"]["peer"],
-                &decided["branches"][0]["fence"]
-            ),
+            (&decided["branches"][0]["result"]["peer"], &decided["branches"][0]["fence"]),
             (&json!("north"), &json!(2))
         );
 
@@ -326,16 +277,10 @@ fn keeps_its_votes_and_asks_again_after_the_broker_is_emptied() {
         for peer in ["north", "south"] {
             assert!(harness.approval(peer)["attempt"].as_u64() > Some(1));
         }
-        assert_eq!(
-            harness.wait_for(&id, "it is shown", |_| true)["votes"]["succeeded"],
-            1
-        );
+        assert_eq!(harness.wait_for(&id, "it is shown", |_| true)["votes"]["succeeded"], 1);
         harness.worker("north");
         harness.worker("south");
-        assert_eq!(
-            harness.wait_for_success(&id)["branches"][0],
-            before["branches"][0]
-        );
+        assert_eq!(harness.wait_for_success(&id)["branches"][0], before["branches"][0]);
     });
 }
 
@@ -346,9 +291,7 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
         let _executors = [harness.serve(), harness.serve()];
         harness.answering.send_replace(false);
         harness.start_workers();
-        let mut ids: Vec<_> = ["a", "b", "c"]
-            .map(|key| harness.start("approveSite", key))
-            .into();
+        let mut ids: Vec<_> = ["a", "b", "c"].map(|key| harness.start("approveSite", key)).into();
         harness.answering.send_replace(true);
         harness.lose_leader();
         ids.extend(["d", "e", "f"].map(|key| harness.start("approveSite", key)));
@@ -356,9 +299,6 @@ fn two_executors_finish_each_pipeline_once_when_the_cluster_loses_its_leader() {
             harness.wait_for_success(id);
         }
         // Six pipelines, each with three requests and one notice.
-        assert_eq!(
-            (harness.stored_count("ask"), harness.stored_count("notice")),
-            (18, 6)
-        );
+        assert_eq!((harness.stored_count("ask"), harness.stored_count("notice")), (18, 6));
     });
 }

@@ -19,11 +19,8 @@ pub(crate) fn proxy(
             let Ok(server) = TcpStream::connect(&upstream) else {
                 continue;
             };
-            let (from, to, cut) = (
-                client.try_clone().unwrap(),
-                server.try_clone().unwrap(),
-                cut.clone(),
-            );
+            let (from, to, cut) =
+                (client.try_clone().unwrap(), server.try_clone().unwrap(), cut.clone());
             std::thread::spawn(move || forward(from, to, |_| false));
             std::thread::spawn(move || {
                 let mut history = Vec::new();
@@ -38,9 +35,7 @@ pub(crate) fn proxy(
 }
 
 pub(crate) fn contains(bytes: &[u8], part: &str) -> bool {
-    bytes
-        .windows(part.len())
-        .any(|window| window == part.as_bytes())
+    bytes.windows(part.len()).any(|window| window == part.as_bytes())
 }
 
 fn forward(mut from: TcpStream, mut to: TcpStream, mut cut: impl FnMut(&[u8]) -> bool) {

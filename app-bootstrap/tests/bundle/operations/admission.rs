@@ -14,32 +14,20 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
 use time::format_description::well_known::Rfc3339;
 
-const NOTICE: [&str; 4] = [
-    "start",
-    "sendNotice",
-    "--key=notice",
-    r#"--input={"approvals":1}"#,
-];
+const NOTICE: [&str; 4] = ["start", "sendNotice", "--key=notice", r#"--input={"approvals":1}"#];
 
 fn set_stream_limit(site: &Site, field: &str, value: u64) {
     let mut config = site.nats.answer("STREAM.INFO.CREW", &json!({}))["config"].clone();
     config[field] = value.into();
-    assert_eq!(
-        site.nats.answer("STREAM.UPDATE.CREW", &config)["config"][field],
-        value
-    );
+    assert_eq!(site.nats.answer("STREAM.UPDATE.CREW", &config)["config"][field], value);
 }
 
 /// Checks that the interaction and its pipeline are both rejected.
 #[track_caller]
 fn assert_rejected(site: &Site, code: i32, reason: &str) {
     for name in ["inspect", "approveSite"] {
-        let error = site
-            .operation(
-                code,
-                &["start", name, "--key=new", "--no-wait", "--input", INPUT],
-            )
-            .err;
+        let error =
+            site.operation(code, &["start", name, "--key=new", "--no-wait", "--input", INPUT]).err;
         assert!(error.contains(reason), "{error}");
     }
 }
@@ -53,10 +41,7 @@ fn a_full_stream_rejects_new_operations_and_is_named_by_status() {
     for (field, value) in [("max_msgs", 3), ("max_bytes", bytes + 100)] {
         set_stream_limit(&site, field, value);
         assert_rejected(&site, 1, "RUN_UNAVAILABLE: stream CREW is full");
-        assert!(
-            site.status(EXIT_PROBLEM_FOUND)
-                .contains("stream CREW is full")
-        );
+        assert!(site.status(EXIT_PROBLEM_FOUND).contains("stream CREW is full"));
         assert_eq!(site.admit("inspect", "old"), id);
         set_stream_limit(&site, field, 100_000);
     }
@@ -95,11 +80,7 @@ fn without_stream_info_a_refused_request_is_admitted_and_ends_exhausted() {
         assert_eq!(states, ["EXHAUSTED", "EXHAUSTED", last], "{failed}");
     }
     let status = capture(&mut site.command(&["status"]));
-    assert!(
-        status.code == Some(0) && !status.err.contains("WARN"),
-        "{}",
-        status.err
-    );
+    assert!(status.code == Some(0) && !status.err.contains("WARN"), "{}", status.err);
 }
 
 /// The principal is the identity under which operations start, and is `countersign` by default.
@@ -108,19 +89,9 @@ fn a_revoked_principal_starts_nothing() {
     let site = Site::new(&REQUEST);
     site.provision();
     site.configure("revoked = ['countersign']");
-    let request = [
-        "start",
-        "getPlan",
-        "--key=a",
-        "--input=\"hall\"",
-        "--parameter=peer=ada",
-    ];
+    let request = ["start", "getPlan", "--key=a", "--input=\"hall\"", "--parameter=peer=ada"];
     for arguments in [&NOTICE[..], &request] {
-        assert!(
-            site.operation(EXIT_REJECTED, arguments)
-                .err
-                .contains("nats.revoked")
-        );
+        assert!(site.operation(EXIT_REJECTED, arguments).err.contains("nats.revoked"));
     }
     assert_rejected(&site, EXIT_REJECTED, "RUN_AUDIENCE");
     assert_eq!(site.operation(0, &["list"]).out, "");
@@ -130,26 +101,17 @@ fn a_revoked_principal_starts_nothing() {
 /// from the schema's, while both together agree. `sendNotice` has no aggregation, so it still runs.
 #[test]
 fn an_aggregation_that_cannot_fit_its_schema_is_rejected_before_any_request() {
-    let array = [
-        "P",
-        "approvals: {type: integer}",
-        "approvals: {type: array}",
-    ];
+    let array = ["P", "approvals: {type: integer}", "approvals: {type: array}"];
     let list = ["P", "count.v1", "list.v1"];
-    for (edit, reason) in [
-        (array, "count.v1 returns an integer"),
-        (list, "list.v1 returns an array"),
-    ] {
+    for (edit, reason) in
+        [(array, "count.v1 returns an integer"), (list, "list.v1 returns an array")]
+    {
         let site = Site::new(&[edit]);
         site.provision();
         assert_rejected(&site, EXIT_REJECTED, reason);
         assert_eq!(site.stored()["messages"], 0);
         let checked = bundle(&site.plant, &["check", "plant"]);
-        assert!(
-            checked.code == Some(0) && checked.err.contains(reason),
-            "{}",
-            checked.err
-        );
+        assert!(checked.code == Some(0) && checked.err.contains(reason), "{}", checked.err);
         assert!(site.status(0).contains(reason));
         let input = format!(
             "--input={}",
@@ -172,11 +134,7 @@ fn check_warns_of_a_result_consumer_per_peer() {
     let remedy = "remove the placeholder from planner-{peer}";
     assert_rejected(&site, 1, remedy);
     let checked = bundle(&site.plant, &["check", "plant"]);
-    assert!(
-        checked.code == Some(0) && checked.err.contains(remedy),
-        "{}",
-        checked.err
-    );
+    assert!(checked.code == Some(0) && checked.err.contains(remedy), "{}", checked.err);
 }
 
 /// Production needs evidence: a signed document with the NATS permissions, which shows that only a peer can publish its
@@ -208,20 +166,14 @@ fn status_reports_missing_expired_and_expiring_evidence() {
     );
     write("countersign.toml", profile.as_bytes());
     assert_rejected(&site, EXIT_REJECTED, "RUN_EVIDENCE");
-    assert!(
-        site.status(EXIT_PROBLEM_FOUND)
-            .contains("set nats.evidence")
-    );
+    assert!(site.status(EXIT_PROBLEM_FOUND).contains("set nats.evidence"));
 
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     // The prefix is the DER header of an Ed25519 public key.
     let public = format!("MCowBQYDK2VwAyEA{}", STANDARD.encode(key.public_key()));
     let profile = format!("{profile}evidence = 'evidence.json'\nevidence-keys = ['{public}']");
     write("countersign.toml", profile.as_bytes());
-    assert!(
-        site.status(EXIT_PROBLEM_FOUND)
-            .contains("cannot read nats.evidence")
-    );
+    assert!(site.status(EXIT_PROBLEM_FOUND).contains("cannot read nats.evidence"));
     let lock = std::fs::read(site.plant.path("bundle.lock.json")).unwrap();
     let sign = |days: i64| {
         let expiry = time::OffsetDateTime::now_utc() + time::Duration::days(days);
@@ -236,15 +188,9 @@ fn status_reports_missing_expired_and_expiring_evidence() {
         write("evidence.json.sig", key.sign(&document).as_ref());
     };
     sign(-1);
-    assert!(
-        site.status(EXIT_PROBLEM_FOUND)
-            .contains("evidence expired at")
-    );
+    assert!(site.status(EXIT_PROBLEM_FOUND).contains("evidence expired at"));
     sign(2);
-    assert!(
-        site.status(0)
-            .contains("? the NATS evidence expires in 47 hours")
-    );
+    assert!(site.status(0).contains("? the NATS evidence expires in 47 hours"));
     sign(60);
     assert!(!site.status(0).contains('?'));
     site.admit("inspect", "a");

@@ -15,22 +15,15 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         testkit::replace_file(&file, text);
         file.display().to_string()
     };
-    let (runtime, name) = (
-        tokio::runtime::Runtime::new().unwrap(),
-        testkit::unique_name("executor"),
-    );
+    let (runtime, name) =
+        (tokio::runtime::Runtime::new().unwrap(), testkit::unique_name("executor"));
     let admin = testkit::postgres::url(&testkit::postgres::server(), &name);
     let execute = |sql: String| runtime.block_on(testkit::postgres::execute(&admin, &sql));
     let url = |password: &str| {
-        format!(
-            "postgres://{name}:{password}@{}",
-            admin.split_once('@').unwrap().1
-        )
+        format!("postgres://{name}:{password}@{}", admin.split_once('@').unwrap().1)
     };
     runtime.block_on(testkit::postgres::create_migrated(&name));
-    execute(format!(
-        "CREATE ROLE {name} LOGIN PASSWORD 'first' IN ROLE countersign_executor"
-    ));
+    execute(format!("CREATE ROLE {name} LOGIN PASSWORD 'first' IN ROLE countersign_executor"));
     let database = write("database", &url("first"));
     let configure = |server: &Nats, login: &str| {
         let text = format!(
@@ -53,27 +46,15 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
         .map(|()| Nats::configured(VERSIONS[1], &format!("authorization {{ users: {users} }}")));
     for server in [&first, &second] {
         let url = server.url().replace("//", "//ops:current@");
-        let arguments = [
-            "provision",
-            "plant",
-            "--apply",
-            "--value=peer=ada",
-            "--server",
-            &url,
-        ];
+        let arguments = ["provision", "plant", "--apply", "--value=peer=ada", "--server", &url];
         assert_eq!(bundle(&site.plant, &arguments).code, Some(0));
     }
     let password = write("password", "revoked");
-    configure(
-        &first,
-        &format!("user = 'ops'\npassword = 'secret://file{password}'"),
-    );
+    configure(&first, &format!("user = 'ops'\npassword = 'secret://file{password}'"));
     let log = std::fs::File::create(site.plant.folder().with_file_name("log")).unwrap();
     testkit::require_qualification();
     let mut serve = site.command(&["serve"]);
-    serve
-        .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300")
-        .env_remove("RUST_LOG");
+    serve.env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "300").env_remove("RUST_LOG");
     let _serve = Serve(serve.stderr(log).spawn().unwrap());
     becomes_ready(false);
     write("password", "current");
@@ -97,20 +78,11 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
 
     drop(second);
     configure(&site.nats, "");
-    let start = [
-        "start",
-        "inspect",
-        "--key",
-        "a",
-        "--input",
-        INPUT,
-        "--no-wait",
-    ];
+    let start = ["start", "inspect", "--key", "a", "--input", INPUT, "--no-wait"];
     let id = site.json(0, &start)["id"].clone();
     for peer in ["ada", "bob"] {
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
-        site.nats
-            .request(&format!("crew.{peer}.answer"), &answer.to_string());
+        site.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
     }
     site.wait_for_log("operation decided");
 }
@@ -118,10 +90,7 @@ fn serve_follows_new_credentials_servers_and_databases_while_the_old_ones_are_de
 #[test]
 fn serve_explains_rejected_credentials() {
     let mut site = Site::new(&[]);
-    site.nats = Nats::configured(
-        VERSIONS[1],
-        "authorization { user: ops, password: hunter2 }",
-    );
+    site.nats = Nats::configured(VERSIONS[1], "authorization { user: ops, password: hunter2 }");
     site.configure("");
     let _serve = site.spawn(&["serve"]);
     let log = site.wait_for_log(

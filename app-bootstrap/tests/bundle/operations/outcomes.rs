@@ -30,27 +30,14 @@ async fn round_trip(client: &Client) {
 }
 
 async fn next(messages: &mut Subscriber) -> Message {
-    tokio::time::timeout(LIMIT, messages.next())
-        .await
-        .unwrap()
-        .unwrap()
+    tokio::time::timeout(LIMIT, messages.next()).await.unwrap().unwrap()
 }
 
 /// Admits a request, which `serve` then sends.
 fn request(site: &Site, key: &str, peer: &str) -> String {
     let peer = format!("--parameter=peer={peer}");
-    let started = site.json(
-        0,
-        &[
-            "start",
-            "getPlan",
-            "--key",
-            key,
-            "--input=\"hall\"",
-            &peer,
-            "--no-wait",
-        ],
-    );
+    let started =
+        site.json(0, &["start", "getPlan", "--key", key, "--input=\"hall\"", &peer, "--no-wait"]);
     started["id"].as_str().unwrap().to_owned()
 }
 
@@ -67,21 +54,10 @@ async fn a_service_error_fails_a_request_but_not_a_result() {
     for (key, body) in [("valid", r#"{"approvals":0}"#), ("empty", "")] {
         let id = request(&site, key, "ada");
         let reply = next(&mut requests).await.reply.unwrap();
-        client
-            .publish_with_headers(reply, headers.clone(), body.into())
-            .await
-            .unwrap();
+        client.publish_with_headers(reply, headers.clone(), body.into()).await.unwrap();
         let failed = site.wait_for_decision(&id);
-        assert_eq!(
-            (&failed["state"], &failed["output"]),
-            (&json!("FAILED"), &Value::Null)
-        );
-        assert!(
-            failed["reason"]
-                .to_string()
-                .contains("error 503: no tariff"),
-            "{failed}"
-        );
+        assert_eq!((&failed["state"], &failed["output"]), (&json!("FAILED"), &Value::Null));
+        assert!(failed["reason"].to_string().contains("error 503: no tariff"), "{failed}");
     }
     let id = site.admit("inspect", "interaction");
     for peer in ["ada", "bob"] {
@@ -100,9 +76,7 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
     let site = Site::new(&REQUEST);
     site.provision();
     let (_client, mut hung) = subscribe(&site, "plans.ada").await;
-    site.respond("plans.bob", |_, reply| {
-        Some((reply?, json!({"approvals": 1})))
-    });
+    site.respond("plans.bob", |_, reply| Some((reply?, json!({"approvals": 1}))));
     let store = Store::Sqlite(site.plant.folder().with_file_name("operations.db"));
     let mut config = Config::new(site.plant.folder(), store);
     config.nats.servers = vec![site.nats.url()];
@@ -117,18 +91,9 @@ async fn requests_to_a_hung_service_delay_no_other_operation() {
     for _ in 0..HUNG {
         next(&mut hung).await;
     }
-    assert_eq!(
-        site.wait_for_decision(&request(&site, "other", "bob"))["state"],
-        "SUCCEEDED"
-    );
-    let waiting = site
-        .operation(0, &["list", "--unsettled", "--limit=500"])
-        .out;
-    assert_eq!(
-        waiting.lines().count(),
-        HUNG,
-        "no request had to time out first"
-    );
+    assert_eq!(site.wait_for_decision(&request(&site, "other", "bob"))["state"], "SUCCEEDED");
+    let waiting = site.operation(0, &["list", "--unsettled", "--limit=500"]).out;
+    assert_eq!(waiting.lines().count(), HUNG, "no request had to time out first");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,20 +111,14 @@ async fn a_pipeline_sends_nothing_after_its_principal_is_revoked() {
     let _serve = site.spawn(&["serve"]);
     let failed = site.wait_for_decision(&id);
     assert_eq!(failed["steps"][1]["state"], "FAILED", "{failed}");
-    assert!(
-        failed["reason"].to_string().contains("is revoked"),
-        "{failed}"
-    );
+    assert!(failed["reason"].to_string().contains("is revoked"), "{failed}");
     round_trip(&client).await;
     assert!(notices.next().now_or_never().is_none());
 }
 
 /// Starts a worker for `ada` that pulls, and never finishes its job.
 async fn work(site: &Site) -> tokio::task::AbortHandle {
-    let settings = Settings {
-        servers: vec![site.nats.url()],
-        ..Settings::default()
-    };
+    let settings = Settings { servers: vec![site.nats.url()], ..Settings::default() };
     let worker = Worker {
         connection: Connection::open(&settings).await.unwrap(),
         stream: "CREW".to_owned(),
@@ -175,11 +134,7 @@ async fn work(site: &Site) -> tokio::task::AbortHandle {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
     let mut site = Site::new(&[
-        [
-            "P",
-            "mode: independent,",
-            "mode: one-eligible, selector: pick,",
-        ],
+        ["P", "mode: independent,", "mode: one-eligible, selector: pick,"],
         ["P", "unit: distinct-peers", "unit: distinct-branches"],
         [
             "P",
@@ -216,10 +171,7 @@ async fn a_peer_has_a_whole_lease_to_return_after_an_outage() {
         worker = work(&site).await;
         pass(Duration::from_secs(2)).await;
         let branch = &site.json(0, &["show", &id])["branches"][0];
-        assert_eq!(
-            (&branch["peer"], &branch["attempt"]),
-            (&json!("ada"), &json!(1))
-        );
+        assert_eq!((&branch["peer"], &branch["attempt"]), (&json!("ada"), &json!(1)));
     }
     worker.abort();
     until("a peer that stays disconnected loses its job", || {

@@ -23,20 +23,15 @@ fn a_request_above_max_payload_is_rejected_and_leaves_its_key_unused() {
         &["approveSite", "--input", &input],
         &["getPlan", "--input", &long, "--parameter=peer=ada"],
     ] {
-        let rejected = site.operation(
-            EXIT_REJECTED,
-            &[&["start", "--key=a", "--no-wait"], arguments].concat(),
-        );
+        let rejected = site
+            .operation(EXIT_REJECTED, &[&["start", "--key=a", "--no-wait"], arguments].concat());
         assert!(
             rejected.err.contains("RUN_INPUT") && rejected.err.contains("max_payload of 4096"),
             "{}",
             rejected.err
         );
     }
-    site.operation(
-        0,
-        &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT],
-    );
+    site.operation(0, &["start", "inspect", "--key=a", "--no-wait", "--input", INPUT]);
     let stream = site.nats.answer("STREAM.INFO.CREW", &json!({}));
     assert_eq!(stream["state"]["messages"], 3);
 }
@@ -47,14 +42,7 @@ fn a_server_below_the_minimum_version_is_refused() {
     let refusal = "nats-server 2.15.1 is older than the minimumServerVersion 2.999.0";
     let url = site.nats.url();
     for mode in ["--plan", "--apply"] {
-        let arguments = [
-            "provision",
-            "plant",
-            mode,
-            "--value=peer=ada",
-            "--server",
-            &url,
-        ];
+        let arguments = ["provision", "plant", mode, "--value=peer=ada", "--server", &url];
         let refused = bundle(&site.plant, &arguments);
         assert_eq!(refused.code, Some(1));
         assert!(refused.out.contains(refusal), "{}", refused.out);
@@ -63,10 +51,7 @@ fn a_server_below_the_minimum_version_is_refused() {
     let start = ["operation", "start", "inspect", "--key=a", "--input", INPUT];
     let refused = capture(&mut site.command(&start));
     assert!(refused.err.contains(refusal), "{}", refused.err);
-    assert_eq!(
-        (refused.code, site.operation(0, &["list"]).out),
-        (Some(1), String::new())
-    );
+    assert_eq!((refused.code, site.operation(0, &["list"]).out), (Some(1), String::new()));
 
     let [port] = testkit::ports::reserve();
     site.configure(&format!("[metrics]\nlisten = '127.0.0.1:{port}'"));
@@ -78,11 +63,7 @@ fn a_server_below_the_minimum_version_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_relay_is_not_ready_without_its_result_consumer() {
-    let (site, app, [port]) = (
-        Site::new(&[]),
-        TestApp::ready().await,
-        testkit::ports::reserve(),
-    );
+    let (site, app, [port]) = (Site::new(&[]), TestApp::ready().await, testkit::ports::reserve());
     site.provision();
     let file = app.path().join("countersign.toml");
     let profile = format!(
@@ -95,9 +76,7 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
     let _serve = app.serve_fast();
     until("serve is ready", || get(port, "/readyz"));
     site.nats.answer("CONSUMER.DELETE.CREW.planner", &json!({}));
-    until("serve is not ready", || {
-        get(port, "/readyz").is_none().then_some(())
-    });
+    until("serve is not ready", || get(port, "/readyz").is_none().then_some(()));
     assert!(get(port, "/readyz/relay").is_some());
 }
 
@@ -105,23 +84,11 @@ async fn a_relay_is_not_ready_without_its_result_consumer() {
 fn status_needs_only_the_nats_settings() {
     let site = Site::new(&[]);
     let unprovisioned = capture(&mut site.command(&["status"]));
-    assert_eq!(
-        unprovisioned.code,
-        Some(EXIT_PROBLEM_FOUND),
-        "{}",
-        unprovisioned.err
-    );
+    assert_eq!(unprovisioned.code, Some(EXIT_PROBLEM_FOUND), "{}", unprovisioned.err);
     assert!(unprovisioned.out.contains("bundle provision"));
     site.provision();
     let ready = capture(&mut site.command(&["--json", "status"]));
-    assert_eq!(
-        (ready.code, ready.out.trim()),
-        (Some(0), r#"{"healthy":true,"reason":null}"#)
-    );
+    assert_eq!((ready.code, ready.out.trim()), (Some(0), r#"{"healthy":true,"reason":null}"#));
     let refused = capture(&mut site.command(&["inbox", "list"]));
-    assert!(
-        refused.err.contains("configures only NATS"),
-        "{}",
-        refused.err
-    );
+    assert!(refused.err.contains("configures only NATS"), "{}", refused.err);
 }

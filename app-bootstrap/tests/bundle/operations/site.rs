@@ -33,16 +33,10 @@ impl Drop for Serve {
 impl Site {
     pub(super) fn new(edits: &[[&str; 3]]) -> Self {
         let plant = Plant::new();
-        ONE_REPLICA
-            .iter()
-            .chain(edits)
-            .for_each(|edit| plant.edit(edit));
+        ONE_REPLICA.iter().chain(edits).for_each(|edit| plant.edit(edit));
         plant.sign();
         plant.lock().unwrap();
-        let site = Self {
-            nats: Nats::start(VERSIONS[1], 1),
-            plant,
-        };
+        let site = Self { nats: Nats::start(VERSIONS[1], 1), plant };
         site.configure("");
         site
     }
@@ -79,10 +73,7 @@ impl Site {
 
     /// Admits an operation that takes [`INPUT`], and returns its id.
     pub(super) fn admit(&self, name: &str, key: &str) -> String {
-        let started = self.json(
-            0,
-            &["start", name, "--key", key, "--input", INPUT, "--no-wait"],
-        );
+        let started = self.json(0, &["start", name, "--key", key, "--input", INPUT, "--no-wait"]);
         started["id"].as_str().unwrap().to_owned()
     }
 
@@ -107,10 +98,7 @@ impl Site {
     pub(super) fn spawn(&self, arguments: &[&str]) -> Serve {
         let log = std::fs::File::create(self.plant.folder().with_file_name("log")).unwrap();
         let mut command = self.command(arguments);
-        command
-            .env_remove("RUST_LOG")
-            .stdout(Stdio::null())
-            .stderr(log);
+        command.env_remove("RUST_LOG").stdout(Stdio::null()).stderr(log);
         Serve(command.spawn().unwrap())
     }
 
@@ -118,22 +106,13 @@ impl Site {
     pub(super) fn wait_for_log(&self, text: &str) -> String {
         until(&format!("the log contains `{text}`"), || {
             let log = std::fs::read_to_string(self.plant.folder().with_file_name("log"));
-            log.ok()
-                .filter(|log| log.contains(text) && log.ends_with('\n'))
+            log.ok().filter(|log| log.contains(text) && log.ends_with('\n'))
         })
     }
 
     pub(super) fn provision(&self) {
         let url = self.nats.url();
-        let arguments = [
-            "provision",
-            "plant",
-            "--apply",
-            "--server",
-            &url,
-            "--value",
-            "peer=ada",
-        ];
+        let arguments = ["provision", "plant", "--apply", "--server", &url, "--value", "peer=ada"];
         bundle(&self.plant, &arguments);
     }
 
@@ -145,23 +124,14 @@ impl Site {
     ) {
         let mut connection =
             BufReader::new(TcpStream::connect(("127.0.0.1", self.nats.port())).unwrap());
-        write!(
-            connection.get_mut(),
-            "CONNECT {{\"verbose\":false}}\r\nSUB {filter} 1\r\nPING\r\n"
-        )
-        .unwrap();
-        assert!(
-            connection
-                .by_ref()
-                .lines()
-                .any(|line| line.unwrap() == "PONG")
-        );
+        write!(connection.get_mut(), "CONNECT {{\"verbose\":false}}\r\nSUB {filter} 1\r\nPING\r\n")
+            .unwrap();
+        assert!(connection.by_ref().lines().any(|line| line.unwrap() == "PONG"));
         std::thread::spawn(move || {
             while let Some(message) = Message::read(&mut connection) {
-                if let Some((subject, payload)) = respond(
-                    serde_json::from_slice(&message.payload).unwrap(),
-                    message.reply,
-                ) {
+                if let Some((subject, payload)) =
+                    respond(serde_json::from_slice(&message.payload).unwrap(), message.reply)
+                {
                     let payload = payload.to_string();
                     write!(
                         connection.get_mut(),
@@ -178,11 +148,7 @@ impl Site {
 /// The response, if its status is 200.
 pub(super) fn get(port: u16, path: &str) -> Option<String> {
     let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port)).ok()?, String::new());
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
-    )
-    .ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
     stream.read_to_string(&mut response).ok()?;
     response.starts_with("HTTP/1.1 200").then_some(response)
 }

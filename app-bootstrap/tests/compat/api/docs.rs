@@ -25,15 +25,14 @@ pub(super) struct Names(BTreeMap<String, String>);
 impl Crate {
     /// The JSON format is unstable, so rustdoc alone runs with `RUSTC_BOOTSTRAP`. Hidden items are left out.
     pub(super) fn document(libraries: &Libraries, package: &Package) -> Self {
-        run(libraries
-            .library("rustdoc", package)
-            .env("RUSTC_BOOTSTRAP", "1")
-            .args(["-Zunstable-options", "--output-format=json", "-o", "doc"]));
+        run(libraries.library("rustdoc", package).env("RUSTC_BOOTSTRAP", "1").args([
+            "-Zunstable-options",
+            "--output-format=json",
+            "-o",
+            "doc",
+        ]));
         let json = read(package.directory.join(format!("doc/{}.json", package.name)));
-        Self {
-            name: package.name.clone(),
-            json: serde_json::from_str(&json).unwrap(),
-        }
+        Self { name: package.name.clone(), json: serde_json::from_str(&json).unwrap() }
     }
 
     pub(super) fn item(&self, id: &Value) -> &Value {
@@ -46,8 +45,7 @@ impl Crate {
 
     /// The crate's `impl` blocks and auto traits, without the instances of blanket implementations.
     pub(super) fn impls(&self) -> impl Iterator<Item = &Value> {
-        self.own_items()
-            .filter_map(|item| item["inner"].get("impl"))
+        self.own_items().filter_map(|item| item["inner"].get("impl"))
     }
 
     fn own_items(&self) -> impl Iterator<Item = &Value> {
@@ -83,9 +81,7 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
                 Some(import) => {
                     let definition = match home.item(&import["id"]) {
                         local if local["crate_id"] == 0 => Some((home, local)),
-                        _ => home
-                            .key(&import["id"])
-                            .and_then(|key| definitions.get(&key).copied()),
+                        _ => home.key(&import["id"]).and_then(|key| definitions.get(&key).copied()),
                     };
                     if import["is_glob"] == true {
                         let (home, module) = definition.expect("a glob of a workspace module");
@@ -111,10 +107,8 @@ pub(super) fn exports(crates: &[Crate]) -> Vec<Export<'_>> {
 
 impl Names {
     pub(super) fn new(crates: &[Crate], exports: &[Export<'_>], libraries: &Libraries) -> Self {
-        let mut own: Vec<_> = exports
-            .iter()
-            .filter_map(|(path, it)| Some((path, (*it)?)))
-            .collect();
+        let mut own: Vec<_> =
+            exports.iter().filter_map(|(path, it)| Some((path, (*it)?))).collect();
         own.sort_by_key(|(path, (home, _))| {
             (!path.starts_with(&format!("{}::", home.name)), path.len())
         });
@@ -137,9 +131,7 @@ impl Names {
         let imports = mentioned.iter().flat_map(|key| candidates(key));
         let valid = super::compiling(libraries, imports.map(|path| import(&path)).collect());
         for key in mentioned {
-            let path = candidates(&key)
-                .into_iter()
-                .find(|path| valid.contains(&import(path)));
+            let path = candidates(&key).into_iter().find(|path| valid.contains(&import(path)));
             names.extend(path.map(|path| (key, path)));
         }
         Self(names)

@@ -14,44 +14,26 @@ fn client_crates_export_every_type_in_their_signatures() {
     // rustdoc and the build scripts write beside the sources.
     let tree = tempfile::tempdir().unwrap();
     let copy = r#"git ls-files -zco --exclude-standard | tar --null --ignore-failed-read -cT - | tar -xC "$0""#;
-    run(Command::new("sh")
-        .args(["-c", copy])
-        .arg(tree.path())
-        .current_dir(root()));
+    run(Command::new("sh").args(["-c", copy]).arg(tree.path()).current_dir(root()));
     let (libraries, mut packages) = (Libraries::current(), Package::all(tree.path()));
     packages.retain(|package| !package.directory.starts_with(tree.path().join("examples")));
-    let crates: Vec<_> = packages
-        .iter()
-        .map(|package| Crate::document(&libraries, package))
-        .collect();
+    let crates: Vec<_> =
+        packages.iter().map(|package| Crate::document(&libraries, package)).collect();
     let mut definitions = BTreeMap::<_, (Definition<'_>, Vec<String>)>::new();
     for (path, definition) in exports(&crates) {
         if let Some((home, item)) = definition
             && let Some(key) = home.key(&item["id"])
         {
-            definitions
-                .entry(key)
-                .or_insert(((home, item), Vec::new()))
-                .1
-                .push(path);
+            definitions.entry(key).or_insert(((home, item), Vec::new())).1.push(path);
         }
     }
     let mut missing = BTreeSet::new();
-    for client in crates
-        .iter()
-        .filter(|one| one.name.starts_with("countersign"))
-    {
+    for client in crates.iter().filter(|one| one.name.starts_with("countersign")) {
         let is_in = |key: &String, name: &str| {
-            definitions[key]
-                .1
-                .iter()
-                .any(|path| path.starts_with(&format!("{name}::")))
+            definitions[key].1.iter().any(|path| path.starts_with(&format!("{name}::")))
         };
-        let mut pending: Vec<_> = definitions
-            .keys()
-            .filter(|key| is_in(key, &client.name))
-            .cloned()
-            .collect();
+        let mut pending: Vec<_> =
+            definitions.keys().filter(|key| is_in(key, &client.name)).cloned().collect();
         assert!(!pending.is_empty(), "{}", client.name);
         let mut seen = BTreeSet::from_iter(pending.clone());
         while let Some(key) = pending.pop() {
@@ -61,9 +43,7 @@ fn client_crates_export_every_type_in_their_signatures() {
             }
             // `SendHandler` is a bound that every suitable closure meets.
             let is_private = |other: &&String| {
-                crates
-                    .iter()
-                    .any(|one| other.contains(&format!(" {}::", one.name)))
+                crates.iter().any(|one| other.contains(&format!(" {}::", one.name)))
                     && !definitions.contains_key(*other)
                     && !other.ends_with("::SendHandler")
             };
@@ -99,14 +79,7 @@ fn signatures((home, item): Definition<'_>, keys: &mut BTreeSet<String>) {
     }
     mentions(home, inner, keys);
     let shape = variant(&inner["kind"]).1;
-    for ids in [
-        &inner["items"],
-        &inner["impls"],
-        &inner["variants"],
-        shape,
-        &shape["fields"],
-    ] {
-        home.items(ids)
-            .for_each(|child| signatures((home, child), keys));
+    for ids in [&inner["items"], &inner["impls"], &inner["variants"], shape, &shape["fields"]] {
+        home.items(ids).for_each(|child| signatures((home, child), keys));
     }
 }

@@ -33,19 +33,11 @@ fn rejects_each_breaking_change() {
         ("fallback: &str", "fallback: u8", "::label"),
         ("T: Ord", "T: Ord + Copy", "queue::sort"),
         ("const fn cost", "fn cost", "::cost"),
-        (
-            "run(&self) {}",
-            "run(&self) { let _rc = std::rc::Rc::new(1); async {}.await }",
-            "::run",
-        ),
+        ("run(&self) {}", "run(&self) { let _rc = std::rc::Rc::new(1); async {}.await }", "::run"),
         ("LIMIT: u32", "LIMIT: u64", "LIMIT"),
         ("name: String", "name: String, pub id: u8", "name: ref"),
         ("name: String", "name: Box<String>", "name: ref"),
-        (
-            "pub enum State",
-            "#[non_exhaustive] pub enum State",
-            "State::Ready",
-        ),
+        ("pub enum State", "#[non_exhaustive] pub enum State", "State::Ready"),
         ("Ready,", "Ready, Running,", "State::Ready"),
         ("Failed(u8)", "Failed(u16)", "State::Failed"),
         ("#[derive(Clone)]", "", "Clone"),
@@ -53,11 +45,7 @@ fn rejects_each_breaking_change() {
         ("fn flush", "fn len(&self); fn flush", "Store for"),
         ("flush(&self) {}", "flush(&self);", "Store for"),
         ("Store: Send", "Store: Send + Sync", "Store for"),
-        (
-            "fn flush",
-            "fn map<T>(&self) {} fn flush",
-            "dyn sample::queue::Store",
-        ),
+        ("fn flush", "fn map<T>(&self) {} fn flush", "dyn sample::queue::Store"),
     ] {
         assert!(RELEASED.contains(old), "{old}");
         let errors = errors(&program, &RELEASED.replace(old, new));
@@ -94,19 +82,13 @@ fn accepts_additions_aliases_and_moves_to_another_crate() {
 fn released_program() -> String {
     let scratch = tempfile::tempdir().unwrap();
     let packages = [package(&scratch, "sample", RELEASED)];
-    super::record(
-        &Libraries::default().with_released(&packages, "metadata"),
-        &packages,
-    )
+    super::record(&Libraries::default().with_released(&packages, "metadata"), &packages)
 }
 
 fn errors(program: &str, source: &str) -> Vec<(String, String)> {
     let scratch = tempfile::tempdir().unwrap();
     let packages = [package(&scratch, "sample", source)];
-    super::errors(
-        &Libraries::default().with_released(&packages, "metadata"),
-        program,
-    )
+    super::errors(&Libraries::default().with_released(&packages, "metadata"), program)
 }
 
 fn package(scratch: &tempfile::TempDir, name: &str, source: &str) -> Package {

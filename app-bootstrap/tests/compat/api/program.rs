@@ -36,12 +36,7 @@ struct Program {
 pub(super) fn generate(crates: &[Crate], libraries: &Libraries) -> String {
     let exports = exports(crates);
     let names = Names::new(crates, &exports, libraries);
-    let syntax = |home| Syntax {
-        names: &names,
-        home,
-        this: "Self",
-        elided: "'_",
-    };
+    let syntax = |home| Syntax { names: &names, home, this: "Self", elided: "'_" };
     let mut program = Program::default();
     for (path, definition) in &exports {
         program.lines.insert(format!("use {path} as _;"));
@@ -74,8 +69,7 @@ impl Program {
 
     fn note_if_unchecked(&mut self, checked: Option<()>, path: &str) {
         if checked.is_none() {
-            self.lines
-                .insert(format!("// Mentions an item without a public path: {path}"));
+            self.lines.insert(format!("// Mentions an item without a public path: {path}"));
         }
     }
 
@@ -85,27 +79,20 @@ impl Program {
             return self.function(syntax, &Generics::default(), path, it);
         }
         let generics = syntax.generics(&it["generics"])?;
-        let (declared, applied, clause) = (
-            generics.declared(),
-            generics.applied(),
-            generics.where_clause(),
-        );
+        let (declared, applied, clause) =
+            (generics.declared(), generics.applied(), generics.where_clause());
         let this = format!("{path}{applied}");
         let with_value = |body: &str| format!("fn f{declared}(v: &{this}){clause} {{ {body} }}");
         let primary = syntax.names.of(syntax.home, &item["id"]).unwrap_or(path);
-        let own = Syntax {
-            this: &this,
-            ..syntax
-        };
+        let own = Syntax { this: &this, ..syntax };
         let open = list(&item["attrs"]).any(|attribute| attribute == "non_exhaustive");
         match kind {
             "struct" | "enum" | "type_alias" if primary != path => {
                 self.add(&with_value(&format!("of(v).is::<{primary}{applied}>()")));
             }
-            "type_alias" => self.add(&with_value(&format!(
-                "of(v).is::<{}>()",
-                own.ty(&it["type"])?
-            ))),
+            "type_alias" => {
+                self.add(&with_value(&format!("of(v).is::<{}>()", own.ty(&it["type"])?)))
+            }
             "struct" => {
                 let (pattern, checks) = fields(own, &it["kind"], open, true);
                 self.add(&with_value(&format!("let {path}{pattern} = *v;{checks}")));
@@ -125,10 +112,9 @@ impl Program {
             }
             "trait" => return self.trait_definition(syntax, path, it),
             "constant" => self.add(&format!("const _: {} = {path};", syntax.ty(&it["type"])?)),
-            "static" => self.add(&format!(
-                "fn f() {{ of(&{path}).is::<{}>() }}",
-                syntax.ty(&it["type"])?
-            )),
+            "static" => {
+                self.add(&format!("fn f() {{ of(&{path}).is::<{}>() }}", syntax.ty(&it["type"])?))
+            }
             _ => {}
         }
         Some(())
@@ -161,23 +147,17 @@ impl Program {
             Some(format!("a{index}: {}", syntax.ty(&input[1])?))
         })?;
         let arguments = (0..list(inputs).count()).map(|index| format!("a{index}"));
-        let mut call = format!(
-            "{path}{}({})",
-            own.turbofish(),
-            Vec::from_iter(arguments).join(", ")
-        );
+        let mut call =
+            format!("{path}{}({})", own.turbofish(), Vec::from_iter(arguments).join(", "));
         if it["header"]["is_unsafe"] == true {
             call = format!("(unsafe {{ {call} }})");
         }
-        let (head, clause) = (
-            format!("fn f{}({parameters})", generics.declared()),
-            generics.where_clause(),
-        );
+        let (head, clause) =
+            (format!("fn f{}({parameters})", generics.declared()), generics.where_clause());
         let signature = format!("{head}{}{clause}", receiver.output(&it["sig"]["output"])?);
         if it["header"]["is_async"] == true {
             self.add(&format!("async {signature} {{ {call}.await }}"));
-            self.candidates
-                .insert(scoped(&format!("{head}{clause} {{ send({call}) }}")));
+            self.candidates.insert(scoped(&format!("{head}{clause} {{ send({call}) }}")));
         } else if it["header"]["is_const"] == true {
             self.add(&format!("const {signature} {{ {call} }}"));
         } else {
@@ -187,15 +167,8 @@ impl Program {
     }
 
     fn inherent_impl(&mut self, syntax: Syntax<'_>, block: &Value) -> Option<()> {
-        let this = Syntax {
-            elided: "'any",
-            ..syntax
-        }
-        .ty(&block["for"])?;
-        let syntax = Syntax {
-            this: &this,
-            ..syntax
-        };
+        let this = Syntax { elided: "'any", ..syntax }.ty(&block["for"])?;
+        let syntax = Syntax { this: &this, ..syntax };
         let mut generics = syntax.generics(&block["generics"])?;
         if this.contains("'any") {
             generics.add_lifetime("'any");
@@ -206,9 +179,7 @@ impl Program {
                 ("function", it) => self.function(syntax, &generics, &path, it),
                 (_, constant) => syntax.ty(&constant["type"]).map(|ty| {
                     let (declared, clause) = (generics.declared(), generics.where_clause());
-                    self.add(&format!(
-                        "fn f{declared}(){clause} {{ of(&{path}).is::<{ty}>() }}"
-                    ));
+                    self.add(&format!("fn f{declared}(){clause} {{ of(&{path}).is::<{ty}>() }}"));
                 }),
             };
             self.note_if_unchecked(checked, &path);
@@ -223,15 +194,9 @@ impl Program {
         {
             return Some(());
         }
-        let syntax = Syntax {
-            elided: "'any",
-            ..syntax
-        };
+        let syntax = Syntax { elided: "'any", ..syntax };
         let this = syntax.ty(&block["for"])?;
-        let syntax = Syntax {
-            this: &this,
-            ..syntax
-        };
+        let syntax = Syntax { this: &this, ..syntax };
         let mut generics = syntax.generics(&block["generics"])?;
         if is_auto {
             // These omit the bounds that the type itself declares.
@@ -242,9 +207,7 @@ impl Program {
         }
         let mut bound = syntax.path(&block["trait"])?;
         for item in syntax.home.items(&block["items"]) {
-            if let Some(ty) = item["inner"]
-                .get("assoc_type")
-                .and_then(|it| syntax.ty(&it["type"]))
+            if let Some(ty) = item["inner"].get("assoc_type").and_then(|it| syntax.ty(&it["type"]))
             {
                 let start = bound
                     .strip_suffix('>')
@@ -265,10 +228,7 @@ impl Program {
 
     /// Uses a trait as a bound, as an object and through its methods, and implements it.
     fn trait_definition(&mut self, syntax: Syntax<'_>, path: &str, it: &Value) -> Option<()> {
-        let on_parameter = Syntax {
-            this: "This",
-            ..syntax
-        };
+        let on_parameter = Syntax { this: "This", ..syntax };
         let own = on_parameter.generics(&it["generics"])?;
         let bound = format!("{path}{}", own.applied());
         let mut user = own.clone();
@@ -287,10 +247,7 @@ impl Program {
             self.candidates.insert(scoped(&object));
         }
         // A sealed trait ends here, because its supertrait has no public path.
-        self.add(&implies(
-            &user,
-            &format!("This: {}", on_parameter.bounds(&it["bounds"])?),
-        ));
+        self.add(&implies(&user, &format!("This: {}", on_parameter.bounds(&it["bounds"])?)));
 
         let mut implementations = syntax.home.items(&it["implementations"]);
         if implementations.any(|block| block["inner"]["impl"]["for"]["generic"].is_string()) {
@@ -304,9 +261,7 @@ impl Program {
     fn implement(&mut self, syntax: Syntax<'_>, bound: &str, it: &Value) -> Option<()> {
         let mut generics = syntax.generics(&it["generics"])?;
         let mut parameters = vec!["This".to_owned()];
-        generics
-            .predicates
-            .push(format!("Self: {}", syntax.bounds(&it["bounds"])?));
+        generics.predicates.push(format!("Self: {}", syntax.bounds(&it["bounds"])?));
         let (mut required, mut provided) = (String::new(), String::new());
         for item in syntax.home.items(&it["items"]) {
             let name = identifier(text(&item["name"]));
@@ -324,19 +279,12 @@ impl Program {
                     (false, format!(" type {name} = Any{name};"))
                 }
             };
-            *(if has_default {
-                &mut provided
-            } else {
-                &mut required
-            }) += &definition;
+            *(if has_default { &mut provided } else { &mut required }) += &definition;
         }
         parameters.iter().for_each(|name| generics.add_type(name));
         // The type is generic so that its supertraits can be assumed instead of implemented.
-        let (declared, clause, parameters) = (
-            generics.declared(),
-            generics.where_clause(),
-            parameters.join(", "),
-        );
+        let (declared, clause, parameters) =
+            (generics.declared(), generics.where_clause(), parameters.join(", "));
         for optional in ["", &provided] {
             self.add(&format!(
                 "struct User<T>(T); impl{declared} {bound} for User<({parameters},)>{clause} {{{required}{optional} }}"
@@ -387,15 +335,9 @@ fn method(syntax: Syntax<'_>, name: &str, it: &Value) -> Option<String> {
         Some(_) => "std::iter::empty()",
         None => "loop {}",
     };
-    let qualifier = if it["header"]["is_async"] == true {
-        " async"
-    } else {
-        ""
-    };
+    let qualifier = if it["header"]["is_async"] == true { " async" } else { "" };
     let (declared, clause) = (generics.declared(), generics.where_clause());
-    Some(format!(
-        "{qualifier} fn {name}{declared}({parameters}){output}{clause} {{ {body} }}"
-    ))
+    Some(format!("{qualifier} fn {name}{declared}({parameters}){output}{clause} {{ {body} }}"))
 }
 
 /// Checks that a predicate follows from those of `generics`.

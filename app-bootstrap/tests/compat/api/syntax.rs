@@ -140,11 +140,7 @@ impl Syntax<'_> {
             }
             ("function_pointer", it) => {
                 let inputs = list(&it["sig"]["inputs"]).map(|input| &input[1]);
-                format!(
-                    "{}fn{}",
-                    binder(it),
-                    self.call(inputs, &it["sig"]["output"])?
-                )
+                format!("{}fn{}", binder(it), self.call(inputs, &it["sig"]["output"])?)
             }
             ("qualified_path", it) => {
                 let (owner, name) = (self.ty(&it["self_type"])?, text(&it["name"]));
@@ -152,10 +148,7 @@ impl Syntax<'_> {
                 // For the shorthand `T::Name`, rustdoc omits the trait's arguments.
                 match it["trait"]["path"].as_str() {
                     None | Some("") => format!("{owner}::{name}{arguments}"),
-                    _ => format!(
-                        "<{owner} as {}>::{name}{arguments}",
-                        self.path(&it["trait"])?
-                    ),
+                    _ => format!("<{owner} as {}>::{name}{arguments}", self.path(&it["trait"])?),
                 }
             }
             _ => panic!("unsupported type {ty}"),
@@ -190,16 +183,8 @@ impl Syntax<'_> {
     }
 
     fn trait_bound(self, bound: &Value) -> Option<String> {
-        let maybe = if bound["modifier"] == "maybe" {
-            "?"
-        } else {
-            ""
-        };
-        Some(format!(
-            "{}{maybe}{}",
-            binder(bound),
-            self.path(&bound["trait"])?
-        ))
+        let maybe = if bound["modifier"] == "maybe" { "?" } else { "" };
+        Some(format!("{}{maybe}{}", binder(bound), self.path(&bound["trait"])?))
     }
 
     fn arguments(self, arguments: &Value) -> Option<String> {
@@ -228,10 +213,7 @@ impl Syntax<'_> {
 
     /// `(A, B) -> C`, which has its own scope of elided lifetimes.
     fn call<'v>(self, inputs: impl Iterator<Item = &'v Value>, output: &Value) -> Option<String> {
-        let inner = Self {
-            elided: "'_",
-            ..self
-        };
+        let inner = Self { elided: "'_", ..self };
         let inputs = join(inputs, ", ", |ty| inner.ty(ty))?;
         Some(format!("({inputs}){}", inner.output(output)?))
     }
@@ -249,9 +231,7 @@ impl Syntax<'_> {
     }
 
     fn lifetime<'v>(&'v self, name: &'v Value) -> &'v str {
-        name.as_str()
-            .filter(|name| *name != "'_")
-            .unwrap_or(self.elided)
+        name.as_str().filter(|name| *name != "'_").unwrap_or(self.elided)
     }
 }
 
@@ -260,12 +240,7 @@ pub(super) fn join<T>(
     separator: &str,
     render: impl FnMut(T) -> Option<String>,
 ) -> Option<String> {
-    Some(
-        items
-            .map(render)
-            .collect::<Option<Vec<_>>>()?
-            .join(separator),
-    )
+    Some(items.map(render).collect::<Option<Vec<_>>>()?.join(separator))
 }
 
 /// The text after a prefix, or nothing if it is empty.

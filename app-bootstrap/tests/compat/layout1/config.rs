@@ -27,10 +27,7 @@ fn converts_a_production_profile_and_its_manifests() {
     assert!(error.contains("`countersign config convert"), "{error}");
     assert_eq!(error.lines().count(), 1, "{error}");
 
-    let notes = run(&mut countersign(
-        directory,
-        &format!("config convert {old}"),
-    ));
+    let notes = run(&mut countersign(directory, &format!("config convert {old}")));
     assert!(notes.contains("outbox.maximum-relay-attempts"), "{notes}");
     let profile = read(directory.join("countersign.toml"));
     for line in [
@@ -79,10 +76,7 @@ fn converts_files_saved_on_windows_and_locates_syntax_errors() {
     let scratch = old_project();
     let (directory, old) = (scratch.path(), "old/profiles/example-kafka-sasl-ssl.toml");
     let convert = |to: &str| {
-        run(&mut countersign(
-            directory,
-            &format!("config convert {old} --to {to}"),
-        ));
+        run(&mut countersign(directory, &format!("config convert {old} --to {to}")));
         ["countersign.toml", "messaging/contracts/contracts.lock"]
             .map(|file| read(directory.join(to).join(file)))
     };
@@ -100,8 +94,5 @@ fn converts_files_saved_on_windows_and_locates_syntax_errors() {
 
     fs::write(directory.join(old), "[app.messaging]\npassword = hunter2\n").unwrap();
     let error = failure(directory, &format!("config convert {old}"));
-    assert!(
-        error.contains("line 2: invalid TOML") && !error.contains("hunter2"),
-        "{error}"
-    );
+    assert!(error.contains("line 2: invalid TOML") && !error.contains("hunter2"), "{error}");
 }

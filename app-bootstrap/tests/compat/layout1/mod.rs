@@ -17,9 +17,7 @@ const SCHEMA_HASH: &str = "5256c9bcb222a9c85b00ac927d5df173f2b55d86bc7cd7471c76b
 const PAYLOAD: &str = r#"{"workLogId":"w","title":"작업 ✓","minutes":5,"tags":[]}"#;
 
 fn fixture(path: &str) -> PathBuf {
-    root()
-        .join("app-bootstrap/tests/compat/layout1/13cdc63")
-        .join(path)
+    root().join("app-bootstrap/tests/compat/layout1/13cdc63").join(path)
 }
 
 /// One of the old release's statements, with SQL expressions in place of its parameters. They are separated by ` | `.
@@ -104,9 +102,6 @@ impl Event {
     }
 
     fn hex(&self) -> String {
-        self.envelope
-            .bytes()
-            .map(|byte| format!("{byte:02x}"))
-            .collect()
+        self.envelope.bytes().map(|byte| format!("{byte:02x}")).collect()
     }
 }

@@ -43,12 +43,8 @@ impl Layout1Database {
     }
 
     async fn install(&mut self, schema: &str) {
-        self.run(&format!(
-            "CREATE SCHEMA {schema}; SET search_path = {schema}"
-        ))
-        .await;
-        self.run("CREATE TABLE countersign_migration (version bigint PRIMARY KEY)")
-            .await;
+        self.run(&format!("CREATE SCHEMA {schema}; SET search_path = {schema}")).await;
+        self.run("CREATE TABLE countersign_migration (version bigint PRIMARY KEY)").await;
         self.run(&read(fixture("postgres/migrations.sql"))).await;
     }
 
@@ -73,8 +69,7 @@ impl Layout1Database {
 
     /// Claims an event and records how the attempt ended.
     async fn attempt(&mut self, id: &str, state: &str, outcome: &str) {
-        self.run(&(claim(id, 60_000_000) + &record(id, state, outcome)))
-            .await;
+        self.run(&(claim(id, 60_000_000) + &record(id, state, outcome))).await;
     }
 
     async fn dispose(&mut self, id: &str, from: &str, to: &str, disposition: &str, rest: &str) {
@@ -88,8 +83,7 @@ impl Layout1Database {
     async fn fence(&mut self, kind: &str, subject: &str) {
         let audit = format!("'FENCE_RAISED' | '{subject}' | {ACTOR} | NULL");
         let raise = statement("postgres/raise_fence", &format!("'{kind}' | '{subject}'"));
-        self.run(&(raise + &statement("postgres/audit_authority", &audit)))
-            .await;
+        self.run(&(raise + &statement("postgres/audit_authority", &audit))).await;
     }
 
     fn show(&self, id: &str) -> Value {
@@ -113,10 +107,7 @@ impl Layout1Database {
 
 fn append(event: &Event) -> String {
     let bytes = |hex: &str| format!("'\\x{hex}'");
-    let occurred = format!(
-        "extract(epoch FROM {}::timestamptz)",
-        event.literal("/occurredAt")
-    );
+    let occurred = format!("extract(epoch FROM {}::timestamptz)", event.literal("/occurredAt"));
     let arguments = format!(
         "{} | floor({occurred}) | {} | {} | {} | {schema} | {schema} | {schema} | {schema} | true | 'polling' | 900000000 \
          | ({occurred} - floor({occurred})) * 1000",
@@ -171,68 +162,25 @@ async fn fill(old: &mut Layout1Database) {
     // `pending-2` is inserted first: the old relay sends by sequence.
     old.append("pending-2 pending-1 done-1 moved-1 retry-1 lapsed-1 failed-1 failed-2 held-1")
         .await;
-    old.append("skipped-1 replaced-1 requeued-1 paused-1 fenced-1")
-        .await;
+    old.append("skipped-1 replaced-1 requeued-1 paused-1 fenced-1").await;
     let key = Event::named("done-1").key();
-    let partition = old
-        .column(&format!(
-            "SELECT countersign.partition_of('{key}', 6)::text"
-        ))
-        .await;
+    let partition = old.column(&format!("SELECT countersign.partition_of('{key}', 6)::text")).await;
     let location = format!("{}/{}@4711", old.app.topic, partition[0]);
-    old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&location))
-        .await;
-    old.attempt(
-        "moved-1",
-        "DELIVERY_RECORDED",
-        &accepted("earlier-topic/0@9"),
-    )
-    .await;
-    old.attempt(
-        "retry-1",
-        "RETRY_WAIT",
-        &failed("NOT_ACCEPTED", "THROTTLED"),
-    )
-    .await;
+    old.attempt("done-1", "DELIVERY_RECORDED", &accepted(&location)).await;
+    old.attempt("moved-1", "DELIVERY_RECORDED", &accepted("earlier-topic/0@9")).await;
+    old.attempt("retry-1", "RETRY_WAIT", &failed("NOT_ACCEPTED", "THROTTLED")).await;
     old.run(&claim("lapsed-1", 1)).await;
     for id in ["failed-1", "skipped-1", "replaced-1", "requeued-1"] {
-        old.attempt(
-            id,
-            "EXHAUSTED",
-            &failed("INDETERMINATE", "DEADLINE_EXCEEDED"),
-        )
-        .await;
+        old.attempt(id, "EXHAUSTED", &failed("INDETERMINATE", "DEADLINE_EXCEEDED")).await;
     }
-    old.dispose("held-1", "READY", "HOLD", "HOLD", "NULL | NULL")
-        .await;
-    old.dispose(
-        "skipped-1",
-        "EXHAUSTED",
-        "SKIPPED",
-        "SKIP_WITH_GAP",
-        "'CHG-1' | NULL",
-    )
-    .await;
-    old.dispose(
-        "replaced-1",
-        "EXHAUSTED",
-        "COMPENSATED",
-        "COMPENSATE",
-        "'CHG-2' | 'done-1'",
-    )
-    .await;
-    let requeue = format!(
-        "{} | 'EXHAUSTED' | 900000000 | 900000000 | {ACTOR}",
-        current("requeued-1")
-    );
+    old.dispose("held-1", "READY", "HOLD", "HOLD", "NULL | NULL").await;
+    old.dispose("skipped-1", "EXHAUSTED", "SKIPPED", "SKIP_WITH_GAP", "'CHG-1' | NULL").await;
+    old.dispose("replaced-1", "EXHAUSTED", "COMPENSATED", "COMPENSATE", "'CHG-2' | 'done-1'").await;
+    let requeue =
+        format!("{} | 'EXHAUSTED' | 900000000 | 900000000 | {ACTOR}", current("requeued-1"));
     old.run(&statement("postgres/requeue", &requeue)).await;
-    old.run(&statement(
-        "postgres/place_legal_hold",
-        &format!("'done-1' | {ACTOR}"),
-    ))
-    .await;
-    old.fence("ORDERING_SCOPE", &Event::named("paused-1").key())
-        .await;
+    old.run(&statement("postgres/place_legal_hold", &format!("'done-1' | {ACTOR}"))).await;
+    old.fence("ORDERING_SCOPE", &Event::named("paused-1").key()).await;
     old.fence("EVENT", "fenced-1").await;
     old.run(&consume("done-1")).await;
     let epoch = |number: u32, authority: &str| {
@@ -242,8 +190,7 @@ async fn fill(old: &mut Layout1Database) {
              VALUES ({number}, '{authority}', 'ACTIVE', now(), 'ada');"
         )
     };
-    old.run(&(epoch(2, "CDC") + &append(&Event::named("cdc-1")) + &epoch(3, "POLLING_V2")))
-        .await;
+    old.run(&(epoch(2, "CDC") + &append(&Event::named("cdc-1")) + &epoch(3, "POLLING_V2"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -252,10 +199,7 @@ async fn imports_every_state_and_resumes_delivery() {
     old.app.run(&["migrate", "--skip-import"]);
     fill(&mut old).await;
     let report = old.app.run(&["migrate", "--import-from", "Old outbox"]);
-    assert!(
-        report.contains("15 events, 1 inbox rows, 7 audit rows"),
-        "{report}"
-    );
+    assert!(report.contains("15 events, 1 inbox rows, 7 audit rows"), "{report}");
     assert_eq!(old.column(CHANGED_EVENTS).await, [""; 0]);
     let states = "SELECT concat_ws(' ', event_id, state, delivery_generation, certainty, failure_class) \
                     FROM countersign.outbox_status ORDER BY event_id";
@@ -282,43 +226,21 @@ async fn imports_every_state_and_resumes_delivery() {
     // `moved-1` went to an earlier topic, so its offset is imported as unknown (-1).
     let acknowledged = "SELECT event_id || ' ' || numbers[1] FROM countersign.outbox_window w, countersign.numbers(offsets), \
                         countersign.outbox_event e WHERE phase = 'SETTLED' AND e.position = w.last_position ORDER BY 1";
-    assert_eq!(
-        old.column(acknowledged).await,
-        ["done-1 4711", "moved-1 -1"]
-    );
-    assert!(
-        old.show("retry-1")
-            .to_string()
-            .contains("layout 1 recorded THROTTLED")
-    );
+    assert_eq!(old.column(acknowledged).await, ["done-1 4711", "moved-1 -1"]);
+    assert!(old.show("retry-1").to_string().contains("layout 1 recorded THROTTLED"));
     let inbox =
         "SELECT event_id || encode(envelope_sha256, 'hex') FROM countersign.inbox_consumption";
-    assert_eq!(
-        old.column(inbox).await,
-        [format!("done-1{}", Event::named("done-1").hash())]
-    );
-    assert_eq!(
-        old.column("SELECT epoch::text FROM countersign.outbox_gate")
-            .await,
-        ["3"]
-    );
+    assert_eq!(old.column(inbox).await, [format!("done-1{}", Event::named("done-1").hash())]);
+    assert_eq!(old.column("SELECT epoch::text FROM countersign.outbox_gate").await, ["3"]);
     let audit = old.app.run(&["audit", "export"]);
-    assert!(
-        audit.contains("skip_with_gap") && audit.contains("CHG-2"),
-        "{audit}"
-    );
+    assert!(audit.contains("skip_with_gap") && audit.contains("CHG-2"), "{audit}");
     std::fs::write(old.app.path().join("audit.jsonl"), audit).unwrap();
-    old.app
-        .run(&["audit", "verify", "audit.jsonl", "audit.jsonl"]);
+    old.app.run(&["audit", "verify", "audit.jsonl", "audit.jsonl"]);
     assert!(!old.app.run(&["migrate"]).contains("import"));
     old.app.run(&["preflight"]);
 
     // The old relay is fenced, while old producers and consumers keep working.
-    assert!(
-        old.error(&claim("pending-1", 1))
-            .await
-            .contains("was imported")
-    );
+    assert!(old.error(&claim("pending-1", 1)).await.contains("was imported"));
     old.append("pending-3").await;
     old.run(&consume("moved-1")).await;
     assert_eq!(old.column(inbox).await.len(), 2);
@@ -326,28 +248,14 @@ async fn imports_every_state_and_resumes_delivery() {
         "INSERT INTO countersign.inbox_consumption VALUES ('billing', 0, 'system', 'retry-1', '')",
     )
     .await;
-    assert!(
-        old.error(&consume("retry-1"))
-            .await
-            .contains("already applied")
-    );
+    assert!(old.error(&consume("retry-1")).await.contains("already applied"));
 
     let _relay = old.app.serve();
-    let first = [
-        "lapsed-1",
-        "pending-1",
-        "pending-2",
-        "pending-3",
-        "requeued-1",
-        "retry-1",
-    ];
+    let first = ["lapsed-1", "pending-1", "pending-2", "pending-3", "requeued-1", "retry-1"];
     assert_eq!(old.delivered(6).await, first);
     assert_eq!(old.show("failed-2")["state"], "READY");
     run_action(&old.app, "events requeue failed-1");
-    run_action(
-        &old.app,
-        &format!("aggregates release {}", Event::named("paused-1").key()),
-    );
+    run_action(&old.app, &format!("aggregates release {}", Event::named("paused-1").key()));
     let mut later = old.delivered(9).await;
     later.retain(|id| !first.contains(&id.as_str()));
     assert_eq!(later, ["failed-1", "failed-2", "paused-1"]);
@@ -384,10 +292,7 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
 
     // The lock keeps the import from finishing before the signal arrives.
     let mut blocker = old.app.connect().await;
-    blocker
-        .execute("BEGIN; LOCK countersign.outbox_audit_turn")
-        .await
-        .unwrap();
+    blocker.execute("BEGIN; LOCK countersign.outbox_audit_turn").await.unwrap();
     let mut migrate = old.app.command(&["migrate", "--import-from", "Old outbox"]);
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
@@ -396,31 +301,14 @@ async fn merges_with_existing_events_and_resumes_after_sigkill() {
     migrate.wait().unwrap();
     blocker.execute("ROLLBACK").await.unwrap();
 
-    assert!(
-        old.run_expecting_failure(&["preflight"])
-            .contains("countersign migrate")
-    );
-    assert_eq!(
-        old.column("SELECT 'open' FROM countersign.outbox_open_lane")
-            .await,
-        [""; 0]
-    );
+    assert!(old.run_expecting_failure(&["preflight"]).contains("countersign migrate"));
+    assert_eq!(old.column("SELECT 'open' FROM countersign.outbox_open_lane").await, [""; 0]);
     old.append("shared-6").await;
     let report = old.app.run(&["migrate"]);
-    assert!(
-        !report.contains("imported 5000 of") && report.contains(": 11002 events"),
-        "{report}"
-    );
-    assert_eq!(
-        old.column(&CHANGED_EVENTS.replace(", created_at", ""))
-            .await,
-        [""; 0]
-    );
+    assert!(!report.contains("imported 5000 of") && report.contains(": 11002 events"), "{report}");
+    assert_eq!(old.column(&CHANGED_EVENTS.replace(", created_at", "")).await, [""; 0]);
     let _relay = old.app.serve();
-    assert_eq!(
-        old.delivered(4).await,
-        ["shared-1", "own-1", "shared-5", "shared-6"]
-    );
+    assert_eq!(old.delivered(4).await, ["shared-1", "own-1", "shared-5", "shared-6"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -432,21 +320,12 @@ async fn waits_for_the_old_relay_to_finish_its_claims() {
     let mut migrate = migrate.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(migrate.stdout.take().unwrap()).lines();
     assert!(lines.any(|line| line.unwrap().starts_with("waiting for the old relay")));
-    assert_eq!(
-        old.column("SELECT everything::text FROM outbox_claim_gate")
-            .await,
-        ["true"]
-    );
-    old.run(&record("sent-1", "DELIVERY_RECORDED", &accepted("t/0@1")))
-        .await;
+    assert_eq!(old.column("SELECT everything::text FROM outbox_claim_gate").await, ["true"]);
+    old.run(&record("sent-1", "DELIVERY_RECORDED", &accepted("t/0@1"))).await;
     let status = eventually("migrate ends", async || migrate.try_wait().unwrap()).await;
     assert!(status.success());
     assert_eq!(old.show("sent-1")["state"], "DELIVERY_RECORDED");
-    assert_eq!(
-        old.column("SELECT kind FROM countersign.outbox_fence")
-            .await,
-        [""; 0]
-    );
+    assert_eq!(old.column("SELECT kind FROM countersign.outbox_fence").await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -454,43 +333,20 @@ async fn refuses_to_guess_and_changes_nothing() {
     let mut old = Layout1Database::new().await;
     old.append("good-1").await;
     let corrupt = Event::named("corrupt-1");
-    old.run(&append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH))
-        .await;
+    old.run(&append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH)).await;
     let error = old.run_expecting_failure(&["migrate"]);
-    assert!(
-        error.contains("event corrupt-1 does not match its SHA-256 hash"),
-        "{error}"
-    );
-    assert_eq!(
-        old.column("SELECT event_id FROM countersign.outbox_event")
-            .await,
-        [""; 0]
-    );
-    assert_eq!(
-        old.column("SELECT everything::text FROM outbox_claim_gate")
-            .await,
-        ["false"]
-    );
-    assert!(
-        old.run_expecting_failure(&["preflight"])
-            .contains("countersign migrate")
-    );
+    assert!(error.contains("event corrupt-1 does not match its SHA-256 hash"), "{error}");
+    assert_eq!(old.column("SELECT event_id FROM countersign.outbox_event").await, [""; 0]);
+    assert_eq!(old.column("SELECT everything::text FROM outbox_claim_gate").await, ["false"]);
+    assert!(old.run_expecting_failure(&["preflight"]).contains("countersign migrate"));
 
-    let unknown = Event::named("unknown-1")
-        .envelope
-        .replace("reserved", "renamed");
+    let unknown = Event::named("unknown-1").envelope.replace("reserved", "renamed");
     old.run(&append(&Event::of(unknown))).await;
     let error = old.run_expecting_failure(&["migrate"]);
-    assert!(
-        error.contains("contract portfolio.worklog.renamed.v1"),
-        "{error}"
-    );
+    assert!(error.contains("contract portfolio.worklog.renamed.v1"), "{error}");
 
     old.install("second").await;
-    assert!(
-        old.run_expecting_failure(&["migrate"])
-            .contains("--import-from")
-    );
+    assert!(old.run_expecting_failure(&["migrate"]).contains("--import-from"));
     assert!(
         old.run_expecting_failure(&["migrate", "--import-from", "public"])
             .contains("does not hold")
@@ -508,13 +364,9 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
     assert_eq!(envelopes.lines().count(), 20);
     for envelope in envelopes.lines() {
         let event = Event::of(envelope.to_owned());
-        let [contract, version, destination, aggregate] = [
-            "/contractId",
-            "/payloadVersion",
-            "/logicalDestination",
-            "/aggregate/type",
-        ]
-        .map(|one| event.literal(one));
+        let [contract, version, destination, aggregate] =
+            ["/contractId", "/payloadVersion", "/logicalDestination", "/aggregate/type"]
+                .map(|one| event.literal(one));
         old.run(&format!(
             "BEGIN; SELECT countersign.publish_destination({destination}, 'golden', 1, 100000);
              SELECT countersign.publish_contract({contract}, {version}, {destination}, {aggregate}, true, '1 day', 'internal', '{{}}');
@@ -525,10 +377,7 @@ async fn forwards_the_golden_envelopes_byte_for_byte() {
         let stored = "SELECT convert_from(envelope_bytes, \
                       'UTF8') || partition_key_text \
                       FROM countersign.outbox_event";
-        assert_eq!(
-            old.column(stored).await,
-            [format!("{envelope}{}", event.key())]
-        );
+        assert_eq!(old.column(stored).await, [format!("{envelope}{}", event.key())]);
         old.run("ROLLBACK").await;
     }
 }
@@ -551,8 +400,6 @@ async fn an_erasure_clears_the_old_tables_too() {
     let payloads = "SELECT event_id FROM outbox_event WHERE position('workLogId' IN envelope_bytes) > 0 \
                     UNION ALL SELECT event_id FROM countersign.outbox_event";
     assert_eq!(old.column(payloads).await, ["kept-1", "kept-1"]);
-    let error = old
-        .error("UPDATE outbox_event SET envelope_bytes = 'x'")
-        .await;
+    let error = old.error("UPDATE outbox_event SET envelope_bytes = 'x'").await;
     assert!(error.contains("outbox_event"), "{error}");
 }

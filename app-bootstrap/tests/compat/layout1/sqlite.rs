@@ -74,11 +74,9 @@ fn attempt(id: &str, state: &str, certainty: &str, failure: &str, reference: &st
 async fn imports_every_state_and_resumes_delivery() {
     let scratch = tempfile::tempdir().unwrap();
     let (directory, file) = (scratch.path(), scratch.path().join("countersign.db"));
-    let mut old = create(
-        &file,
-        "pending-2 pending-1 done-1 failed-1 failed-2 skipped-1 paused-1 fenced-1",
-    )
-    .await;
+    let mut old =
+        create(&file, "pending-2 pending-1 done-1 failed-1 failed-2 skipped-1 paused-1 fenced-1")
+            .await;
     let failure = "'THROTTLED' | 'BROKER_ACK'";
     let skip = format!(
         "'skipped-1' | 1 | NULL | 3 | 'SKIP_WITH_GAP' | 'SKIPPED' | {ACTOR} | 'CHG-1' | NULL"
@@ -88,13 +86,7 @@ async fn imports_every_state_and_resumes_delivery() {
         Event::named("done-1").hash()
     );
     let history = [
-        attempt(
-            "done-1",
-            "DELIVERY_RECORDED",
-            "ACCEPTED",
-            "NULL | NULL",
-            "'journal:7'",
-        ),
+        attempt("done-1", "DELIVERY_RECORDED", "ACCEPTED", "NULL | NULL", "'journal:7'"),
         attempt("failed-1", "EXHAUSTED", "INDETERMINATE", failure, "NULL"),
         attempt("skipped-1", "EXHAUSTED", "NOT_ACCEPTED", failure, "NULL"),
         statement("sqlite/insert_disposition_audit", &skip),
@@ -107,10 +99,7 @@ async fn imports_every_state_and_resumes_delivery() {
         ),
         statement(
             "sqlite/insert_fence",
-            &format!(
-                "'ORDERING_SCOPE' | '{}' | 9",
-                Event::named("paused-1").key()
-            ),
+            &format!("'ORDERING_SCOPE' | '{}' | 9", Event::named("paused-1").key()),
         ),
         statement("sqlite/insert_fence", "'EVENT' | 'fenced-1' | 9"),
     ];
@@ -125,11 +114,7 @@ async fn imports_every_state_and_resumes_delivery() {
     assert_eq!(progress, ["copied 8 events and 2 audit rows from layout 1"]);
     assert_eq!(column(&mut old, events).await, before);
     assert_eq!(
-        column(
-            &mut old,
-            &events.replace("outbox_event", "layout1_outbox_event")
-        )
-        .await,
+        column(&mut old, &events.replace("outbox_event", "layout1_outbox_event")).await,
         before
     );
     let states = "SELECT event_id || ' ' || state FROM outbox_status ORDER BY event_id";
@@ -139,14 +124,8 @@ async fn imports_every_state_and_resumes_delivery() {
          pending-1 READY, pending-2 READY, skipped-1 SKIPPED"
     );
     let contracts: Vec<_> = portfolio::contracts().iter().map(Into::into).collect();
-    store
-        .publish(&contracts, 800, TenantMode::Optional)
-        .await
-        .unwrap();
-    let done: Value = embedded_api(&store)
-        .see(&format!("{BASE}/outbox/done-1"))
-        .await
-        .unwrap();
+    store.publish(&contracts, 800, TenantMode::Optional).await.unwrap();
+    let done: Value = embedded_api(&store).see(&format!("{BASE}/outbox/done-1")).await.unwrap();
     assert!(done.to_string().contains(r#""offset":7"#), "{done}");
     let kept = "SELECT event_id FROM outbox_legal_hold JOIN outbox_event USING (position) \
                  UNION ALL SELECT event_id FROM inbox_consumption";
@@ -160,40 +139,23 @@ async fn imports_every_state_and_resumes_delivery() {
     let key = Event::named("paused-1").key();
     assert_eq!(column(&mut old, unpause).await, [key.as_str(); 2]);
     std::fs::write(directory.join("audit.jsonl"), export_audit(&store).await).unwrap();
-    run(&mut countersign(
-        directory,
-        "audit verify audit.jsonl audit.jsonl",
-    ));
+    run(&mut countersign(directory, "audit verify audit.jsonl audit.jsonl"));
     assert!(read(directory.join("audit.jsonl")).contains("CHG-1"));
     // The demo is a program that embeds the relay. Its own accounting does not know these events.
     std::fs::write(directory.join("empty"), "").unwrap();
     let demo = countersign(directory, "demo --data-dir . --input empty").output();
     let sent = "SELECT event_id FROM outbox_window w, json_each(positions) p JOIN outbox_event e ON e.position = p.value \
                  WHERE phase = 'SETTLED' AND event_id <> 'done-1' ORDER BY substr(event_id, 1, 2), w.rowid, p.key";
-    let expected = [
-        "failed-1",
-        "failed-2",
-        "fenced-1",
-        "paused-1",
-        "pending-1",
-        "pending-2",
-    ];
+    let expected = ["failed-1", "failed-2", "fenced-1", "paused-1", "pending-1", "pending-2"];
     assert_eq!(column(&mut old, sent).await, expected, "{demo:?}");
-    assert!(
-        execute(&mut old, &append(&Event::named("late-1")))
-            .await
-            .is_err()
-    );
+    assert!(execute(&mut old, &append(&Event::named("late-1"))).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaves_the_file_unchanged_when_it_cannot_be_imported() {
     let corrupt = Event::named("corrupt-1");
     for (damage, reason) in [
-        (
-            claim("good-1", 600_000_000),
-            "the old relay has events in flight",
-        ),
+        (claim("good-1", 600_000_000), "the old relay has events in flight"),
         (
             append(&corrupt).replace(&corrupt.hash(), SCHEMA_HASH),
             "event corrupt-1 does not match its SHA-256 hash",
@@ -208,8 +170,6 @@ async fn leaves_the_file_unchanged_when_it_cannot_be_imported() {
         let error = SqliteStore::open(&file).await.unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
         assert_eq!(column(&mut old, schema).await, before);
-        execute(&mut old, &append(&Event::named("good-2")))
-            .await
-            .unwrap();
+        execute(&mut old, &append(&Event::named("good-2"))).await.unwrap();
     }
 }

@@ -22,14 +22,9 @@ pub(super) fn record(interface: &mut Interface) {
 fn command_line(parent: &str, command: &clap::Command, interface: &mut Interface) {
     for name in command.get_all_aliases().chain([command.get_name()]) {
         let subject = format!("{parent} {name}");
-        let required = command
-            .get_arguments()
-            .filter(|argument| argument.is_required_set());
+        let required = command.get_arguments().filter(|argument| argument.is_required_set());
         interface.add(&subject, format!("requires {}", required.count()));
-        for argument in command
-            .get_arguments()
-            .filter(|argument| argument.get_id() != "help")
-        {
+        for argument in command.get_arguments().filter(|argument| argument.get_id() != "help") {
             let long = argument
                 .get_long()
                 .into_iter()
@@ -73,11 +68,7 @@ fn registries(interface: &mut Interface) {
         }
     }
     for row in table("metrics") {
-        for label in row[1]
-            .split(", ")
-            .filter(|label| !label.is_empty())
-            .chain(["exists"])
-        {
+        for label in row[1].split(", ").filter(|label| !label.is_empty()).chain(["exists"]) {
             interface.add(&format!("metric {}", row[0]), label);
         }
     }
@@ -99,28 +90,18 @@ fn table(page: &str) -> Vec<Vec<String>> {
     let text = read(root().join(format!("docs/reference/{page}.md")));
     let rows = text.lines().filter_map(|line| line.strip_prefix("| "));
     rows.filter(|row| row.starts_with(|first: char| first == '`' || first.is_ascii_digit()))
-        .map(|row| {
-            row.split('|')
-                .map(|cell| cell.trim().replace('`', ""))
-                .collect()
-        })
+        .map(|row| row.split('|').map(|cell| cell.trim().replace('`', "")).collect())
         .collect()
 }
 
 /// Users install by path from a checkout, so a package's location is as public as its name.
 fn packages(interface: &mut Interface) {
-    for file in current_files("*/Cargo.toml")
-        .iter()
-        .filter(|file| !file.starts_with("xtask/"))
-    {
+    for file in current_files("*/Cargo.toml").iter().filter(|file| !file.starts_with("xtask/")) {
         let manifest: toml::Table = read(root().join(file)).parse().unwrap();
         let subject = format!("package {file}");
         interface.add(&subject, &manifest["package"]["name"]);
-        for (feature, _) in manifest
-            .get("features")
-            .and_then(toml::Value::as_table)
-            .into_iter()
-            .flatten()
+        for (feature, _) in
+            manifest.get("features").and_then(toml::Value::as_table).into_iter().flatten()
         {
             interface.add(&subject, format!("feature {feature}"));
         }
@@ -130,27 +111,18 @@ fn packages(interface: &mut Interface) {
         ("shared-contract/clients/java/pom.xml", "<groupId>"),
         ("shared-contract/clients/java/pom.xml", "<artifactId>"),
         ("shared-contract/clients/python/pyproject.toml", "name ="),
-        (
-            "shared-contract/clients/typescript/package.json",
-            "\"name\"",
-        ),
+        ("shared-contract/clients/typescript/package.json", "\"name\""),
         ("config/deploy/Dockerfile", "ENTRYPOINT"),
         ("config/deploy/systemd/countersign.service", "ExecStart="),
     ] {
         let text = read(root().join(file));
-        let line = text
-            .lines()
-            .map(str::trim)
-            .find(|line| line.starts_with(start));
+        let line = text.lines().map(str::trim).find(|line| line.starts_with(start));
         interface.add(
             &format!("package {file}"),
             line.unwrap_or_else(|| panic!("{file} lacks {start}")),
         );
     }
-    for file in current_files("config/deploy")
-        .iter()
-        .filter(|file| !file.contains("test"))
-    {
+    for file in current_files("config/deploy").iter().filter(|file| !file.contains("test")) {
         interface.add("deployment files", file);
     }
 }
@@ -180,10 +152,8 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
                 let body = reference.map_or(&body["schema"], |reference| {
                     document.pointer(&reference[1..]).unwrap()
                 });
-                interface.add(
-                    &subject,
-                    format!("body requires {}", items(&body["required"]).count()),
-                );
+                interface
+                    .add(&subject, format!("body requires {}", items(&body["required"]).count()));
             }
         }
     }
@@ -194,16 +164,10 @@ pub(super) fn openapi(document: &Value, interface: &mut Interface) {
 
 fn schema(subject: &str, path: &str, definition: &Value, interface: &mut Interface) {
     let kind = definition.get("$ref").unwrap_or(&definition["type"]);
-    let kinds: Vec<_> = items(kind)
-        .chain([kind])
-        .filter_map(Value::as_str)
-        .collect();
+    let kinds: Vec<_> = items(kind).chain([kind]).filter_map(Value::as_str).collect();
     interface.add(
         subject,
-        format!(
-            "{path}:{}",
-            kinds.join("/").trim_start_matches("#/components/schemas/")
-        ),
+        format!("{path}:{}", kinds.join("/").trim_start_matches("#/components/schemas/")),
     );
     for value in items(&definition["enum"]) {
         interface.add(subject, format!("{path}={value}"));
@@ -214,10 +178,7 @@ fn schema(subject: &str, path: &str, definition: &Value, interface: &mut Interfa
     if let Some(item) = definition.get("items") {
         schema(subject, &format!("{path}[]"), item, interface);
     }
-    for part in ["allOf", "anyOf", "oneOf"]
-        .iter()
-        .flat_map(|keyword| items(&definition[keyword]))
-    {
+    for part in ["allOf", "anyOf", "oneOf"].iter().flat_map(|keyword| items(&definition[keyword])) {
         schema(subject, path, part, interface);
     }
 }

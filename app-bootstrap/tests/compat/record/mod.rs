@@ -22,11 +22,7 @@ async fn released_interface_still_exists() {
     sqlite::record(&scratch.path().join("sqlite"), &mut interface).await;
     let app = postgres::record(&scratch.path().join("postgres"), &mut interface).await;
     if let Some(release) = recording {
-        std::fs::write(
-            scratch.path().join("postgres/dump.sql"),
-            postgres::dump(&app),
-        )
-        .unwrap();
+        std::fs::write(scratch.path().join("postgres/dump.sql"), postgres::dump(&app)).unwrap();
         std::fs::write(scratch.path().join("interface.txt"), interface.to_string()).unwrap();
         crate::release::copy_directory(scratch.path(), &release.fixtures);
         // Applications' migrations will keep asking the client packages for this version.

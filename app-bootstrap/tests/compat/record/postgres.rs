@@ -25,38 +25,23 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     app.edit("[kafka]", &format!("{PROFILE}\n{SUBSCRIPTION}\n[kafka]"));
     copy_directory(app.path(), output);
     let profile = crate::release::read(output.join("countersign.toml"));
-    let profile = profile
-        .replace(&app.brokers, "localhost:9092")
-        .replace(&app.topic, "shop.events");
+    let profile =
+        profile.replace(&app.brokers, "localhost:9092").replace(&app.topic, "shop.events");
     fs::write(output.join("countersign.toml"), profile).unwrap();
     let receiver = Receiver::start(Some("rejected-1"));
     app.edit(WEBHOOK_URL, &receiver.url);
     interface.add_json("preflight", &query(&app, "preflight"));
     let mut action = |command: &str, arguments: &str| {
-        interface.add_json(
-            command,
-            &run_action(&app, format!("{command} {arguments}").trim_end()),
-        );
+        interface.add_json(command, &run_action(&app, format!("{command} {arguments}").trim_end()));
     };
 
-    for (epoch, id) in [
-        ("--expected 1 CDC", "cdc-1"),
-        ("--expected 2 POLLING_V2", "delivered-1"),
-    ] {
+    for (epoch, id) in [("--expected 1 CDC", "cdc-1"), ("--expected 2 POLLING_V2", "delivered-1")] {
         action("outbox freeze", "");
         action("outbox epoch", &format!("{epoch} --approval CHG-1"));
         action("outbox resume", "");
         append(&app, id).await;
     }
-    for id in [
-        "rejected-1",
-        "rejected-2",
-        "failed-1",
-        "failed-2",
-        "held-1",
-        "held-2",
-        "paused-1",
-    ] {
+    for id in ["rejected-1", "rejected-2", "failed-1", "failed-2", "held-1", "held-2", "paused-1"] {
         append(&app, id).await;
     }
     for id in ["invalid-1", "skipped-1"] {
@@ -69,22 +54,15 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) -> TestApp 
     sqlx::query(age).execute(&mut database).await.unwrap();
     action("events hold", "held-1");
     action("events keep", "delivered-1");
-    action(
-        "scopes hold",
-        query(&app, "events show paused-1")[0]["recordKey"]
-            .as_str()
-            .unwrap(),
-    );
+    action("scopes hold", query(&app, "events show paused-1")[0]["recordKey"].as_str().unwrap());
 
     let relay = app.serve();
     eventually("every event reaches its state", async || {
         let counts = "SELECT (SELECT count(*) FROM countersign.outbox_waiting), \
                       (SELECT count(*) FROM countersign.inbox_hold), (SELECT count(*) \
                       FROM countersign.inbox_consumption)";
-        let counts: (i64, i64, i64) = sqlx::query_as(counts)
-            .fetch_one(&mut database)
-            .await
-            .unwrap();
+        let counts: (i64, i64, i64) =
+            sqlx::query_as(counts).fetch_one(&mut database).await.unwrap();
         // The queue is empty, the subscription has stored both `rejected` events, and it has applied `delivered-1`.
         (counts == (0, 2, 1)).then_some(())
     })
@@ -122,23 +100,17 @@ pub(crate) fn dump(app: &TestApp) -> String {
                 .iter()
                 .any(|start| line.starts_with(start))
     };
-    let dump: String = dump
-        .split_inclusive('\n')
-        .filter(|line| !noise(line.trim_end()))
-        .collect();
+    let dump: String = dump.split_inclusive('\n').filter(|line| !noise(line.trim_end())).collect();
     dump.replace(";\n\n\n\n", ";\n")
 }
 
 /// Captures the output of commands and routes while the relay runs.
 async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
-    let described = eventually(
-        "the relay reports failed events and held records",
-        async || {
-            let described = app.described();
-            let reasons = described.first()?["reasons"].to_string();
-            (reasons.contains("TROUBLE") && reasons.contains("RECORDS_HELD")).then_some(described)
-        },
-    );
+    let described = eventually("the relay reports failed events and held records", async || {
+        let described = app.described();
+        let reasons = described.first()?["reasons"].to_string();
+        (reasons.contains("TROUBLE") && reasons.contains("RECORDS_HELD")).then_some(described)
+    });
     interface.add_json("describe", &described.await);
     for command in [
         "audit list",
@@ -167,29 +139,15 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         "/readyz/producer",
         "/readyz/append",
     ] {
-        let response = inbound_operator_http::fetch(&socket, page)
-            .await
-            .unwrap()
-            .unwrap();
+        let response = inbound_operator_http::fetch(&socket, page).await.unwrap().unwrap();
         interface.add_json(page, &parse(str::from_utf8(response.body()).unwrap()));
     }
-    let metrics = inbound_operator_http::fetch(&socket, "/metrics")
-        .await
-        .unwrap()
-        .unwrap();
+    let metrics = inbound_operator_http::fetch(&socket, "/metrics").await.unwrap().unwrap();
     interface.add("route get /metrics", metrics.status().as_u16());
 
     let (address, token) = operator_api(relay).await;
-    let pages = [
-        "",
-        "/events",
-        "/events/failed-1",
-        "/scopes",
-        "/bulk",
-        "/inbox",
-        "/replays",
-        "/audit",
-    ];
+    let pages =
+        ["", "/events", "/events/failed-1", "/scopes", "/bulk", "/inbox", "/replays", "/audit"];
     for page in pages
         .map(|page| format!("/console{page}"))
         .into_iter()
@@ -206,10 +164,7 @@ async fn inspect(app: &TestApp, relay: &Serving, interface: &mut Interface) {
         server: format!("http://{address}"),
         token: token.into(),
     };
-    super::declared::openapi(
-        &api.see(&format!("{BASE}/openapi.json")).await.unwrap(),
-        interface,
-    );
+    super::declared::openapi(&api.see(&format!("{BASE}/openapi.json")).await.unwrap(), interface);
 }
 
 /// The three records that reached Kafka, one JSON document per line.

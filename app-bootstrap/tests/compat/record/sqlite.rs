@@ -36,10 +36,7 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
     append(&file, &["pending-1", "pending-2"]).await;
     crate::commands::admit(&*store).await;
 
-    let consumer = Consumer {
-        id: ConsumerId::parse("billing").unwrap(),
-        effect_generation: 0,
-    };
+    let consumer = Consumer { id: ConsumerId::parse("billing").unwrap(), effect_generation: 0 };
     let record = Record {
         topic: "journal".into(),
         partition: 0,
@@ -50,18 +47,12 @@ pub(super) async fn record(output: &Path, interface: &mut Interface) {
         timestamp: None,
     };
     let inbox = store.inbox(consumer, portfolio::effect_in_file(), 10);
-    inbox
-        .hold(&record, &Trouble::new(TroubleClass::Unreadable, "not JSON"))
-        .await
-        .unwrap();
+    inbox.hold(&record, &Trouble::new(TroubleClass::Unreadable, "not JSON")).await.unwrap();
 
     fs::create_dir(output).unwrap();
     fs::write(output.join("audit.jsonl"), export_audit(&store).await).unwrap();
     store.close().await;
-    sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)")
-        .execute(&mut database)
-        .await
-        .unwrap();
+    sqlx::query("PRAGMA wal_checkpoint(TRUNCATE)").execute(&mut database).await.unwrap();
     for name in ["countersign.db", "events.journal"] {
         fs::copy(directory.join(name), output.join(name)).unwrap();
     }

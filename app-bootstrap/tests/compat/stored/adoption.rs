@@ -38,10 +38,7 @@ async fn record_on_release(output: &Path) {
     app.create_topic(&topic, PARTITIONS).await;
     let route = "--set route.topic.replacement=${routedByValue}";
     run_command(&app, &format!("adopt plan routed {route} --topic {topic}"));
-    run_command(
-        &app,
-        "adopt plan polled --view polled_records --quiet-seconds 0",
-    );
+    run_command(&app, "adopt plan polled --view polled_records --quiet-seconds 0");
     let relay = app.serve();
     for table in ["routed", "polled"] {
         run_action(&app, &format!("adopt apply {table} --approval CHG-1"));
@@ -56,11 +53,7 @@ async fn record_on_release(output: &Path) {
     // Under this isolation level, rows wait in the queue for a relay.
     let rows =
         row(ROWS, "routed", 2) + "; INSERT INTO polled (aggregate, body) VALUES ('polled', '2')";
-    execute(
-        &app,
-        &format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {rows}; COMMIT"),
-    )
-    .await;
+    execute(&app, &format!("BEGIN ISOLATION LEVEL REPEATABLE READ; {rows}; COMMIT")).await;
     wait_for_sql_value(&app, QUEUE, "QUARANTINED BLOCKED WAITING WAITING").await;
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[ROWS], output).await;
@@ -70,19 +63,10 @@ async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     assert_fields_remain(&reports(&app, &REPORTS), fixture);
     execute(&app, &row(ROWS, "routed", 3)).await;
-    execute(
-        &app,
-        "INSERT INTO polled (aggregate, body) VALUES ('polled', '3')",
-    )
-    .await;
+    execute(&app, "INSERT INTO polled (aggregate, body) VALUES ('polled', '3')").await;
     let update = sqlx::query("UPDATE polled SET state = 'PUBLISHED'");
     let fenced = update.execute(&mut app.connect().await).await.unwrap_err();
-    assert!(
-        fenced
-            .to_string()
-            .contains("Countersign publishes this table"),
-        "{fenced}"
-    );
+    assert!(fenced.to_string().contains("Countersign publishes this table"), "{fenced}");
 
     // Only the released plan file has the routing rule and the first topic.
     let new_topic = format!("{}{NEW}", app.topic);
@@ -125,8 +109,6 @@ pub(super) fn row(suffix: &str, key: &str, value: u32) -> String {
 pub(super) async fn by_key(app: &TestApp, suffix: &str) -> Vec<String> {
     let mut records = records(app, suffix).await;
     records.sort_by_key(|record| record.key.clone());
-    let lines = records
-        .into_iter()
-        .map(|it| [it.key.unwrap(), it.value.unwrap()].join(&b' '));
+    let lines = records.into_iter().map(|it| [it.key.unwrap(), it.value.unwrap()].join(&b' '));
     lines.map(|line| String::from_utf8(line).unwrap()).collect()
 }

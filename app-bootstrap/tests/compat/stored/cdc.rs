@@ -27,14 +27,10 @@ async fn cdc_state_resumes() {
 }
 
 async fn record_on_release(output: &Path) {
-    let (app, connect) = (
-        TestApp::new().await,
-        environment("COUNTERSIGN_TEST_CONNECT_URL"),
-    );
+    let (app, connect) = (TestApp::new().await, environment("COUNTERSIGN_TEST_CONNECT_URL"));
     let name = &app.topic;
     for suffix in [SENTINELS, ".heartbeat"] {
-        app.create_topic(&format!("{name}{suffix}"), PARTITIONS)
-            .await;
+        app.create_topic(&format!("{name}{suffix}"), PARTITIONS).await;
     }
     let tables = format!(
         "[cdc]\nconnect-url = \"{connect}\"\nname = \"{name}\"\nproperties = \"secret://env/CDC_PROPERTIES\"\n\
@@ -57,21 +53,13 @@ async fn record_on_release(output: &Path) {
 
     append(&app, "published-1").await;
     app.records(2).await;
-    let connector = column(&app, "SELECT name FROM countersign.outbox_cdc_connector")
-        .await
-        .remove(0);
+    let connector =
+        column(&app, "SELECT name FROM countersign.outbox_cdc_connector").await.remove(0);
     let client = ConnectClient::new(&connect).unwrap();
-    client
-        .apply(&connector, ConnectorAction::Delete)
-        .await
-        .unwrap();
+    client.apply(&connector, ConnectorAction::Delete).await.unwrap();
     let slot = "FROM pg_replication_slots WHERE database = current_database()";
     wait_for_sql_value(&app, &format!("SELECT active::text {slot}"), "false").await;
-    execute(
-        &app,
-        &format!("SELECT pg_drop_replication_slot(slot_name) {slot}"),
-    )
-    .await;
+    execute(&app, &format!("SELECT pg_drop_replication_slot(slot_name) {slot}")).await;
     for id in ["missed-1", "missed-2"] {
         append(&app, id).await;
     }
@@ -103,21 +91,9 @@ async fn resume_after_upgrade(fixture: &Path) {
     let envelopes = records(&app, "").await.into_iter();
     let envelopes =
         envelopes.map(|record| serde_json::from_slice::<Value>(&record.value.unwrap()).unwrap());
-    let mut ids: Vec<_> = envelopes
-        .map(|it| it["eventId"].as_str().unwrap().to_owned())
-        .collect();
+    let mut ids: Vec<_> = envelopes.map(|it| it["eventId"].as_str().unwrap().to_owned()).collect();
     ids.sort_by(|a, b| a.split('-').next().cmp(&b.split('-').next()));
-    assert_eq!(
-        ids,
-        [
-            "confirmed-1",
-            "missed-1",
-            "missed-2",
-            "missed-3",
-            "missed-4",
-            "published-1"
-        ]
-    );
+    assert_eq!(ids, ["confirmed-1", "missed-1", "missed-2", "missed-3", "missed-4", "published-1"]);
 }
 
 async fn cut_over(app: &TestApp, flags: &str) {
@@ -137,9 +113,7 @@ async fn cut_over(app: &TestApp, flags: &str) {
         ]))
     };
     audited(&format!("cutover plan {flags} --freeze-limit 120"));
-    let id = column(app, "SELECT max(id)::text FROM countersign.cutover")
-        .await
-        .remove(0);
+    let id = column(app, "SELECT max(id)::text FROM countersign.cutover").await.remove(0);
     run_action(app, &format!("cutover approve {id} --approval CHG-1"));
     audited("cutover run");
 }

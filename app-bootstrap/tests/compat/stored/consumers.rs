@@ -40,10 +40,7 @@ async fn stored_retries_and_committed_offsets_resume() {
 async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
     execute(&app, "CREATE TABLE applied (number serial, event_id text)").await;
-    app.edit(
-        "[kafka]",
-        &format!("{SUBSCRIPTION}retry-schedule = [\"1h\"]\n\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("{SUBSCRIPTION}retry-schedule = [\"1h\"]\n\n[kafka]"));
     let fails = |id: &str| !id.starts_with("applied");
     let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
     app.edit(WEBHOOK_URL, &receiver.url);
@@ -70,22 +67,12 @@ async fn resume_after_upgrade(fixture: &Path) {
     let (commits, topic) = (commits(&app).await, identity(&app, "").await);
     assert!(!commits.is_empty());
     for commit in commits {
-        assert_eq!(
-            OffsetStamp::parse(&commit.metadata).unwrap().identity,
-            topic
-        );
+        assert_eq!(OffsetStamp::parse(&commit.metadata).unwrap().identity, topic);
     }
     // Without the inbox rows, only the committed offsets prevent a second `applied-1`.
-    execute(
-        &app,
-        "DELETE FROM countersign.inbox_consumption; DELETE FROM applied",
-    )
-    .await;
-    execute(
-        &app,
-        "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'",
-    )
-    .await;
+    execute(&app, "DELETE FROM countersign.inbox_consumption; DELETE FROM applied").await;
+    execute(&app, "UPDATE countersign.inbox_hold SET retry_at = retry_at - interval '2 hours'")
+        .await;
 
     let fails = |id: &str| id.starts_with("exhausted");
     let receiver = Receiver::answering(move |id| if fails(id) { 503 } else { 200 });
@@ -134,9 +121,6 @@ async fn keyed(app: &TestApp, fails: fn(&str) -> bool) -> KafkaConsumer {
             Ok(tx)
         })
         .by_key(policy)
-        .subscribe(Configuration::new(
-            Connection::plaintext(&brokers),
-            &app.topic,
-        ))
+        .subscribe(Configuration::new(Connection::plaintext(&brokers), &app.topic))
         .unwrap()
 }

@@ -77,10 +77,7 @@ async fn with_session(app: &TestApp, client: impl AsyncFnOnce(Session)) {
     let source = service.source().await.unwrap();
     let session = Client::new(&url, &source, || TOKEN.to_owned())
         .unwrap()
-        .session(
-            "s",
-            Profile::new("notes", PROFILE, "1").update("note.added"),
-        );
+        .session("s", Profile::new("notes", PROFILE, "1").update("note.added"));
 
     tokio::select! {
         () = service.run(std::future::pending()) => unreachable!("the host was not asked to stop"),

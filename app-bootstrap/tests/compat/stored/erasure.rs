@@ -20,20 +20,12 @@ async fn erasures_resume() {
 
 async fn record_on_release(output: &Path) {
     let app = TestApp::ready().await;
-    app.edit(
-        "[kafka]",
-        "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]",
-    );
+    app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]");
     for id in ["done-1", "done-2", "approved-1", "previewed-1", "kept-1"] {
         append(&app, id).await;
     }
     let relay = app.serve();
-    wait_for_sql_value(
-        &app,
-        "SELECT count(*)::text FROM countersign.outbox_waiting",
-        "0",
-    )
-    .await;
+    wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await;
     for aggregate in ["done", "approved", "previewed"] {
         run_action(&app, &format!("events erase --aggregate {aggregate}"));
     }
@@ -42,10 +34,8 @@ async fn record_on_release(output: &Path) {
     }
     apply(&app, "done");
     assert_eq!(relay.stop().await, Some(0));
-    let offsets = serde_json::to_string(&query(
-        &app,
-        &format!("erasures offsets {}", id(&app, "done")),
-    ));
+    let offsets =
+        serde_json::to_string(&query(&app, &format!("erasures offsets {}", id(&app, "done"))));
     fs::write(output.join("offsets.json"), offsets.unwrap() + "\n").unwrap();
     save_fields(&reports(&app, &REPORTS), output);
     save(&app, &[], output).await;
@@ -64,36 +54,23 @@ async fn resume_after_upgrade(fixture: &Path) {
     assert_eq!(released.len(), 2);
     // Only the hash of the aggregate's ID is left to find this erasure by.
     let done = id(&app, "done");
-    assert_eq!(
-        offsets(query(&app, &format!("erasures offsets {done}"))),
-        released
-    );
+    assert_eq!(offsets(query(&app, &format!("erasures offsets {done}"))), released);
 
     let relay = app.serve();
     apply(&app, "approved");
     approve(&app, &relay, "previewed").await;
     apply(&app, "previewed");
     assert_eq!(relay.stop().await, Some(0));
+    assert_eq!(column(&app, "SELECT event_id FROM countersign.outbox_event").await, ["kept-1"]);
     assert_eq!(
-        column(&app, "SELECT event_id FROM countersign.outbox_event").await,
-        ["kept-1"]
-    );
-    assert_eq!(
-        column(
-            &app,
-            "SELECT event_id FROM countersign.outbox_erased_event ORDER BY position"
-        )
-        .await,
+        column(&app, "SELECT event_id FROM countersign.outbox_erased_event ORDER BY position")
+            .await,
         ["done-1", "done-2", "approved-1", "previewed-1"]
     );
 }
 
 fn id(app: &TestApp, aggregate: &str) -> String {
-    crate::postgres::field(
-        app,
-        &format!("erasures list --aggregate {aggregate}"),
-        "erasureId",
-    )
+    crate::postgres::field(app, &format!("erasures list --aggregate {aggregate}"), "erasureId")
 }
 
 /// Approves as the relay's development operator, who is not the local user.

@@ -82,11 +82,7 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     let receiver = Receiver::start(None);
     app.edit(WEBHOOK_URL, &receiver.url);
-    let records = [
-        message("applied", "applied-1"),
-        cloud_event(),
-        message("applied", "applied-2"),
-    ];
+    let records = [message("applied", "applied-1"), cloud_event(), message("applied", "applied-2")];
     produce(&app, &app.topic, &records).await;
     let serving = app.serve();
     await_commits(&app, 10).await;

@@ -125,11 +125,7 @@ async fn resume_after_upgrade(fixture: &Path) {
         assert_eq!(sent.len(), 3, "{name}");
         let released = (sent[0].partition, &sent[0].key, &sent[0].value);
         for record in &sent[1..] {
-            assert_eq!(
-                (record.partition, &record.key, &record.value),
-                released,
-                "{name}"
-            );
+            assert_eq!((record.partition, &record.key, &record.value), released, "{name}");
         }
         if name == "avro" {
             let header = |name| Vec::from_iter(sent.iter().filter_map(|it| it.header(name)));
@@ -156,9 +152,7 @@ fn assert_adding_again_changes_nothing(app: &TestApp) {
     let files = || {
         let entries = fs::read_dir(app.path().join("messaging/contracts")).unwrap();
         BTreeMap::from_iter(
-            entries
-                .map(|entry| entry.unwrap().path())
-                .map(|path| (path.clone(), read(path))),
+            entries.map(|entry| entry.unwrap().path()).map(|path| (path.clone(), read(path))),
         )
     };
     let released = files();
@@ -169,12 +163,7 @@ fn assert_adding_again_changes_nothing(app: &TestApp) {
 }
 
 fn add_contract(app: &TestApp, format: &Format) {
-    let Format {
-        name,
-        contract,
-        source,
-        ..
-    } = format;
+    let Format { name, contract, source, .. } = format;
     let (_, file) = source.rsplit_once(' ').unwrap();
     fs::write(app.path().join(file), format.schema).unwrap();
     let add = format!("contracts add --name {contract} --to {name} --aggregate order {source}");

@@ -33,19 +33,8 @@ async fn record_on_release(output: &Path) {
     app.edit("[kafka]", PROFILE);
     append(&app, "order-1").await;
     let api = Api::start(&app);
-    wait_for_sql_value(
-        &app,
-        "SELECT count(*)::text FROM countersign.outbox_waiting",
-        "0",
-    )
-    .await;
-    run(&mut api
-        .command(
-            "ada",
-            "console",
-            &["events", "erase", "--aggregate", "order"],
-        )
-        .await);
+    wait_for_sql_value(&app, "SELECT count(*)::text FROM countersign.outbox_waiting", "0").await;
+    run(&mut api.command("ada", "console", &["events", "erase", "--aggregate", "order"]).await);
     assert_eq!(api.relay.stop().await, Some(0));
     save(&app, &[], output).await;
 }
@@ -53,11 +42,7 @@ async fn record_on_release(output: &Path) {
 async fn resume_after_upgrade(fixture: &Path) {
     let app = restore(fixture).await;
     let api = Api::start(&app);
-    let approve = [
-        "erasures",
-        "approve",
-        &field(&app, "erasures list", "erasureId"),
-    ];
+    let approve = ["erasures", "approve", &field(&app, "erasures list", "erasureId")];
     let refused = api.command("ada", "cli", &approve).await.output().unwrap();
     // Exit code 10: the action was rejected.
     assert_eq!(refused.status.code(), Some(10), "{refused:?}");
@@ -76,11 +61,7 @@ impl<'a> Api<'a> {
     fn start(app: &'a TestApp) -> Self {
         let key = SigningKey::generate();
         std::fs::write(app.path().join("jwks.json"), key.jwks().to_string()).unwrap();
-        Self {
-            app,
-            key,
-            relay: app.serve(),
-        }
+        Self { app, key, relay: app.serve() }
     }
 
     /// A command whose token has another `sub` for each client.

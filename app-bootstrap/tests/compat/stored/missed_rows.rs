@@ -47,11 +47,7 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     assert_eq!(column(&app, STATE).await, ["queue true"]);
     assert_eq!(app.output(&["adopt", "status"]).status.code(), Some(7));
-    execute(
-        &app,
-        "SELECT countersign.acknowledge_missed_rows('public.routed', 'INC-1')",
-    )
-    .await;
+    execute(&app, "SELECT countersign.acknowledge_missed_rows('public.routed', 'INC-1')").await;
     run_command(&app, "adopt status");
     assert_eq!(relay.stop().await, Some(0));
 }

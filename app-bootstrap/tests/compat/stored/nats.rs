@@ -46,14 +46,10 @@ async fn record_on_release(output: &Path) {
             executor.operations.cancel(&cancelled).await.unwrap();
             let step = executor.first_step(&pipeline).await;
             executor.vote(&step, "ada").await;
-            executor
-                .until(&succeeded, |it| it["state"] == "SUCCEEDED")
-                .await;
+            executor.until(&succeeded, |it| it["state"] == "SUCCEEDED").await;
         };
         executor.run_during(work).await;
-        executor
-            .report([&succeeded, &cancelled, &pipeline], &mut interface)
-            .await;
+        executor.report([&succeeded, &cancelled, &pipeline], &mut interface).await;
     }
     let copy = format!("VACUUM INTO '{}'", output.join(FILE).display());
     sqlite::column(&mut sqlite::connect(&app.path().join(FILE)).await, &copy).await;
@@ -66,11 +62,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     let now = "SELECT (extract(epoch FROM now()) * 1000)::bigint::text";
     let now = postgres::column(&app, now).await[0].parse().unwrap();
     let entries = postgres::column(&app, "SELECT entry FROM countersign.interaction_entry").await;
-    postgres::execute(
-        &app,
-        &format!("SET search_path = countersign; {}", redate(&entries, now)),
-    )
-    .await;
+    postgres::execute(&app, &format!("SET search_path = countersign; {}", redate(&entries, now)))
+        .await;
     let mut file = sqlite::connect(&app.path().join(FILE)).await;
     let entries = sqlite::column(&mut file, "SELECT entry FROM interaction_entry").await;
     sqlite::column(&mut file, &redate(&entries, now)).await;
@@ -80,23 +73,17 @@ async fn resume_after_upgrade(fixture: &Path) {
         let executor = Executor::open(&app, store).await;
         // New operations would be running, so the released keys have returned the released ones.
         let [succeeded, cancelled, pipeline] = executor.start_all().await;
-        for (id, state) in [
-            (&succeeded, "SUCCEEDED"),
-            (&cancelled, "CANCELLED"),
-            (&pipeline, "RUNNING"),
-        ] {
+        for (id, state) in
+            [(&succeeded, "SUCCEEDED"), (&cancelled, "CANCELLED"), (&pipeline, "RUNNING")]
+        {
             assert_eq!(executor.show(id).await["state"], state);
         }
-        executor
-            .report([&succeeded, &cancelled, &pipeline], &mut interface)
-            .await;
+        executor.report([&succeeded, &cancelled, &pipeline], &mut interface).await;
 
         let step = executor.first_step(&pipeline).await;
         let work = async {
             executor.vote(&step, "cyd").await;
-            executor
-                .until(&pipeline, |it| it["state"] == "SUCCEEDED")
-                .await;
+            executor.until(&pipeline, |it| it["state"] == "SUCCEEDED").await;
         };
         executor.run_during(work).await;
         for id in [&succeeded, &step] {
@@ -118,10 +105,7 @@ impl Executor {
         let nats = Nats::start(VERSIONS[1], 1);
         run_command(
             app,
-            &format!(
-                "bundle provision plant --apply --value peer=ada --server {}",
-                nats.url()
-            ),
+            &format!("bundle provision plant --apply --value peer=ada --server {}", nats.url()),
         );
         let mut config = Config::new(app.path().join("plant"), store);
         config.nats.servers = vec![nats.url()];
@@ -181,8 +165,7 @@ impl Executor {
         };
         self.until(id, |it| is(it, "DISPATCHED")).await;
         let answer = json!({"op": id, "branch": peer, "attempt": 1, "peer": peer, "fence": 1, "approved": true});
-        self.nats
-            .request(&format!("crew.{peer}.answer"), &answer.to_string());
+        self.nats.request(&format!("crew.{peer}.answer"), &answer.to_string());
         self.until(id, |it| is(it, "SUCCEEDED")).await;
     }
 
@@ -198,21 +181,13 @@ fn single_node_bundle(app: &TestApp) {
     let bundle = app.path().join("plant");
     copy_directory(&root().join("examples/plant"), &bundle);
     let mut edits = vec![(" 3,".to_owned(), " 1,".to_owned())];
-    for file in [
-        "shared/streams.json",
-        "worker/asyncapi/asyncapi.yaml",
-        "planner/asyncapi/asyncapi.yaml",
-    ] {
+    for file in
+        ["shared/streams.json", "worker/asyncapi/asyncapi.yaml", "planner/asyncapi/asyncapi.yaml"]
+    {
         let old = read(bundle.join(file));
-        let new = edits
-            .iter()
-            .fold(old.clone(), |text, (from, to)| text.replace(from, to));
+        let new = edits.iter().fold(old.clone(), |text, (from, to)| text.replace(from, to));
         fs::write(bundle.join(file), &new).unwrap();
-        edits.push(
-            [old, new]
-                .map(|text| Sha256Digest::of(text.as_bytes()).to_hex())
-                .into(),
-        );
+        edits.push([old, new].map(|text| Sha256Digest::of(text.as_bytes()).to_hex()).into());
     }
     run_command(app, "bundle lock plant");
 }
@@ -220,13 +195,8 @@ fn single_node_bundle(app: &TestApp) {
 /// Statements that move all times forward by the age of the first admission, so that no deadline has passed.
 fn redate(entries: &[String], now: u64) -> String {
     // Times are Unix milliseconds, and the only numbers of 13 digits.
-    let values = entries
-        .iter()
-        .flat_map(|entry| entry.split([':', ',', '}']));
-    let times: BTreeSet<u64> = values
-        .filter(|it| it.len() == 13)
-        .flat_map(str::parse)
-        .collect();
+    let values = entries.iter().flat_map(|entry| entry.split([':', ',', '}']));
+    let times: BTreeSet<u64> = values.filter(|it| it.len() == 13).flat_map(str::parse).collect();
     let age = now.saturating_sub(*times.first().unwrap());
     let entry = times.iter().rev().fold("entry".to_owned(), |entry, time| {
         format!("replace({entry}, ':{time}', ':{}')", time + age)

@@ -68,10 +68,7 @@ async fn resume_after_upgrade(fixture: &Path) {
 
     run_action(&app, "subscriptions unpause billing");
     receiver.wait_for(&["unread"]).await;
-    run_action(
-        &app,
-        &format!("inbox retry {}", field(&app, "inbox list", "record")),
-    );
+    run_action(&app, &format!("inbox retry {}", field(&app, "inbox list", "record")));
     assert_eq!(receiver.wait_for(&["held"]).await, ["unread", "held"]);
     for (name, value) in [
         ("countersign-header-x-tenant", "caf%C3%A9"),

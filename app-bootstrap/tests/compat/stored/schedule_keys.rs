@@ -31,10 +31,7 @@ async fn resume_after_upgrade(fixture: &Path) {
     let cancel = "SELECT countersign.cancel_by_key(key)::text FROM unnest('{cancelled, unknown}'::text[]) key";
     assert_eq!(column(&app, cancel).await, ["true", "false"]);
     schedule(&app, "replaced", "36 hours", 5).await;
-    assert_eq!(
-        column(&app, PENDING).await,
-        ["pending", "replaced", "sent é"]
-    );
+    assert_eq!(column(&app, PENDING).await, ["pending", "replaced", "sent é"]);
 
     let two_days_pass = "UPDATE countersign.outbox_scheduled
                             SET due_at = due_at - interval '2 days', attempt_at = attempt_at - interval '2 days'";

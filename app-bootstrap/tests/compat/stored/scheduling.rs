@@ -70,9 +70,8 @@ async fn resume_after_upgrade(fixture: &Path) {
     wait_for_sql_value(&app, DELIVERED, "3").await;
     assert_eq!(relay.stop().await, Some(0));
     let sent = records(&app, "").await.into_iter();
-    let sent: Vec<_> = sent
-        .map(|record| String::from_utf8(record.value.unwrap()).unwrap())
-        .collect();
+    let sent: Vec<_> =
+        sent.map(|record| String::from_utf8(record.value.unwrap()).unwrap()).collect();
     assert_eq!(sent[0].parse::<Value>().unwrap()["eventId"], "fired-1");
     assert_eq!(sent[1..], stored);
     let pending = "SELECT event_id FROM countersign.outbox_scheduled";

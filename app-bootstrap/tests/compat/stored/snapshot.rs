@@ -102,10 +102,7 @@ pub(super) fn replace_dump_with_patch(output: &Path, release: &Path) {
     assert!(base.exists(), "run `record::` before `stored::`");
     let diff = Command::new("diff").args([&base, &dump]).output().unwrap();
     fs::write(output.join("dump.patch"), diff.stdout).unwrap();
-    assert!(
-        rebuild_dump(output, release) == read(&dump),
-        "the patch does not rebuild the dump"
-    );
+    assert!(rebuild_dump(output, release) == read(&dump), "the patch does not rebuild the dump");
     fs::remove_file(dump).unwrap();
 }
 
@@ -125,28 +122,16 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
     let kafka: Kafka = serde_json::from_str(&read(fixture.join("kafka.json"))).unwrap();
     let mut names = vec![
         (kafka.app_name, app.topic.clone()),
-        (
-            kafka.cluster_id,
-            identity(&app, "").await.cluster_id.unwrap(),
-        ),
+        (kafka.cluster_id, identity(&app, "").await.cluster_id.unwrap()),
     ];
     for topic in kafka.topics {
         let name = format!("{}{}", app.topic, topic.suffix);
         app.create_topic(&name, PARTITIONS).await;
         produce(&app, &name, &topic.records).await;
-        names.push((
-            topic.id,
-            identity(&app, &topic.suffix).await.topic_id.unwrap(),
-        ));
+        names.push((topic.id, identity(&app, &topic.suffix).await.topic_id.unwrap()));
     }
-    let rename = |text: String| {
-        names
-            .iter()
-            .fold(text, |text, (old, new)| text.replace(old, new))
-    };
-    let plans = fs::read_dir(app.path().join("adoptions"))
-        .into_iter()
-        .flatten();
+    let rename = |text: String| names.iter().fold(text, |text, (old, new)| text.replace(old, new));
+    let plans = fs::read_dir(app.path().join("adoptions")).into_iter().flatten();
     let files = ["countersign.toml", "dump.sql"].map(|name| app.path().join(name));
     for file in plans.map(|plan| plan.unwrap().path()).chain(files) {
         fs::write(&file, rename(read(&file))).unwrap();
@@ -172,11 +157,7 @@ pub(super) async fn restore(fixture: &Path) -> TestApp {
 /// The committed offsets of every consumer that the database knows.
 pub(super) async fn commits(app: &TestApp) -> Vec<Commit> {
     let mut commits = Vec::new();
-    for group in column(
-        app,
-        "SELECT group_id FROM countersign.inbox_subscription ORDER BY 1",
-    )
-    .await
+    for group in column(app, "SELECT group_id FROM countersign.inbox_subscription ORDER BY 1").await
     {
         let member = member(app, &group);
         let committed = eventually("the group's coordinator answers", async || {
@@ -220,19 +201,13 @@ pub(super) async fn records(app: &TestApp, suffix: &str) -> Vec<TopicRecord> {
 pub(super) async fn identity(app: &TestApp, suffix: &str) -> TopicIdentity {
     let (admin, topic) = (app.admin(), format!("{}{suffix}", app.topic));
     eventually("the broker describes the topic", async || {
-        Some(
-            library_kafka::identify(admin.inner(), &topic, LIMIT)
-                .ok()?
-                .0,
-        )
+        Some(library_kafka::identify(admin.inner(), &topic, LIMIT).ok()?.0)
     })
     .await
 }
 
 fn member(app: &TestApp, group: &str) -> BaseConsumer {
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &app.brokers)
-        .set("group.id", group);
+    config.set("bootstrap.servers", &app.brokers).set("group.id", group);
     config.create().unwrap()
 }

@@ -19,9 +19,7 @@ async fn distrusts_another_cluster_that_gets_no_metadata_request() {
     let topic = format!("confirmation-{}", std::process::id());
     Topic::new(&brokers.join(","), &topic).create(3, &[]).await;
     let mut network = Network::new(brokers, other).await;
-    Topic::new(&network.other.url().await, &topic)
-        .create(3, &[])
-        .await;
+    Topic::new(&network.other.url().await, &topic).create(3, &[]).await;
 
     let connection = Connection::plaintext(&[&network.listed().to_string()]);
     let ask_leader =

@@ -69,10 +69,8 @@ mod release_tier {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn recovers_from_each_fault() {
-        let mut steps = vec![
-            (Fault::OtherCluster, Scope::Leader, 8),
-            (Fault::OtherCluster, Scope::Listed, 3),
-        ];
+        let mut steps =
+            vec![(Fault::OtherCluster, Scope::Leader, 8), (Fault::OtherCluster, Scope::Listed, 3)];
         steps.extend(Fault::ALL.map(|fault| (fault, Scope::All, 13)));
         run(&steps, time_to_resume).await;
     }
@@ -135,9 +133,7 @@ async fn run(steps: &[Step], time_to_resume: fn(Fault) -> Duration) {
             .await;
         println!("resumed after {:.1?}", start.elapsed());
         // A member that cannot reach its coordinator keeps fetching until its session times out.
-        fault_run
-            .traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed()))
-            .await;
+        fault_run.traffic((SESSION_TIMEOUT * 4 / 3).saturating_sub(start.elapsed())).await;
         fault_run.assert_delivery_within(LIMIT).await;
     }
     fault_run.check(steps).await;
@@ -169,38 +165,22 @@ impl AddressFaultRun {
         app.brokers = brokers.join(",");
         for topic in [app.topic.clone(), dead_letters(&app)] {
             app.create_topic(&topic, PARTITIONS).await;
-            Topic::new(&network.other.url().await, &topic)
-                .create(PARTITIONS, &[])
-                .await;
+            Topic::new(&network.other.url().await, &topic).create(PARTITIONS, &[]).await;
         }
         app.run(&["contracts", "publish"]);
         let receiver = subscribes.then(|| Receiver::start(Duration::ZERO));
         if let Some(receiver) = &receiver {
-            let settings = format!(
-                "dead-letter-topic = '{}'\nretry-schedule = ['10ms']",
-                dead_letters(&app)
-            );
+            let settings =
+                format!("dead-letter-topic = '{}'\nretry-schedule = ['10ms']", dead_letters(&app));
             receiver.subscribe(&app, "billing", &settings);
-            receiver.answer(|aggregate, _| {
-                if is_rejected(aggregate) {
-                    "400 Bad Request"
-                } else {
-                    "200 OK"
-                }
-            });
-            app.edit(
-                "[kafka]",
-                &format!("[kafka]\nsession-timeout = '{SESSION_TIMEOUT:?}'"),
+            receiver.answer(
+                |aggregate, _| {
+                    if is_rejected(aggregate) { "400 Bad Request" } else { "200 OK" }
+                },
             );
+            app.edit("[kafka]", &format!("[kafka]\nsession-timeout = '{SESSION_TIMEOUT:?}'"));
         }
-        Self {
-            serving: app.serve(),
-            app,
-            network,
-            receiver,
-            rounds: 0,
-            _lock: lock,
-        }
+        Self { serving: app.serve(), app, network, receiver, rounds: 0, _lock: lock }
     }
 
     async fn inject(&mut self, (fault, scope, seconds): Step) {
@@ -241,12 +221,7 @@ impl AddressFaultRun {
     /// Waits until the relay has left the other cluster, if it went there.
     async fn await_return(&self) {
         let own = self.app.admin().inner().fetch_cluster_id(LIMIT).unwrap();
-        await_row_count(
-            &self.app,
-            &format!("outbox_cluster WHERE cluster_id = '{own}'"),
-            1,
-        )
-        .await;
+        await_row_count(&self.app, &format!("outbox_cluster WHERE cluster_id = '{own}'"), 1).await;
     }
 
     /// Appends to new keys, and waits for those events.
@@ -259,9 +234,7 @@ impl AddressFaultRun {
         };
         within(limit, "delivery resumes", async || {
             let requests = receiver.requests();
-            let new = requests
-                .iter()
-                .filter(|it| it.aggregate.starts_with(&prefix));
+            let new = requests.iter().filter(|it| it.aggregate.starts_with(&prefix));
             (new.count() >= KEYS).then_some(())
         })
         .await;
@@ -291,10 +264,7 @@ impl AddressFaultRun {
         .await;
         // A request whose partition was lost meanwhile is repeated.
         let mut requests = Vec::from_iter(
-            receiver
-                .requests()
-                .iter()
-                .map(|it| (it.aggregate.clone(), it.sequence)),
+            receiver.requests().iter().map(|it| (it.aggregate.clone(), it.sequence)),
         );
         requests.sort_by_key(|(aggregate, _)| aggregate.clone());
         assert!(requests.is_sorted(), "{requests:?}");
@@ -303,23 +273,13 @@ impl AddressFaultRun {
             let status: Value =
                 serde_json::from_slice(&app.output(&["status", "--json"]).stdout).unwrap();
             Vec::from_iter(
-                status["problems"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .map(|it| it["code"].clone()),
+                status["problems"].as_array().unwrap().iter().map(|it| it["code"].clone()),
             )
         };
-        if !steps
-            .iter()
-            .any(|step| matches!(step, (Fault::OtherCluster, Scope::All, _)))
-        {
+        if !steps.iter().any(|step| matches!(step, (Fault::OtherCluster, Scope::All, _))) {
             assert_eq!(missing, [""; 0]);
             eventually("only the dead letters are reported", async || {
-                problems()
-                    .iter()
-                    .all(|code| code == "DEAD_LETTER")
-                    .then_some(())
+                problems().iter().all(|code| code == "DEAD_LETTER").then_some(())
             })
             .await;
         } else if !missing.is_empty() {
@@ -338,9 +298,7 @@ impl AddressFaultRun {
     fn threads(&self) -> usize {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.serving.id())).unwrap();
         let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
-        names
-            .filter(|name| name.starts_with(b"rdk:") || name.starts_with(b"kafka-"))
-            .count()
+        names.filter(|name| name.starts_with(b"rdk:") || name.starts_with(b"kafka-")).count()
     }
 }
 
@@ -358,24 +316,13 @@ type Event = (String, String, u64);
 /// The events in a topic of the right cluster.
 fn read(app: &TestApp, topic: &str) -> BTreeSet<Event> {
     let consumer = consumer(&app.brokers, topic, PARTITIONS);
-    let end = |partition| {
-        consumer
-            .fetch_watermarks(topic, partition, LIMIT)
-            .unwrap()
-            .1
-    };
+    let end = |partition| consumer.fetch_watermarks(topic, partition, LIMIT).unwrap().1;
     let next = |_| {
         let record = consumer.poll(LIMIT).unwrap().unwrap();
         let event: Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
         let text = |value: &Value| value.as_str().unwrap().to_owned();
         let aggregate = &event["aggregate"];
-        (
-            text(&event["eventId"]),
-            text(&aggregate["id"]),
-            aggregate["sequence"].as_u64().unwrap(),
-        )
+        (text(&event["eventId"]), text(&aggregate["id"]), aggregate["sequence"].as_u64().unwrap())
     };
-    (0..(0..PARTITIONS).map(end).sum::<i64>())
-        .map(next)
-        .collect()
+    (0..(0..PARTITIONS).map(end).sum::<i64>()).map(next).collect()
 }

@@ -53,11 +53,7 @@ impl Network {
             gateway.advertise(proxy.address);
             addresses.push((proxy, gateway));
         }
-        Self {
-            addresses,
-            brokers,
-            other,
-        }
+        Self { addresses, brokers, other }
     }
 
     pub(super) fn listed(&self) -> SocketAddr {
@@ -65,10 +61,7 @@ impl Network {
     }
 
     pub(super) fn connections(&self) -> usize {
-        self.addresses
-            .iter()
-            .map(|(proxy, _)| proxy.connections())
-            .sum()
+        self.addresses.iter().map(|(proxy, _)| proxy.connections()).sum()
     }
 
     pub(super) async fn begin(&mut self, fault: Fault, index: usize) {

@@ -134,10 +134,7 @@ impl Writer {
         };
         let contract = if self.random.one_in(4) { PAID } else { PLACED };
         let mut transaction = self.pool.begin().await?;
-        let write = sqlx::query_scalar(WRITE)
-            .bind(contract)
-            .bind(aggregate(number))
-            .bind(PAYLOAD);
+        let write = sqlx::query_scalar(WRITE).bind(contract).bind(aggregate(number)).bind(PAYLOAD);
         let id: String = write.fetch_one(&mut *transaction).await?;
         if self.is_slow {
             self.random.pause(200, 1_200).await;

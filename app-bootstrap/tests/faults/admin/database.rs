@@ -11,12 +11,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use testkit::postgres::{execute, url};
 
-const SETTINGS: &[&str] = &[
-    "--shared_buffers=16MB",
-    "--max_connections=100",
-    "--wal_keep_size=64MB",
-    "--jit=off",
-];
+const SETTINGS: &[&str] =
+    &["--shared_buffers=16MB", "--max_connections=100", "--wal_keep_size=64MB", "--jit=off"];
 
 pub(super) struct RestorableServer {
     server: Server,
@@ -64,9 +60,7 @@ impl RestorableServer {
                 .arg(&data),
         );
         succeed(
-            Command::new("chown")
-                .args(["-R", "--reference"])
-                .args([original.join("data"), data]),
+            Command::new("chown").args(["-R", "--reference"]).args([original.join("data"), data]),
         );
         backup
     }
@@ -89,9 +83,7 @@ impl RestorableServer {
 
     pub(super) async fn restore(&mut self, mut backup: Backup, database: &str) {
         if backup.is_physical {
-            return self
-                .replace_primary(std::mem::take(&mut backup.folder))
-                .await;
+            return self.replace_primary(std::mem::take(&mut backup.folder)).await;
         }
         execute(&self.server_url, "CREATE DATABASE restored").await;
         succeed(
@@ -146,10 +138,7 @@ impl Backup {
     fn empty(is_physical: bool) -> Self {
         let folder = new_folder("postgres");
         std::fs::create_dir(&folder).unwrap();
-        Self {
-            folder,
-            is_physical,
-        }
+        Self { folder, is_physical }
     }
 }
 
@@ -171,8 +160,7 @@ impl Sql {
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         let rows = sqlx::query_as(AssertSqlSafe(query)).fetch_all(&self.0);
-        rows.await
-            .unwrap_or_else(|error| panic!("{query}: {error}"))
+        rows.await.unwrap_or_else(|error| panic!("{query}: {error}"))
     }
 
     /// The values of a query with one text column.
@@ -187,17 +175,12 @@ impl Sql {
     }
 
     pub(super) async fn wait_until(&self, condition: &str) {
-        eventually(condition, async || {
-            self.is_true(condition).await.then_some(())
-        })
-        .await;
+        eventually(condition, async || self.is_true(condition).await.then_some(())).await;
     }
 
     pub(super) async fn execute(&self, statements: &str) {
         let result = sqlx::raw_sql(AssertSqlSafe(statements)).execute(&self.0);
-        result
-            .await
-            .unwrap_or_else(|error| panic!("{statements}: {error}"));
+        result.await.unwrap_or_else(|error| panic!("{statements}: {error}"));
     }
 }
 

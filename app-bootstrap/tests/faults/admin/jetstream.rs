@@ -77,8 +77,7 @@ async fn accounts_for_every_event_on_jetstream() {
 impl JetStreamSystem {
     async fn append(&mut self) {
         let numbers = self.appended + 1..=self.appended + BURST;
-        self.committed
-            .extend(numbers.clone().map(|n| format!("e-{n}")));
+        self.committed.extend(numbers.clone().map(|n| format!("e-{n}")));
         self.shop.append(numbers, AGGREGATES).await;
         self.appended += BURST;
     }
@@ -126,8 +125,7 @@ impl JetStreamSystem {
     /// The restore loses events that are already in the stream.
     async fn restore_database(&mut self) {
         let (name, committed) = (self.shop.app.topic.clone(), self.committed.clone());
-        self.while_stopped(&[format!("CREATE DATABASE {name}_backup TEMPLATE {name}")])
-            .await;
+        self.while_stopped(&[format!("CREATE DATABASE {name}_backup TEMPLATE {name}")]).await;
         self.append().await;
         self.shop.wait_until_delivered().await;
         self.while_stopped(&[
@@ -147,10 +145,8 @@ impl JetStreamSystem {
         };
         let before = copies();
         (self.shop).run_audited("events republish --aggregate order-1 --no-input");
-        eventually("the event is in the stream again", async || {
-            (copies() > before).then_some(())
-        })
-        .await;
+        eventually("the event is in the stream again", async || (copies() > before).then_some(()))
+            .await;
     }
 
     async fn while_stopped(&mut self, statements: &[String]) {
@@ -166,19 +162,16 @@ impl JetStreamSystem {
     }
 
     async fn wait_for_account(&self, count: &str, expected: usize) {
-        eventually(
-            &format!("reconciliation reports {expected} {count}"),
-            async || (self.account()[count] == expected).then_some(()),
-        )
+        eventually(&format!("reconciliation reports {expected} {count}"), async || {
+            (self.account()[count] == expected).then_some(())
+        })
         .await;
     }
 
     /// Waits until the product reports no problem, and checks the stream itself.
     async fn settle(&self) {
         self.shop.wait_until_delivered().await;
-        (self.shop)
-            .wait_for("EXISTS (SELECT FROM countersign.outbox_topic)")
-            .await;
+        (self.shop).wait_for("EXISTS (SELECT FROM countersign.outbox_topic)").await;
         eventually("every event is accounted for", async || {
             let account = self.account();
             (account["state"] == "CHECKED" && account["inTransit"] == 0).then_some(())

@@ -15,10 +15,7 @@ pub(super) struct Kafka {
 
 impl Kafka {
     pub(super) fn at(brokers: &str) -> Self {
-        Self {
-            brokers: brokers.to_owned(),
-            client: client(brokers, "oracle"),
-        }
+        Self { brokers: brokers.to_owned(), client: client(brokers, "oracle") }
     }
 
     /// The offsets that each partition retains.
@@ -77,8 +74,7 @@ impl Kafka {
 pub(super) fn positions(topic: &str, offsets: impl Iterator<Item = i64>) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
     for (partition, offset) in (0..).zip(offsets) {
-        list.add_partition_offset(topic, partition, Offset::Offset(offset))
-            .unwrap();
+        list.add_partition_offset(topic, partition, Offset::Offset(offset)).unwrap();
     }
     list
 }

@@ -61,10 +61,7 @@ async fn run(
     mut next: impl FnMut(&SystemUnderTest) -> Option<(&'static Action, usize)>,
 ) {
     // Dropped last, so that it prints after the logs of the processes.
-    let mut history = History {
-        seed,
-        steps: Vec::new(),
-    };
+    let mut history = History { seed, steps: Vec::new() };
     let start = Instant::now();
     let announce = |step: &str| println!("{:5.1} s {step}", start.elapsed().as_secs_f32());
     let mut system = SystemUnderTest::start(&mut Random(seed)).await;

@@ -53,10 +53,7 @@ impl Status {
             is_verifying,
             processes: processes.collect(),
             subscriptions: system.query("subscriptions list"),
-            discrepancies: list(
-                &["missing", "unexplained"],
-                "reconciliation list --limit 100000",
-            ),
+            discrepancies: list(&["missing", "unexplained"], "reconciliation list --limit 100000"),
             acknowledged: list(
                 &["acknowledged"],
                 "reconciliation list --acknowledged --limit 100000",
@@ -105,9 +102,7 @@ impl Status {
     /// The records that are listed as having no event, acknowledged or not.
     pub(super) fn unexplained(&self) -> Ids {
         let all = self.discrepancies.iter().chain(&self.acknowledged);
-        all.filter(|one| is_unexplained(one))
-            .map(event_id)
-            .collect()
+        all.filter(|one| is_unexplained(one)).map(event_id).collect()
     }
 }
 
@@ -129,19 +124,14 @@ pub(super) async fn respond(system: &mut SystemUnderTest, status: &Status) {
             attempt(system, &format!("{retry} {name}"));
         }
     }
-    let (unexplained, missing): (Vec<_>, Vec<_>) = status
-        .discrepancies
-        .iter()
-        .partition(|one| is_unexplained(one));
+    let (unexplained, missing): (Vec<_>, Vec<_>) =
+        status.discrepancies.iter().partition(|one| is_unexplained(one));
     if !unexplained.is_empty() {
         attempt(system, "reconciliation acknowledge --kind UNEXPLAINED");
     }
     let repaired_at = system.oracle_state.repaired_at;
     let is_overdue = repaired_at.is_none_or(|time| time.elapsed() > REPAIR_INTERVAL);
-    if missing
-        .iter()
-        .any(|one| is_overdue || one["resentAt"].is_null())
-    {
+    if missing.iter().any(|one| is_overdue || one["resentAt"].is_null()) {
         attempt(system, "reconciliation repair");
         system.oracle_state.repaired_at = Some(Instant::now());
     }
@@ -160,10 +150,7 @@ pub(super) async fn retire(system: &SystemUnderTest, name: &str) -> bool {
     system.sql.execute(&age).await;
     let transfer = system.former_names[name].as_ref();
     let transfer = transfer.map_or_else(String::new, |to| format!(" --transfer-to {to}"));
-    attempt(
-        system,
-        &format!("subscriptions retire {name}{transfer} --approval CHG-1"),
-    )
+    attempt(system, &format!("subscriptions retire {name}{transfer} --approval CHG-1"))
 }
 
 pub(super) fn dead_letter_topic(system: &SystemUnderTest) -> String {
@@ -198,10 +185,7 @@ fn attempt(system: &SystemUnderTest, command: &str) -> bool {
     let output = system.app.output(&arguments);
     let message = String::from_utf8_lossy(&output.stderr);
     let refusal = message.lines().last().filter(|_| !output.status.success());
-    println!(
-        "        operator: {command} {}",
-        refusal.unwrap_or_default()
-    );
+    println!("        operator: {command} {}", refusal.unwrap_or_default());
     output.status.success()
 }
 
@@ -214,7 +198,5 @@ fn event_id(discrepancy: &Value) -> String {
 }
 
 fn text(value: &Value) -> &str {
-    value
-        .as_str()
-        .unwrap_or_else(|| panic!("{value} is no text"))
+    value.as_str().unwrap_or_else(|| panic!("{value} is no text"))
 }

@@ -73,10 +73,7 @@ pub(super) async fn settle(system: &mut SystemUnderTest) {
         }
         let unlisted = &lost_commits - &system.oracle_state.reported_unexplained;
         if !unlisted.is_empty() {
-            problems.push(format!(
-                "lost commits are not listed: {}",
-                sample(&unlisted)
-            ));
+            problems.push(format!("lost commits are not listed: {}", sample(&unlisted)));
         }
         if !problems.is_empty() {
             respond(system, status).await;
@@ -108,11 +105,7 @@ pub(super) async fn await_report(system: &mut SystemUnderTest) {
 
 /// Fails if a process reports a code that pages. The caller knows that nothing is missing or stalled.
 pub(super) fn assert_no_page(system: &SystemUnderTest) {
-    for readiness in system
-        .processes
-        .iter()
-        .filter_map(|process| system.readiness(process))
-    {
+    for readiness in system.processes.iter().filter_map(|process| system.readiness(process)) {
         for reason in readiness["reasons"].as_array().unwrap() {
             let severity = Severity::of(reason["code"].as_str().unwrap());
             assert_ne!(severity, Severity::Page, "false page: {reason}");
@@ -128,10 +121,7 @@ async fn poll(
     let (start, mut next_notice) = (Instant::now(), Duration::from_secs(15));
     loop {
         let status = Status::read(system);
-        system
-            .oracle_state
-            .reported_unexplained
-            .extend(status.unexplained());
+        system.oracle_state.reported_unexplained.extend(status.unexplained());
         check_for_false_alarms(system).await;
         let problems = judge(system, &status).await;
         if problems.is_empty() {
@@ -152,10 +142,8 @@ async fn poll(
 
 async fn check_for_false_alarms(system: &SystemUnderTest) {
     let found = "SELECT event_id, kind, consumer_id, event_id IN (SELECT event_id FROM written) FROM discrepancy";
-    for (id, kind, consumer, exists) in system
-        .sql
-        .rows::<(String, String, String, bool)>(found)
-        .await
+    for (id, kind, consumer, exists) in
+        system.sql.rows::<(String, String, String, bool)>(found).await
     {
         let is_plausible = match kind.as_str() {
             "UNEXPLAINED" => !exists,
@@ -187,12 +175,8 @@ async fn check_receptions(system: &SystemUnderTest, due: &[Event]) {
 async fn events(system: &SystemUnderTest) -> Vec<Event> {
     let query = "SELECT event_id, contract, aggregate, sequence FROM written";
     let rows = system.sql.rows(query).await.into_iter();
-    let events = rows.map(|(id, contract, aggregate, sequence)| Event {
-        id,
-        contract,
-        aggregate,
-        sequence,
-    });
+    let events =
+        rows.map(|(id, contract, aggregate, sequence)| Event { id, contract, aggregate, sequence });
     events.collect()
 }
 

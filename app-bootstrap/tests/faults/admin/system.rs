@@ -106,8 +106,7 @@ impl SystemUnderTest {
         std::fs::write(app.path().join(SECRET_FILE), "x-token: first").unwrap();
         app.run(&["migrate"]);
         let sql = Sql::to(&app.url);
-        sql.execute(&format!("{USERS}; {TABLES}; {KEEP_DISCREPANCIES}"))
-            .await;
+        sql.execute(&format!("{USERS}; {TABLES}; {KEEP_DISCREPANCIES}")).await;
 
         let mut system = Self {
             writers: Writers::default(),
@@ -232,8 +231,7 @@ consumer-groups = ["{}.{LEDGER}"]
 
     pub(super) fn serve(&self, profile: &str) -> Serving {
         // Most of a run's CPU time goes into polling.
-        self.app
-            .serve_with(profile, &[(TestApp::SHORT_INTERVALS.0, "2000")])
+        self.app.serve_with(profile, &[(TestApp::SHORT_INTERVALS.0, "2000")])
     }
 
     pub(super) fn start_process(&mut self) {
@@ -284,10 +282,7 @@ consumer-groups = ["{}.{LEDGER}"]
         let is_new = |ids: Vec<String>| ids.iter().any(|id| !earlier.contains(id));
         for webhook in &self.webhooks {
             let condition = format!("{} receives a new event", webhook.name);
-            eventually(&condition, async || {
-                is_new(webhook.received()).then_some(())
-            })
-            .await;
+            eventually(&condition, async || is_new(webhook.received()).then_some(())).await;
         }
         eventually("the Rust consumer applies a new event", async || {
             is_new(self.effects().await).then_some(())
@@ -329,9 +324,7 @@ consumer-groups = ["{}.{LEDGER}"]
     /// Publishes a new topic, which is refused until the leases of killed relays have expired.
     pub(super) async fn publish_move(&self, profile: &str) {
         eventually("the new topic is published", async || {
-            let output = self
-                .app
-                .output(&["--profile", profile, "contracts", "publish"]);
+            let output = self.app.output(&["--profile", profile, "contracts", "publish"]);
             print!("{}", String::from_utf8_lossy(&output.stderr));
             output.status.success().then_some(())
         })

@@ -55,14 +55,13 @@ impl Webhook {
 
     pub(super) fn behave(&mut self, behaviour: Behaviour) {
         self.behaviour = behaviour.clone();
-        self.receiver
-            .answer(move |aggregate, earlier| match &behaviour {
-                Behaviour::Fail => "503 Service Unavailable",
-                Behaviour::Throttle if earlier.is_multiple_of(12) => "429 Too Many Requests",
-                Behaviour::Reject(poison) if poison == aggregate => "422 Unprocessable Content",
-                Behaviour::FailOn(broken) if broken == aggregate => "500 Internal Server Error",
-                _ => "200 OK",
-            });
+        self.receiver.answer(move |aggregate, earlier| match &behaviour {
+            Behaviour::Fail => "503 Service Unavailable",
+            Behaviour::Throttle if earlier.is_multiple_of(12) => "429 Too Many Requests",
+            Behaviour::Reject(poison) if poison == aggregate => "422 Unprocessable Content",
+            Behaviour::FailOn(broken) if broken == aggregate => "500 Internal Server Error",
+            _ => "200 OK",
+        });
     }
 
     /// The ids of the accepted requests, in order and with duplicates.
@@ -96,9 +95,7 @@ retry-schedule = {:?}
             receiver.address,
             folder.join(SECRET_FILE).display(),
             ["1s"; 8],
-            dead_letters.map_or_else(String::new, |topic| format!(
-                "dead-letter-topic = {topic:?}"
-            )),
+            dead_letters.map_or_else(String::new, |topic| format!("dead-letter-topic = {topic:?}")),
         )
     }
 }

@@ -8,20 +8,13 @@ use super::{
 use crate::app::TestApp;
 
 fn with_audit_flags(command: &str) -> Vec<&str> {
-    command
-        .split(' ')
-        .chain(["--reference", "CHG-1", "--reason", "test"])
-        .collect()
+    command.split(' ').chain(["--reference", "CHG-1", "--reason", "test"]).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     let app = TestApp::ready().await;
-    for command in [
-        "outbox freeze",
-        "outbox epoch --expected 1 CDC",
-        "outbox resume",
-    ] {
+    for command in ["outbox freeze", "outbox epoch --expected 1 CDC", "outbox resume"] {
         app.run(&with_audit_flags(command));
     }
     // The first ten are stored as an earlier release left them: without delivery rows.
@@ -37,28 +30,10 @@ async fn keeps_and_requeues_events_appended_under_cdc_without_a_connector() {
     relay.logged("UNVERIFIED_EVENTS").await;
     let status = app.run(&["outbox", "status"]);
     assert!(status.contains("unresolved events: 20\n"), "{status}");
-    let listed = app.run(&[
-        "events",
-        "list",
-        "--json",
-        "--state",
-        "LEGACY_RECORDED_UNVERIFIED",
-    ]);
-    assert_eq!(
-        listed.matches("LEGACY_RECORDED_UNVERIFIED").count(),
-        20,
-        "{listed}"
-    );
-    let id = value(
-        &app.url,
-        "SELECT min(event_id) FROM countersign.outbox_event",
-    )
-    .await;
-    assert_fails(
-        &app,
-        &with_audit_flags(&format!("events requeue {id}")),
-        "POLLING_V2",
-    );
+    let listed = app.run(&["events", "list", "--json", "--state", "LEGACY_RECORDED_UNVERIFIED"]);
+    assert_eq!(listed.matches("LEGACY_RECORDED_UNVERIFIED").count(), 20, "{listed}");
+    let id = value(&app.url, "SELECT min(event_id) FROM countersign.outbox_event").await;
+    assert_fails(&app, &with_audit_flags(&format!("events requeue {id}")), "POLLING_V2");
 
     // Unchanged row versions show that a requeue does not update the stored events.
     let row_versions =

@@ -28,11 +28,7 @@ impl Cluster {
         let (app, worker) = (app_on(&mut nodes[0]).await, nodes[1].url().await);
         testkit::postgres::create(&worker, &app.topic, "template1").await;
         let worker_url = testkit::postgres::url(&worker, &app.topic);
-        Self {
-            app,
-            worker_url,
-            nodes,
-        }
+        Self { app, worker_url, nodes }
     }
 
     async fn add_citus(&self) {
@@ -56,9 +52,7 @@ impl Cluster {
             "BEGIN ISOLATION LEVEL SERIALIZABLE; INSERT INTO skew SELECT count(*) FROM skew";
         execute(url, "DELETE FROM orders").await;
         session
-            .execute(AssertSqlSafe(format!(
-                "{conflict}; INSERT INTO orders VALUES (1); {write}"
-            )))
+            .execute(AssertSqlSafe(format!("{conflict}; INSERT INTO orders VALUES (1); {write}")))
             .await
             .unwrap();
         execute(url, &format!("{conflict}; COMMIT")).await;
@@ -73,17 +67,11 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
     let cluster = Cluster::start().await;
     let app = &cluster.app;
     app.prepare();
-    assert_eq!(
-        value(&app.url, "to_regclass('countersign.citus_guard') IS NULL").await,
-        "true"
-    );
+    assert_eq!(value(&app.url, "to_regclass('countersign.citus_guard') IS NULL").await, "true");
     cluster.add_citus().await;
     execute(&app.url, "CREATE PUBLICATION everything FOR ALL TABLES").await;
     let schedule = |key: &str| {
-        APPEND.replace(
-            "append(",
-            &format!("schedule_by_key('{key}', now() + interval '1 day', "),
-        )
+        APPEND.replace("append(", &format!("schedule_by_key('{key}', now() + interval '1 day', "))
     };
     execute(&app.url, &schedule("pending")).await;
     let writes = [
@@ -96,10 +84,7 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
         "INSERT INTO countersign.outbox_adopted_row (adoption, columns) VALUES ('outbox', '{}')",
     ];
     for write in writes {
-        assert!(
-            !cluster.is_atomic(write).await,
-            "Citus no longer needs the guard: {write}"
-        );
+        assert!(!cluster.is_atomic(write).await, "Citus no longer needs the guard: {write}");
     }
     assert_fails(app, &["status"], "CITUS_UNGUARDED");
     assert_fails(app, &["preflight"], "guard for Citus");
@@ -111,21 +96,10 @@ async fn pages_after_citus_is_added_until_migrate_makes_every_shared_write_atomi
         assert!(cluster.is_atomic(write).await, "{write}");
     }
     let shop = create_user(&app.url, "shop", "").await;
-    execute(
-        &app.url,
-        "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop",
-    )
-    .await;
-    execute(
-        &shop,
-        &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT"),
-    )
-    .await;
+    execute(&app.url, "GRANT countersign_business TO shop; GRANT INSERT ON orders TO shop").await;
+    execute(&shop, &format!("BEGIN; INSERT INTO orders VALUES (2); {APPEND}; COMMIT")).await;
     assert_numbered_in_order(app, 1).await;
-    eventually("health", async || {
-        app.output(&["status"]).status.success().then_some(())
-    })
-    .await;
+    eventually("health", async || app.output(&["status"]).status.success().then_some(())).await;
     assert!(!app.run(&["preflight"]).contains("privileges differ"));
     assert!(!app.run(&["migrate"]).contains("installed"));
 
@@ -145,20 +119,14 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
     let mut cluster = Cluster::start().await;
     cluster.add_citus().await;
     let app = &cluster.app;
-    for setting in [
-        "citus.enable_schema_based_sharding",
-        "citus.use_citus_managed_tables",
-    ] {
+    for setting in ["citus.enable_schema_based_sharding", "citus.use_citus_managed_tables"] {
         execute(&app.url, &format!("ALTER ROLE postgres SET {setting} = on")).await;
         let remedy = format!("ALTER ROLE postgres SET {setting} = off");
         assert_fails(app, &["migrate"], &remedy);
         execute(&app.url, &remedy).await;
     }
-    execute(
-        &app.url,
-        "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA countersign",
-    )
-    .await;
+    execute(&app.url, "SET citus.enable_schema_based_sharding = on; CREATE SCHEMA countersign")
+        .await;
     let remedy = "SELECT citus_schema_undistribute('countersign')";
     assert_fails(app, &["migrate"], remedy);
     execute(&app.url, remedy).await;
@@ -167,11 +135,7 @@ async fn refuses_unsupported_setups_by_name_and_guards_the_receipts_and_the_scri
     assert!(cluster.is_atomic(RECEIVE).await);
     // The tool's next statement must still reach the workers.
     let script = app.run(&["migrate", "--sql"]);
-    execute(
-        &app.url,
-        &format!("BEGIN; {script}; ALTER TABLE orders ADD note text; COMMIT"),
-    )
-    .await;
+    execute(&app.url, &format!("BEGIN; {script}; ALTER TABLE orders ADD note text; COMMIT")).await;
     execute(&app.url, "INSERT INTO orders VALUES (1, 'note')").await;
     app.run(&["contracts", "publish"]);
     assert!(cluster.is_atomic(APPEND).await);

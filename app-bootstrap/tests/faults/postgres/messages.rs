@@ -29,9 +29,7 @@ async fn preflight_states_each_result_and_the_required_topic_setting() {
     let output = app.run(&["preflight"]);
     assert!(output.contains("  schema: ok, up to date\n"), "{output}");
     assert!(output.lines().all(|line| line.contains(": ")), "{output}");
-    app.kafka()
-        .configure(&[("max.message.bytes", "5000")])
-        .await;
+    app.kafka().configure(&[("max.message.bytes", "5000")]).await;
     assert_fails(
         &app,
         &["preflight"],

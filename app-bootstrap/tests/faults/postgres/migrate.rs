@@ -11,18 +11,12 @@ use std::process::Stdio;
 
 /// Definitions and privileges as `pg_dump` prints them, sorted because grants have no fixed order.
 pub(super) fn schema(url: &str) -> Vec<String> {
-    let dump = tool("pg_dump")
-        .args(["--schema-only", url])
-        .output()
-        .unwrap();
+    let dump = tool("pg_dump").args(["--schema-only", url]).output().unwrap();
     assert!(dump.status.success());
     let dump = String::from_utf8(dump.stdout).unwrap();
     // Meta-commands carry a random key.
-    let mut lines: Vec<_> = dump
-        .lines()
-        .filter(|line| !line.starts_with('\\'))
-        .map(str::to_owned)
-        .collect();
+    let mut lines: Vec<_> =
+        dump.lines().filter(|line| !line.starts_with('\\')).map(str::to_owned).collect();
     lines.sort();
     lines
 }
@@ -33,10 +27,8 @@ pub(super) async fn apply_files(url: &str, count: usize) {
         env!("CARGO_MANIFEST_DIR"),
         "/../adapters/outbound/persistence-postgres/migrations"
     );
-    let mut files: Vec<_> = std::fs::read_dir(folder)
-        .unwrap()
-        .map(|file| file.unwrap().path())
-        .collect();
+    let mut files: Vec<_> =
+        std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
     files.sort();
     for file in files.iter().take(count) {
@@ -58,18 +50,11 @@ async fn restores_roles_and_privileges_after_a_restore_without_acls() {
     dump_and_restore(&app.url, &target, &["--no-acl", "--no-owner"]);
     app.url.clone_from(&target);
     assert_fails(&app, &["preflight"], "--no-acl");
-    assert!(
-        app.run(&["migrate"])
-            .contains("installed functions and privileges")
-    );
+    assert!(app.run(&["migrate"]).contains("installed functions and privileges"));
     assert_eq!(grants(&target), original);
 
-    append_numbered(
-        &create_user(&target, "shop", "IN ROLE countersign_business").await,
-        6,
-        10,
-    )
-    .await;
+    append_numbered(&create_user(&target, "shop", "IN ROLE countersign_business").await, 6, 10)
+        .await;
     app.url = create_user(&target, "relay", "IN ROLE countersign_relay").await;
     assert!(!app.run(&["preflight"]).contains("? "));
     let _relay = app.serve();
@@ -88,14 +73,7 @@ async fn completes_a_schema_only_restore() {
     assert!(app.run(&["migrate"]).contains("restored the initial rows"));
     app.run(&["preflight"]);
     append_numbered(&app.url, 1, 5).await;
-    app.run(&[
-        "outbox",
-        "freeze",
-        "--reference",
-        "CHG-1",
-        "--reason",
-        "test",
-    ]);
+    app.run(&["outbox", "freeze", "--reference", "CHG-1", "--reason", "test"]);
     let _relay = app.serve();
     assert_numbered_in_order(&app, 5).await;
 }
@@ -124,20 +102,12 @@ async fn concurrent_runs_by_a_restricted_owner_apply_each_migration_once() {
                     ALTER ROLE deployer SET default_transaction_isolation = serializable";
     execute(&app.url, restrict).await;
     app.url = owner;
-    let runs = [(); 6].map(|()| {
-        app.command(&["migrate"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap()
-    });
+    let runs = [(); 6].map(|()| app.command(&["migrate"]).stdout(Stdio::piped()).spawn().unwrap());
     let outputs = runs.map(|run| run.wait_with_output().unwrap());
     assert!(outputs.iter().all(|output| output.status.success()));
     let printed = String::from_utf8(outputs.map(|output| output.stdout).concat()).unwrap();
     let recorded = value(&app.url, "SELECT count(*) FROM countersign.migration").await;
-    assert_eq!(
-        printed.matches("applied migration").count().to_string(),
-        recorded
-    );
+    assert_eq!(printed.matches("applied migration").count().to_string(), recorded);
     assert_eq!(printed.matches("installed functions").count(), 1);
 }
 
@@ -157,19 +127,11 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
     );
     execute(&owner, &publish).await;
     let mut reader = app.connect().await;
-    reader
-        .execute("BEGIN; SELECT FROM countersign.outbox_waiting")
-        .await
-        .unwrap();
+    reader.execute("BEGIN; SELECT FROM countersign.outbox_waiting").await.unwrap();
 
     // `migrate` queues for the lock only briefly, and then sleeps until the transaction ends.
     let blocked = "EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event IN ('relation', 'PgSleep'))";
-    let start = || {
-        app.command(&["migrate"])
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap()
-    };
+    let start = || app.command(&["migrate"]).stdout(Stdio::null()).spawn().unwrap();
     let mut killed = start();
     wait_until(&app.url, blocked).await;
     killed.kill().unwrap();
@@ -185,10 +147,7 @@ async fn upgrade_by_another_administrator_survives_a_kill_and_an_open_transactio
 
     let owners = "SELECT relowner::regrole FROM pg_class WHERE relnamespace = 'countersign'::regnamespace \
                   UNION SELECT proowner FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace";
-    assert_eq!(
-        &value(&app.url, &format!("({owners})::regrole")).await,
-        name
-    );
+    assert_eq!(&value(&app.url, &format!("({owners})::regrole")).await, name);
     let _relay = app.serve();
     assert_numbered_in_order(&app, 4).await;
 }

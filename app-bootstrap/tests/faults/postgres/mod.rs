@@ -20,11 +20,7 @@ use std::process::{Command, Stdio};
 const NOTHING_PENDING: &str = "NOT EXISTS (SELECT FROM countersign.outbox_waiting)";
 
 async fn app_on(server: &mut Server) -> TestApp {
-    TestApp::on(
-        server.url().await,
-        environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
-    )
-    .await
+    TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await
 }
 
 async fn execute(url: &str, sql: &str) {
@@ -41,10 +37,7 @@ async fn value(url: &str, expression: &str) -> String {
 }
 
 async fn wait_until(url: &str, condition: &str) {
-    eventually(condition, async || {
-        (value(url, condition).await == "true").then_some(())
-    })
-    .await;
+    eventually(condition, async || (value(url, condition).await == "true").then_some(())).await;
 }
 
 /// Appends events of one aggregate whose `total` is the given number.
@@ -59,13 +52,8 @@ async fn append_numbered(url: &str, first: u32, last: u32) {
 
 async fn assert_numbered_in_order(app: &TestApp, count: usize) {
     let records = app.records(count).await;
-    let totals = records.iter().map(|record| {
-        record["payload"]["total"]
-            .as_str()
-            .unwrap()
-            .parse()
-            .unwrap()
-    });
+    let totals =
+        records.iter().map(|record| record["payload"]["total"].as_str().unwrap().parse().unwrap());
     assert_eq!(totals.collect::<Vec<usize>>(), Vec::from_iter(1..=count));
 }
 
@@ -74,39 +62,23 @@ async fn assert_numbered_in_order(app: &TestApp, count: usize) {
 fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
     let output = app.output(arguments);
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(
-        !output.status.success() && text.contains(expected),
-        "{arguments:?}: {text}"
-    );
+    assert!(!output.status.success() && text.contains(expected), "{arguments:?}: {text}");
 }
 
 /// A client program of the PostgreSQL version under test.
 pub(crate) fn tool(name: &str) -> Command {
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let mut command = Command::new("bash");
-    command.args([
-        "-ec",
-        r#"source "$0"; exec "$(postgres_home)/bin/$1" "${@:2}""#,
-        fetch,
-        name,
-    ]);
+    command.args(["-ec", r#"source "$0"; exec "$(postgres_home)/bin/$1" "${@:2}""#, fetch, name]);
     command
 }
 
 fn dump_and_restore(from: &str, to: &str, options: &[&str]) {
     let dump = tool("pg_dump").args(options).arg(from).output().unwrap();
-    assert!(
-        dump.status.success(),
-        "{}",
-        String::from_utf8_lossy(&dump.stderr)
-    );
+    assert!(dump.status.success(), "{}", String::from_utf8_lossy(&dump.stderr));
     let mut psql = tool("psql");
     psql.args(["-Xq", "-v", "ON_ERROR_STOP=1", to]);
-    let mut psql = psql
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut psql = psql.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     psql.stdin.take().unwrap().write_all(&dump.stdout).unwrap();
     assert!(psql.wait().unwrap().success());
 }
@@ -120,10 +92,6 @@ async fn create_database(url: &str, suffix: &str, options: &str) -> String {
 
 /// Creates a database user and returns `url` with its credentials.
 async fn create_user(url: &str, name: &str, options: &str) -> String {
-    execute(
-        url,
-        &format!("CREATE ROLE {name} LOGIN PASSWORD 'test' {options}"),
-    )
-    .await;
+    execute(url, &format!("CREATE ROLE {name} LOGIN PASSWORD 'test' {options}")).await;
     format!("postgres://{name}:test@{}", url.split_once('@').unwrap().1)
 }

@@ -8,10 +8,7 @@ use crate::server::Server;
 async fn assert_rejected_untouched(app: &TestApp, reason: &str) {
     assert_fails(app, &["migrate"], reason);
     assert_fails(app, &["preflight"], reason);
-    assert_eq!(
-        value(&app.url, "to_regnamespace('countersign') IS NULL").await,
-        "true"
-    );
+    assert_eq!(value(&app.url, "to_regnamespace('countersign') IS NULL").await, "true");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,10 +16,7 @@ async fn rejects_postgresql_15_before_any_change() {
     let mut server = Server::start("postgres@15", &[]);
     let app = app_on(&mut server).await;
     assert_rejected_untouched(&app, "PostgreSQL 15 is not supported").await;
-    assert_eq!(
-        value(&app.url, "to_regrole('countersign_relay') IS NULL").await,
-        "true"
-    );
+    assert_eq!(value(&app.url, "to_regrole('countersign_relay') IS NULL").await, "true");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -39,10 +33,7 @@ async fn rejects_other_encodings_before_any_change() {
 /// `synchronous_commit = off`, which acknowledges a commit before it is written.
 #[tokio::test(flavor = "multi_thread")]
 async fn accepts_fsync_off_on_storage_declared_durable() {
-    let mut server = Server::start(
-        "postgres",
-        &["-c", "fsync=off", "-c", "full_page_writes=off"],
-    );
+    let mut server = Server::start("postgres", &["-c", "fsync=off", "-c", "full_page_writes=off"]);
     let app = app_on(&mut server).await;
     app.prepare();
     assert_fails(&app, &["preflight"], "postgres.storage");
@@ -58,10 +49,7 @@ async fn warns_about_short_retention_and_missing_production_safeguards() {
     assert!(!app.run(&["preflight"]).contains("? "));
     app.edit("[kafka]", "[retention]\nkeep = \"1h\"\n[kafka]");
     let report = app.run(&["preflight"]);
-    assert!(
-        report.contains("? retention.period: \"1h\" is shorter"),
-        "{report}"
-    );
+    assert!(report.contains("? retention.period: \"1h\" is shorter"), "{report}");
 
     app.edit("\"development\"", "\"production\"");
     app.edit("[kafka]", "[kafka]\nusername = \"secret://env/UNSET\"\npassword = \"secret://env/UNSET\"\nca = \"secret://env/UNSET\"");

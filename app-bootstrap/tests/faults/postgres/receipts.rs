@@ -31,35 +31,23 @@ async fn a_full_migration_keeps_the_receipts_and_gives_the_usual_schema() {
     for tool in ["command", "script"] {
         app.url = create_database(&url, tool, "").await;
         execute(&app.url, &script).await;
-        let service = create_user(
-            &app.url,
-            &format!("{}_{tool}", app.topic),
-            "IN ROLE countersign_consumer",
-        )
-        .await;
+        let service =
+            create_user(&app.url, &format!("{}_{tool}", app.topic), "IN ROLE countersign_consumer")
+                .await;
         assert_eq!(value(&service, RECEIVE).await, "true");
-        assert_eq!(
-            value(&service, "countersign.purge_receipts('billing')").await,
-            "0"
-        );
+        assert_eq!(value(&service, "countersign.purge_receipts('billing')").await, "0");
         let may_reset =
             "has_function_privilege('countersign.prepare_test_database(json)', 'EXECUTE')";
         assert_eq!(value(&service, may_reset).await, "false");
         app.run(&INSTALL);
-        assert_eq!(
-            value(&app.url, TABLES).await,
-            "inbox_receipt inbox_receipt_horizon migration"
-        );
+        assert_eq!(value(&app.url, TABLES).await, "inbox_receipt inbox_receipt_horizon migration");
         match tool {
             "command" => drop(app.run(&["migrate"])),
             _ => execute(&app.url, &app.run(&["migrate", "--sql"])).await,
         }
         app.run(&INSTALL);
         assert!(schema(&app.url) == expected, "{tool}");
-        assert!(
-            app.run(&["migrate"])
-                .starts_with("Schema `countersign` is up to date")
-        );
+        assert!(app.run(&["migrate"]).starts_with("Schema `countersign` is up to date"));
         assert_eq!(value(&service, RECEIVE).await, "false");
     }
 }
@@ -72,24 +60,11 @@ async fn an_earlier_release_refuses_the_schema_and_an_old_outbox_is_not_mixed_wi
     app.run(&INSTALL);
     let released =
         include_str!("../../../../adapters/outbound/persistence-postgres/packaged/0057.sql");
-    let error = app
-        .connect()
-        .await
-        .execute(released)
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("0001_outbox was applied with different content"),
-        "{error}"
-    );
+    let error = app.connect().await.execute(released).await.unwrap_err().to_string();
+    assert!(error.contains("0001_outbox was applied with different content"), "{error}");
 
     // As if a later release had installed the receipts.
-    execute(
-        &app.url,
-        "UPDATE countersign.migration SET checksum = 'receipts 999'",
-    )
-    .await;
+    execute(&app.url, "UPDATE countersign.migration SET checksum = 'receipts 999'").await;
     app.run(&INSTALL);
     assert_fails(&app, &["migrate"], "different content");
 
@@ -111,11 +86,7 @@ async fn works_without_roles_after_a_restore_and_under_another_administrator() {
     let mut app = app_on(&mut server).await;
     let administrator = app.url.clone();
     app.url = create_user(&administrator, "billing", "").await;
-    execute(
-        &administrator,
-        "CREATE SCHEMA countersign AUTHORIZATION billing",
-    )
-    .await;
+    execute(&administrator, "CREATE SCHEMA countersign AUTHORIZATION billing").await;
     assert!(app.run(&INSTALL).contains("must connect as this user"));
     assert_eq!(value(&app.url, RECEIVE).await, "true");
 
@@ -139,10 +110,8 @@ async fn a_purge_warns_of_a_retention_below_31_days() {
     app.run(&INSTALL);
     for (days, warns) in [(30, true), (31, false)] {
         let purge = format!("SELECT countersign.purge_receipts('billing', '{days} days')");
-        let output = std::process::Command::new("psql")
-            .args([&app.url, "-Xc", &purge])
-            .output()
-            .unwrap();
+        let output =
+            std::process::Command::new("psql").args([&app.url, "-Xc", &purge]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert_eq!(output.stderr.starts_with(b"WARNING"), warns, "{days}");
     }

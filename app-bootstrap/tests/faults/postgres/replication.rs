@@ -26,24 +26,13 @@ async fn sends_everything_under_a_publication_for_all_tables() {
     assert_eq!(value(&app.url, without_identity).await, "{}");
 
     // If the server does reject a statement, the log gives its reason and delivery resumes once it is fixed.
-    execute(
-        &app.url,
-        "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY NOTHING",
-    )
-    .await;
+    execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY NOTHING").await;
     append_numbered(&app.url, 51, 51).await;
     relay.logged("does not have a replica identity").await;
     let log = relay.log();
     let mut about_the_database = log.lines().filter(|line| line.contains("STORE_"));
-    assert!(
-        about_the_database.all(|line| !line.contains("reach")),
-        "{log}"
-    );
-    execute(
-        &app.url,
-        "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY FULL",
-    )
-    .await;
+    assert!(about_the_database.all(|line| !line.contains("reach")), "{log}");
+    execute(&app.url, "ALTER TABLE countersign.outbox_waiting_0 REPLICA IDENTITY FULL").await;
     assert_numbered_in_order(&app, 51).await;
 }
 
@@ -51,10 +40,7 @@ async fn sends_everything_under_a_publication_for_all_tables() {
 /// of the eight until `migrate` has moved the three behind the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
-    let (mut old, mut new) = (
-        Server::start("postgres", &[]),
-        Server::start("postgres", &[]),
-    );
+    let (mut old, mut new) = (Server::start("postgres", &[]), Server::start("postgres", &[]));
     let mut app = app_on(&mut old).await;
     app.prepare();
     let (source, target) = (app.url.clone(), new.url().await);
@@ -73,11 +59,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         &format!("CREATE SUBSCRIPTION upgrade CONNECTION '{source}' PUBLICATION upgrade"),
     )
     .await;
-    wait_until(
-        &target,
-        "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel",
-    )
-    .await;
+    wait_until(&target, "SELECT bool_and(srsubstate IN ('s', 'r')) FROM pg_subscription_rel").await;
     assert_eq!(value(&source, "countersign.has_standby()").await, "false");
 
     let relay = app.serve();
@@ -85,11 +67,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
     wait_until(&source, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
     append_numbered(&source, 6, 10).await;
-    wait_until(
-        &target,
-        "SELECT count(*) = 10 FROM countersign.outbox_event",
-    )
-    .await;
+    wait_until(&target, "SELECT count(*) = 10 FROM countersign.outbox_event").await;
     execute(&target, "DROP SUBSCRIPTION upgrade").await;
 
     // Applications and the relay move over before anybody has run `migrate`.
@@ -104,10 +82,7 @@ async fn detects_and_repairs_sequences_after_a_logical_replication_upgrade() {
         (app.described().first()?["ready"] == false).then_some(())
     })
     .await;
-    assert_eq!(
-        value(&target, "SELECT count(*) FROM countersign.outbox_waiting").await,
-        "8"
-    );
+    assert_eq!(value(&target, "SELECT count(*) FROM countersign.outbox_waiting").await, "8");
 
     let repairs = app.run(&["migrate"]);
     for repair in [
@@ -145,11 +120,7 @@ async fn checks_every_sequence_and_tick_column_for_lag() {
     let file = testkit::root()
         .join("adapters/outbound/persistence-postgres/src/migrate/lagging_sequences.sql");
     let query = std::fs::read_to_string(file).unwrap();
-    execute(
-        &app.url,
-        &format!("ALTER DATABASE {} SET search_path = countersign", app.topic),
-    )
-    .await;
+    execute(&app.url, &format!("ALTER DATABASE {} SET search_path = countersign", app.topic)).await;
     // Without its last filter, the product's query lists every sequence that it checks.
     let (listed, _) = query.rsplit_once("WHERE").unwrap();
     execute(&app.url, &format!("CREATE VIEW listed AS {listed}")).await;
@@ -170,11 +141,7 @@ async fn detects_a_lagging_sequence_after_retention_emptied_the_outbox() {
     assert_eq!(relay.stop().await, Some(0));
     execute(&app.url, "DELETE FROM countersign.outbox_event; SELECT setval('countersign.outbox_position', 1, false)").await;
     append_numbered(&app.url, 21, 21).await;
-    assert_fails(
-        &app,
-        &["preflight"],
-        "outbox_position is at 1, behind the stored position 20",
-    );
+    assert_fails(&app, &["preflight"], "outbox_position is at 1, behind the stored position 20");
 }
 
 /// Truncating a queue table takes an exclusive lock, which a standby cannot replay while a dump reads that table. Queue
@@ -186,39 +153,21 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     let admin = app.url.clone();
     // An ordinary owner sees few columns of the replication views.
     app.url = create_user(&admin, "shop", "CREATEROLE").await;
-    execute(
-        &admin,
-        &format!("ALTER DATABASE {} OWNER TO shop", app.topic),
-    )
-    .await;
+    execute(&admin, &format!("ALTER DATABASE {} OWNER TO shop", app.topic)).await;
     app.prepare();
     append_numbered(&admin, 1, 6_000).await;
     let folder = primary.copy().await;
     std::fs::write(folder.join("data/standby.signal"), "").unwrap();
     // With no limit on the delay, a conflict would stall replay for as long as the dump runs.
     let upstream = format!("--primary_conninfo={admin}");
-    let settings = [
-        &upstream,
-        "--hot_standby_feedback=on",
-        "--max_standby_streaming_delay=-1",
-    ];
+    let settings = [&upstream, "--hot_standby_feedback=on", "--max_standby_streaming_delay=-1"];
     let mut standby = Server::start_on(folder, "postgres", &settings);
     standby.url().await;
-    let replica = admin.replace(
-        &primary.address().to_string(),
-        &standby.address().to_string(),
-    );
-    wait_until(
-        &admin,
-        "EXISTS (SELECT FROM pg_stat_replication WHERE backend_xmin IS NOT NULL)",
-    )
-    .await;
+    let replica = admin.replace(&primary.address().to_string(), &standby.address().to_string());
+    wait_until(&admin, "EXISTS (SELECT FROM pg_stat_replication WHERE backend_xmin IS NOT NULL)")
+        .await;
     // The dump holds its locks and snapshot until its output is read.
-    let dump = tool("pg_dump")
-        .arg(&replica)
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let dump = tool("pg_dump").arg(&replica).stdout(Stdio::piped()).spawn().unwrap();
     wait_until(
         &replica,
         "EXISTS (SELECT FROM pg_locks WHERE relation = 'countersign.outbox_waiting_0'::regclass)",
@@ -230,17 +179,9 @@ async fn dump_on_a_standby_neither_stalls_replay_nor_is_cancelled() {
     wait_until(&admin, NOTHING_PENDING).await;
     assert_eq!(relay.stop().await, Some(0));
 
-    execute(
-        &admin,
-        "SELECT countersign.tidy() FROM generate_series(1, 3)",
-    )
-    .await;
+    execute(&admin, "SELECT countersign.tidy() FROM generate_series(1, 3)").await;
     append_numbered(&admin, 7_001, 7_001).await;
-    wait_until(
-        &replica,
-        "SELECT count(*) = 7001 FROM countersign.outbox_event",
-    )
-    .await;
+    wait_until(&replica, "SELECT count(*) = 7001 FROM countersign.outbox_event").await;
 
     // The control: with truncation forced, replay waits for the same dump.
     app.edit("[kafka]", "[postgres]\ntruncate = \"always\"\n[kafka]");

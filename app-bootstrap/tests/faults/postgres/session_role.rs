@@ -17,23 +17,13 @@ async fn an_owner_without_createrole_can_migrate_and_add_the_role_later() {
     app.run(&["migrate"]);
     // The owner cannot grant itself the roles here, and does not need them.
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
-    assert!(
-        preflight.contains("database") && !preflight.contains("lacks a role"),
-        "{preflight}"
-    );
-    for (role, table) in [
-        ("countersign_session", "command_update"),
-        ("countersign_executor", "interaction_entry"),
-    ] {
-        assert_eq!(
-            value(&admin, &format!("to_regrole('{role}') IS NULL")).await,
-            "true"
-        );
+    assert!(preflight.contains("database") && !preflight.contains("lacks a role"), "{preflight}");
+    for (role, table) in
+        [("countersign_session", "command_update"), ("countersign_executor", "interaction_entry")]
+    {
+        assert_eq!(value(&admin, &format!("to_regrole('{role}') IS NULL")).await, "true");
         execute(&admin, &format!("CREATE ROLE {role}")).await;
-        assert!(
-            app.run(&["migrate"])
-                .contains("installed functions and privileges")
-        );
+        assert!(app.run(&["migrate"]).contains("installed functions and privileges"));
         let granted = format!("has_table_privilege('{role}', 'countersign.{table}', 'INSERT')");
         assert_eq!(value(&admin, &granted).await, "true");
     }

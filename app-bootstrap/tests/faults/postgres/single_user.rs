@@ -29,11 +29,7 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     let mut app = app_on(&mut server).await;
     let admin = app.url.clone();
     let owner = create_user(&admin, "plain", "").await;
-    execute(
-        &admin,
-        &format!("ALTER DATABASE {} OWNER TO plain", app.topic),
-    )
-    .await;
+    execute(&admin, &format!("ALTER DATABASE {} OWNER TO plain", app.topic)).await;
 
     // A script, and an upgrade of the first release's schema that was moved here without its privileges.
     create_database(&admin, "script", "OWNER plain").await;
@@ -44,18 +40,12 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     create_database(&admin, "upgrade", "OWNER plain").await;
     let upgraded = format!("{owner}_upgrade");
     dump_and_restore(&released, &upgraded, &["--no-acl", "--no-owner"]);
-    for (url, has_changes) in [
-        (&scripted, false),
-        (&upgraded, true),
-        (&owner, true),
-        (&owner, false),
-    ] {
+    for (url, has_changes) in
+        [(&scripted, false), (&upgraded, true), (&owner, true), (&owner, false)]
+    {
         app.url.clone_from(url);
         let output = app.run(&["migrate"]);
-        assert!(
-            output.contains("single-user") && !output.contains("Grant"),
-            "{output}"
-        );
+        assert!(output.contains("single-user") && !output.contains("Grant"), "{output}");
         assert_eq!(output.lines().count() > 1, has_changes, "{output}");
         assert_eq!(value(url, DEFINITIONS).await, definitions);
     }
@@ -87,16 +77,11 @@ async fn a_plain_owner_installs_upgrades_serves_and_operates() {
     assert_eq!(value(&stranger, usage).await, "false");
 
     // Roles that are created later get the usual privileges.
-    for role in [
-        "business", "relay", "consumer", "operator", "reader", "session", "executor",
-    ] {
+    for role in ["business", "relay", "consumer", "operator", "reader", "session", "executor"] {
         execute(&admin, &format!("CREATE ROLE countersign_{role}")).await;
     }
     assert!(preflight(&app).contains("? schema"));
     assert!(app.run(&["migrate"]).contains("Grant these roles"));
-    assert_eq!(
-        value(&owner, PRIVILEGES).await,
-        value(&usual.url, PRIVILEGES).await
-    );
+    assert_eq!(value(&owner, PRIVILEGES).await, value(&usual.url, PRIVILEGES).await);
     assert!(!preflight(&app).contains("single-user"));
 }

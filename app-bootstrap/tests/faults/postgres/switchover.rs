@@ -21,11 +21,7 @@ async fn follows_the_address(scope: &str) {
     wait_until(&on_blue, "EXISTS (SELECT FROM countersign.outbox_worker)").await;
 
     let scope = scope.replace("NAME", &app.topic);
-    execute(
-        &on_blue,
-        &format!("ALTER {scope} SET default_transaction_read_only = on"),
-    )
-    .await;
+    execute(&on_blue, &format!("ALTER {scope} SET default_transaction_read_only = on")).await;
     execute(&on_blue, "SELECT pg_reload_conf()").await;
     eventually("the advice leaves blue read-only", async || {
         let status = String::from_utf8(app.output(&["status", "--json"]).stdout).unwrap();
@@ -36,10 +32,8 @@ async fn follows_the_address(scope: &str) {
     append_numbered(&app.url, 1, 20).await;
     wait_until(&app.url, NOTHING_PENDING).await;
     assert_numbered_in_order(&app, 20).await;
-    eventually("green is healthy", async || {
-        app.output(&["status"]).status.success().then_some(())
-    })
-    .await;
+    eventually("green is healthy", async || app.output(&["status"]).status.success().then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

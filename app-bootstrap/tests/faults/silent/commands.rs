@@ -49,16 +49,8 @@ pub(super) async fn exercise_prepare(site: &Site, mut random: Random) {
     let recovered = Instant::now();
     let ended = timeout(LONGEST_DEADLINE + RECOVERY_LIMIT, interrupted).await;
     let output = ended.expect(&site.case).unwrap();
-    println!(
-        "{}: {} after {:.1?}",
-        site.case,
-        output.status,
-        recovered.elapsed()
-    );
-    assert!(
-        matches!(output.status.code(), Some(0 | 1 | 7)),
-        "{output:?}"
-    );
+    println!("{}: {} after {:.1?}", site.case, output.status, recovered.elapsed());
+    assert!(matches!(output.status.code(), Some(0 | 1 | 7)), "{output:?}");
 
     let repeated = prepare(&site.app, &site.database).await.unwrap();
     assert_success(site, &repeated);

@@ -52,11 +52,7 @@ impl RustConsumer {
         let task = tokio::spawn(async move {
             consumer.run(async { drop(stopped.await) }).await.unwrap();
         });
-        Self {
-            records: Records::new(site),
-            stop,
-            task,
-        }
+        Self { records: Records::new(site), stop, task }
     }
 }
 

@@ -40,26 +40,13 @@ impl Executor {
         site.write(CALLER, &profile(&nats.url()));
 
         let server = format!("--server={}", nats.url());
-        site.app.run(&[
-            "bundle",
-            "provision",
-            bundle,
-            "--apply",
-            "--value=peer=ada",
-            &server,
-        ]);
+        site.app.run(&["bundle", "provision", bundle, "--apply", "--value=peer=ada", &server]);
 
         let peers = async_nats::connect(nats.url()).await.unwrap();
         let requests = peers.subscribe("crew.*.ask").await.unwrap();
         peers.flush().await.unwrap();
 
-        Self {
-            serving: site.serve(),
-            peers,
-            requests,
-            _nats: nats,
-            _plant: plant,
-        }
+        Self { serving: site.serve(), peers, requests, _nats: nats, _plant: plant }
     }
 
     async fn approve_requests(&mut self) {
@@ -69,10 +56,7 @@ impl Executor {
             answer["approved"] = true.into();
 
             let subject = request.subject.replace(".ask", ".answer");
-            self.peers
-                .publish(subject, answer.to_string().into())
-                .await
-                .unwrap();
+            self.peers.publish(subject, answer.to_string().into()).await.unwrap();
         }
     }
 }

@@ -28,10 +28,7 @@ impl MockIssuer {
     /// With a CA it serves HTTPS, as `localhost`.
     pub(super) fn start(ca: Option<&Authority>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let issuer = Self {
-            address: listener.local_addr().unwrap(),
-            keys: Arc::default(),
-        };
+        let issuer = Self { address: listener.local_addr().unwrap(), keys: Arc::default() };
 
         let tls = ca.map(server_config);
         let keys = Arc::clone(&issuer.keys);
@@ -65,9 +62,7 @@ impl MockIssuer {
             "exp": UNIX_EPOCH.elapsed().unwrap().as_secs() + 3_600,
             "roles": ["viewer"],
         });
-        let input = [header, claims]
-            .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
-            .join(".");
+        let input = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         let signature = URL_SAFE_NO_PAD.encode(key.sign(input.as_bytes()));
         format!("{input}.{signature}")
     }

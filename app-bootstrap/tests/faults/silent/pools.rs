@@ -34,19 +34,12 @@ pub(super) async fn assert_size(
     let start = Instant::now();
     let mut most = 0;
     while most < size && start.elapsed() < RECOVERY_LIMIT {
-        session
-            .execute(AssertSqlSafe(lock_free_tables.as_str()))
-            .await
-            .unwrap();
+        session.execute(AssertSqlSafe(lock_free_tables.as_str())).await.unwrap();
         load().await;
         pass(Duration::from_millis(500)).await;
         most = most.max(site.count(WAITING).await);
     }
 
     session.close().await.unwrap();
-    assert!(
-        most >= size,
-        "{}: only {most} of {size} connections reach schema {schema}",
-        site.case
-    );
+    assert!(most >= size, "{}: only {most} of {size} connections reach schema {schema}", site.case);
 }

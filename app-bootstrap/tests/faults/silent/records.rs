@@ -18,10 +18,7 @@ impl Records {
     pub(super) fn new(site: &Site) -> Self {
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", &site.app.brokers);
-        Self {
-            producer: config.create().unwrap(),
-            sent: 0,
-        }
+        Self { producer: config.create().unwrap(), sent: 0 }
     }
 
     /// Sends a record to each partition.
@@ -38,10 +35,8 @@ impl Records {
                 json!({ "item": item }).to_string().into_bytes()
             };
 
-            let record = FutureRecord::to(&site.app.topic)
-                .partition(partition)
-                .key(&item)
-                .payload(&value);
+            let record =
+                FutureRecord::to(&site.app.topic).partition(partition).key(&item).payload(&value);
             self.producer.send(record, LIMIT).await.unwrap();
         }
     }

@@ -86,12 +86,7 @@ pub(super) async fn exercise<C: Component>(site: &Site, mut random: Random, mut 
 
     let signalled = Instant::now();
     let stopped = timeout(C::STOP_LIMIT, component.stop()).await;
-    assert!(
-        stopped.is_ok(),
-        "{}: no stop within {:?}",
-        site.case,
-        C::STOP_LIMIT
-    );
+    assert!(stopped.is_ok(), "{}: no stop within {:?}", site.case, C::STOP_LIMIT);
     println!("{}: stopped after {:.1?}", site.case, signalled.elapsed());
 }
 
@@ -106,16 +101,10 @@ async fn catch_up(site: &Site, component: &mut impl Component, limit: Duration, 
 /// Submits work until the outage has started and lasted for its length.
 async fn work_through(site: &Site, component: &mut impl Component, outage: &Plan) {
     outage.arm(site);
-    within(
-        LIMIT,
-        &format!("{}: the outage starts", site.case),
-        async || {
-            component.submit(site).await;
-            timeout(WORK_INTERVAL, site.proxy.outage_started())
-                .await
-                .ok()
-        },
-    )
+    within(LIMIT, &format!("{}: the outage starts", site.case), async || {
+        component.submit(site).await;
+        timeout(WORK_INTERVAL, site.proxy.outage_started()).await.ok()
+    })
     .await;
 
     let started = Instant::now();

@@ -64,13 +64,7 @@ impl Serve {
         })
         .await;
 
-        Self {
-            serving,
-            billing,
-            api: Api::Operators(address),
-            token,
-            events: 0,
-        }
+        Self { serving, billing, api: Api::Operators(address), token, events: 0 }
     }
 
     /// Sends concurrent requests, and ignores their responses.
@@ -93,10 +87,7 @@ impl Component for Serve {
     }
 
     async fn assert_full_pools(&mut self, site: &Site) {
-        pools::assert_size(site, "countersign", MAX_CONNECTIONS, async || {
-            self.load_api()
-        })
-        .await;
+        pools::assert_size(site, "countersign", MAX_CONNECTIONS, async || self.load_api()).await;
     }
 
     async fn stop(self) {
@@ -114,11 +105,7 @@ impl JetStreamRelay {
         site.app.edit("nats://localhost:4222", &url);
         site.publish_contracts();
 
-        Self {
-            serving: site.serve(),
-            nats,
-            events: 0,
-        }
+        Self { serving: site.serve(), nats, events: 0 }
     }
 }
 
@@ -156,11 +143,7 @@ impl ExternalSubscription {
         app.edit("contracts = [\"shop.order.placed\"]", "");
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
 
-        Self {
-            serving: site.serve(),
-            billing,
-            records: Records::new(site),
-        }
+        Self { serving: site.serve(), billing, records: Records::new(site) }
     }
 }
 

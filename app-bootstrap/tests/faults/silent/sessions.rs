@@ -46,10 +46,7 @@ impl Sessions {
         let service = service(site);
         let principal = Principal::with_roles("ada".parse().unwrap(), []);
         let authenticator = Authenticator::for_one(TOKEN, principal);
-        let server = service
-            .listen(unused_address(), authenticator)
-            .await
-            .unwrap();
+        let server = service.listen(unused_address(), authenticator).await.unwrap();
 
         let url = format!("http://{}", server.address());
         let source =
@@ -58,14 +55,7 @@ impl Sessions {
 
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move { service.run(async { drop(stopped.await) }).await });
-        Self {
-            server,
-            client,
-            submitted: 0,
-            outcomes: JoinSet::new(),
-            stop,
-            task,
-        }
+        Self { server, client, submitted: 0, outcomes: JoinSet::new(), stop, task }
     }
 }
 

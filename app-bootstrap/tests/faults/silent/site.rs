@@ -93,8 +93,7 @@ impl Site {
     pub(super) fn start_nats(&self) -> (Nats, String) {
         let nats = Nats::start(VERSIONS[1], 1);
         let url = if self.dependency == Dependency::Nats {
-            self.proxy
-                .redirect((Ipv4Addr::LOCALHOST, nats.port()).into());
+            self.proxy.redirect((Ipv4Addr::LOCALHOST, nats.port()).into());
             format!("nats://{}", self.proxy.address)
         } else {
             nats.url()
@@ -107,8 +106,7 @@ impl Site {
     }
 
     pub(super) fn serve(&self) -> Serving {
-        self.app
-            .serve_with("countersign.toml", &[("DATABASE_URL", &self.database)])
+        self.app.serve_with("countersign.toml", &[("DATABASE_URL", &self.database)])
     }
 
     pub(super) fn write(&self, file: &str, text: &str) {

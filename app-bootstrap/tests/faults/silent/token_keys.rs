@@ -41,9 +41,7 @@ impl TokenApi {
         );
         site.app.edit("[kafka]", &table);
 
-        let serving = site
-            .app
-            .serve_with("countersign.toml", &[("SSL_CERT_FILE", "ca.pem")]);
+        let serving = site.app.serve_with("countersign.toml", &[("SSL_CERT_FILE", "ca.pem")]);
         Self::new(Host::Serve(serving), Api::Operators(address), issuer)
     }
 
@@ -60,29 +58,18 @@ impl TokenApi {
 
         let address = unused_address();
         let server = sessions::service(site).listen(address, authenticator).await;
-        Self::new(
-            Host::Library(server.unwrap()),
-            Api::Sessions(address),
-            issuer,
-        )
+        Self::new(Host::Library(server.unwrap()), Api::Sessions(address), issuer)
     }
 
     fn new(host: Host, api: Api, issuer: MockIssuer) -> Self {
-        Self {
-            host,
-            api,
-            latest_token: issuer.rotate(),
-            issuer,
-            requests: JoinSet::new(),
-        }
+        Self { host, api, latest_token: issuer.rotate(), issuer, requests: JoinSet::new() }
     }
 }
 
 impl Component for TokenApi {
     async fn submit(&mut self, _: &Site) {
         self.latest_token = self.issuer.rotate();
-        self.requests
-            .spawn(self.api.accepts(self.latest_token.clone()));
+        self.requests.spawn(self.api.accepts(self.latest_token.clone()));
     }
 
     /// Earlier requests may have been rejected, but each must have been answered.

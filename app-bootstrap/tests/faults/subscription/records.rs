@@ -90,14 +90,7 @@ impl Written {
                 let start = [0, 0, 0, 0, 2, 0, 0x0a, id.len().try_into().unwrap()];
                 let n = u32::try_from(n).unwrap().to_le_bytes();
                 return Some(
-                    [
-                        &start[..],
-                        id.as_bytes(),
-                        b"\x15",
-                        &n,
-                        b"\x1a\x05\x0a\x03a/B",
-                    ]
-                    .concat(),
+                    [&start[..], id.as_bytes(), b"\x15", &n, b"\x1a\x05\x0a\x03a/B"].concat(),
                 );
             }
             Shape::Tombstone => return None,
@@ -119,23 +112,17 @@ impl Written {
             ],
             Shape::Twin => vec![("type", "Twin")],
             Shape::Unlisted => vec![("type", "Unlisted")],
-            Shape::Lookalike => vec![
-                ("type", "Other"),
-                ("contract-id", "C-7"),
-                ("payload-version", "2.0"),
-            ],
-            Shape::Apicurio => vec![
-                ("type", "Other"),
-                ("apicurio.value.globalId", "\0\0\0\0\0\0\0\x01"),
-            ],
+            Shape::Lookalike => {
+                vec![("type", "Other"), ("contract-id", "C-7"), ("payload-version", "2.0")]
+            }
+            Shape::Apicurio => {
+                vec![("type", "Other"), ("apicurio.value.globalId", "\0\0\0\0\0\0\0\x01")]
+            }
             Shape::StructuredCloudEvent => Vec::new(),
             _ => vec![("type", "Other")],
         };
-        let own = own
-            .into_iter()
-            .map(|(name, value)| (name, value.to_owned()));
-        own.chain([("X-Tenant", format!("tenant {}", self.number))])
-            .collect()
+        let own = own.into_iter().map(|(name, value)| (name, value.to_owned()));
+        own.chain([("X-Tenant", format!("tenant {}", self.number))]).collect()
     }
 
     /// The headers of each request, apart from the signature's.

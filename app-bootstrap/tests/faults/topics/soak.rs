@@ -87,22 +87,16 @@ async fn accounts_for_every_event_at_a_flapping_receiver_while_the_topic_changes
         BTreeSet::from_iter(query_column(&app, &format!("SELECT event_id FROM {from}")).await)
     };
     let written = ids("written").await;
-    let missed = within(
-        DEADLINE,
-        "every event is received or listed as missed",
-        async || {
-            let missed = ids("countersign.inbox_missed_event").await;
-            (&missed | &billing.ids() == written).then_some(missed.len())
-        },
-    )
+    let missed = within(DEADLINE, "every event is received or listed as missed", async || {
+        let missed = ids("countersign.inbox_missed_event").await;
+        (&missed | &billing.ids() == written).then_some(missed.len())
+    })
     .await;
     billing.assert_order();
     await_row_count(&app, "outbox_waiting", 0).await;
     resend_missed(&app).await;
-    within(DEADLINE, "every event is received", async || {
-        (billing.ids() == written).then_some(())
-    })
-    .await;
+    within(DEADLINE, "every event is received", async || (billing.ids() == written).then_some(()))
+        .await;
     await_subscription(&app, json!({"state": "ACTIVE", "lag": 0})).await;
     println!(
         "seed {}: {} events, {missed} resent, {rejected:?} rejections, {recreations} recreations",

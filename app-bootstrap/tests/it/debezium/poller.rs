@@ -42,12 +42,7 @@ impl Polled {
         admin.execute(AssertSqlSafe(setup)).await.unwrap();
         plan(&app, 0);
         let _relay = app.serve();
-        Self {
-            _relay,
-            app,
-            admin,
-            owner,
-        }
+        Self { _relay, app, admin, owner }
     }
 
     /// A command that runs as the table's owner.
@@ -90,10 +85,7 @@ impl Polled {
     #[track_caller]
     fn apply_until_killed_after(&self, step: &str) {
         let mut apply = self.command("adopt apply outbox");
-        let output = apply
-            .env("COUNTERSIGN_TEST_KILL_AFTER", step)
-            .output()
-            .unwrap();
+        let output = apply.env("COUNTERSIGN_TEST_KILL_AFTER", step).output().unwrap();
         assert_eq!(output.status.signal(), Some(9), "{output:?}");
     }
 
@@ -103,19 +95,12 @@ impl Polled {
     }
 
     async fn await_value(&mut self, sql: &str, expected: &str) {
-        eventually(sql, async || {
-            (self.sql(sql).await == [expected]).then_some(())
-        })
-        .await;
+        eventually(sql, async || (self.sql(sql).await == [expected]).then_some(())).await;
     }
 
     async fn is_fenced(&mut self, statement: &'static str) -> bool {
         let result = self.admin.execute(statement).await;
-        result.is_err_and(|error| {
-            error
-                .to_string()
-                .contains("Countersign publishes this table")
-        })
+        result.is_err_and(|error| error.to_string().contains("Countersign publishes this table"))
     }
 
     /// Asserts that the topic has exactly the bodies of these rows under their keys, in order.
@@ -124,13 +109,8 @@ impl Polled {
             format!("SELECT aggregate || ' ' || body FROM outbox WHERE {condition} ORDER BY id");
         let expected = self.sql(&rows).await;
         let acknowledged = "SELECT count(*)::text FROM countersign.outbox_status WHERE state = 'DELIVERY_RECORDED'";
-        self.await_value(acknowledged, &expected.len().to_string())
-            .await;
-        let reader = consumer(
-            &self.app.brokers,
-            &format!("{}.polled", self.owner),
-            PARTITIONS,
-        );
+        self.await_value(acknowledged, &expected.len().to_string()).await;
+        let reader = consumer(&self.app.brokers, &format!("{}.polled", self.owner), PARTITIONS);
         let (mut found, deadline) = (Vec::new(), Instant::now() + LIMIT);
         while found.len() < expected.len() {
             assert!(Instant::now() < deadline, "{} records", found.len());
@@ -166,17 +146,10 @@ fn by_key(lines: &[String]) -> BTreeMap<&str, Vec<&str>> {
 
 /// Inserts as the application does, at every isolation level, until the flag is cleared. No insert may fail.
 async fn insert_continually(mut connection: PgConnection, role: String, running: Arc<AtomicBool>) {
-    connection
-        .execute(AssertSqlSafe(format!("SET ROLE {role}")))
-        .await
-        .unwrap();
+    connection.execute(AssertSqlSafe(format!("SET ROLE {role}"))).await.unwrap();
     for number in (0..).take_while(|_| running.load(Ordering::Relaxed)) {
-        let isolation = [
-            "READ COMMITTED",
-            "REPEATABLE READ",
-            "READ COMMITTED",
-            "SERIALIZABLE",
-        ][number % 4];
+        let isolation =
+            ["READ COMMITTED", "REPEATABLE READ", "READ COMMITTED", "SERIALIZABLE"][number % 4];
         let insert = format!(
             "BEGIN ISOLATION LEVEL {isolation}; \
              INSERT INTO outbox (aggregate, body) VALUES ('key-{}', 'new {number}'); SELECT pg_sleep(0.01); COMMIT",
@@ -225,32 +198,15 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
             polled.apply_until_killed_after("fence");
         }
     }
-    assert!(
-        polled
-            .is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000")
-            .await
-    );
+    assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
     assert!(polled.is_fenced("DELETE FROM outbox WHERE id = 1").await);
     polled.apply_until_killed_after("import-rest");
-    assert_eq!(
-        polled
-            .sql("SELECT count(*)::text FROM countersign.outbox_window")
-            .await,
-        ["0"]
-    );
+    assert_eq!(polled.sql("SELECT count(*)::text FROM countersign.outbox_window").await, ["0"]);
     polled.apply_until_killed_after("switch");
     polled.assert_succeeds("adopt apply outbox");
     // Let the application insert 20 more rows after the switch.
-    let last = polled
-        .sql("SELECT (max(id) + 20)::text FROM outbox")
-        .await
-        .remove(0);
-    polled
-        .await_value(
-            &format!("SELECT (max(id) > {last})::text FROM outbox"),
-            "true",
-        )
-        .await;
+    let last = polled.sql("SELECT (max(id) + 20)::text FROM outbox").await.remove(0);
+    polled.await_value(&format!("SELECT (max(id) > {last})::text FROM outbox"), "true").await;
     running.store(false, Ordering::Relaxed);
     writer.await.unwrap();
 
@@ -270,39 +226,21 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
     let audited = "SELECT subject FROM countersign.outbox_audit WHERE act = 'hold_in_flight_row'";
     assert_eq!(polled.sql(audited).await, ["outbox-3003"]);
     assert_eq!(polled.sql(imported).await, ["0"]);
-    polled
-        .assert_delivered("state <> 'SENT' AND aggregate LIKE 'key-%'")
-        .await;
+    polled.assert_delivered("state <> 'SENT' AND aggregate LIKE 'key-%'").await;
     for id in ["outbox-3001", "outbox-3003"] {
-        polled.app.run(&[
-            "events",
-            "requeue",
-            id,
-            "--reference",
-            "CHG-1",
-            "--reason",
-            "test",
-        ]);
+        polled.app.run(&["events", "requeue", id, "--reference", "CHG-1", "--reason", "test"]);
     }
     polled.assert_delivered("state <> 'SENT'").await;
     polled.app.run(&["adopt", "status"]);
-    assert!(
-        polled
-            .is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000")
-            .await
-    );
+    assert!(polled.is_fenced("UPDATE outbox SET state = 'SENT' WHERE id = 2000").await);
     polled.sql("DELETE FROM outbox WHERE id = 1").await;
 
     // Revert the adoption with the guide's SQL. The poller then finds only the row that the relay never had.
     polled.assert_succeeds("adopt revert outbox");
-    polled
-        .sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')")
-        .await;
+    polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('key-0', 'for the poller')").await;
     let (_, sql) = GUIDE.rsplit_once("```sql\n").unwrap();
     let sql = sql.split_once("```").unwrap().0;
-    polled
-        .sql(&format!("SET ROLE {}; {sql} RESET ROLE", polled.owner))
-        .await;
+    polled.sql(&format!("SET ROLE {}; {sql} RESET ROLE", polled.owner)).await;
     let poll = "UPDATE outbox SET state = 'SENDING' WHERE state <> 'SENT' RETURNING body";
     assert_eq!(polled.sql(poll).await, ["for the poller"]);
     let functions = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'public'::regnamespace";
@@ -313,46 +251,30 @@ async fn adopts_under_load_despite_sigkill_and_hands_back() {
 async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     let mut polled =
         Polled::new("VALUES ('a', '1', 'SENT'), ('a', '2', 'NEW'), ('a', '3', 'PAUSED')").await;
-    polled
-        .sql("INSERT INTO outbox (kind, aggregate, body) VALUES ('invoice', 'b', '1')")
-        .await;
-    polled.assert_fails(
-        "adopt apply outbox",
-        r#"1 rows with the unknown status "PAUSED""#,
-    );
+    polled.sql("INSERT INTO outbox (kind, aggregate, body) VALUES ('invoice', 'b', '1')").await;
+    polled.assert_fails("adopt apply outbox", r#"1 rows with the unknown status "PAUSED""#);
     polled.assert_fails(
         "adopt apply outbox",
         r#"1 rows for the topic "invoice", which is not in the plan"#,
     );
     assert_eq!(polled.sql(EVENTS).await, ["0"]);
-    polled
-        .sql("UPDATE outbox SET state = 'NEW', kind = 'order' WHERE id > 2")
-        .await;
+    polled.sql("UPDATE outbox SET state = 'NEW', kind = 'order' WHERE id > 2").await;
 
-    polled
-        .sql("UPDATE outbox SET body = repeat('x', 2000000) WHERE id = 4")
-        .await;
+    polled.sql("UPDATE outbox SET body = repeat('x', 2000000) WHERE id = 4").await;
     polled.assert_fails(
         "adopt apply outbox",
         "row '4' of view public.outbox_records cannot be imported",
     );
     polled.assert_succeeds("cutover abort");
-    polled
-        .sql("UPDATE outbox SET body = '1' WHERE id = 4")
-        .await;
+    polled.sql("UPDATE outbox SET body = '1' WHERE id = 4").await;
 
     polled.apply_until_killed_after("import-rest:recorded");
-    polled
-        .sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')")
-        .await;
+    polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')").await;
     // The replica role disables the fence's trigger, so an imported row changes.
     let behind_the_fence = "SET session_replication_role = replica; UPDATE outbox SET body = 'changed' WHERE id = 2; \
                             RESET session_replication_role";
     polled.sql(behind_the_fence).await;
-    polled.assert_fails(
-        "adopt apply outbox",
-        "has 4 rows and 4 were imported; row '2' differs",
-    );
+    polled.assert_fails("adopt apply outbox", "has 4 rows and 4 were imported; row '2' differs");
     polled.assert_succeeds("cutover abort");
     let left = "SELECT ((SELECT count(*) FROM countersign.outbox_event) + (SELECT count(*) FROM countersign.outbox_parked) \
                       + (SELECT count(*) FROM countersign.outbox_delivery) + (SELECT count(*) FROM countersign.outbox_adopted_row) \
@@ -365,9 +287,7 @@ async fn refuses_rows_that_it_cannot_import_and_an_abort_restores_the_poller() {
     let asked =
         "SELECT count(*)::text FROM countersign.cutover WHERE progress LIKE '%stop the poller%'";
     polled.await_value(asked, "1").await;
-    polled
-        .sql("UPDATE outbox SET state = 'SENT' WHERE id = 2")
-        .await;
+    polled.sql("UPDATE outbox SET state = 'SENT' WHERE id = 2").await;
     apply.kill().unwrap();
     apply.wait().unwrap();
     polled.assert_succeeds("cutover abort");
@@ -398,22 +318,12 @@ async fn no_insert_fails_after_the_adoption() {
         "SELECT count(*)::text FROM countersign.outbox_adopted_row WHERE state = 'QUARANTINED'";
     polled.await_value(quarantined, "3").await;
     let status = String::from_utf8(polled.app.output(&["adopt", "status"]).stdout).unwrap();
-    for reason in [
-        r#"status "PUBLISHED""#,
-        r#""invoice" is not in the plan"#,
-        "SQLSTATE 42P01",
-    ] {
+    for reason in [r#"status "PUBLISHED""#, r#""invoice" is not in the plan"#, "SQLSTATE 42P01"] {
         assert!(status.contains(reason), "{status}");
     }
     polled.assert_succeeds("adopt discard outbox 5");
-    assert!(
-        polled
-            .assert_succeeds("adopt apply outbox")
-            .contains("restored its trigger")
-    );
-    polled
-        .sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')")
-        .await;
+    assert!(polled.assert_succeeds("adopt apply outbox").contains("restored its trigger"));
+    polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '4')").await;
     polled.assert_delivered("aggregate = 'a'").await;
 }
 
@@ -429,10 +339,7 @@ async fn an_erasure_deletes_the_source_rows_and_the_quarantined_ones() {
     polled.await_value(quarantined, "1").await;
     let result = crate::history::erasure::erase(&polled.app, "--aggregate a").await;
     assert_eq!(result["erased"]["sourceRows"], 4, "{result}");
-    assert!(!crate::history::erasure::dump_contains(
-        &polled.app,
-        "Secret Name"
-    ));
+    assert!(!crate::history::erasure::dump_contains(&polled.app, "Secret Name"));
     assert_eq!(polled.sql("SELECT body FROM outbox").await, ["Public Name"]);
 }
 
@@ -441,22 +348,14 @@ async fn inserts_survive_a_renamed_id_column() {
     let mut polled = Polled::new("VALUES ('a', '1', 'PENDING')").await;
     polled.assert_succeeds("adopt apply outbox");
     polled.sql("ALTER TABLE outbox RENAME id TO number").await;
-    polled
-        .sql("INSERT INTO outbox (aggregate, body) VALUES ('b', '2')")
-        .await;
+    polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('b', '2')").await;
     assert_eq!(
-        polled
-            .sql("SELECT state FROM countersign.outbox_adopted_row")
-            .await,
+        polled.sql("SELECT state FROM countersign.outbox_adopted_row").await,
         ["QUARANTINED"]
     );
-    polled
-        .app
-        .run(&["adopt", "plan", "outbox", "--rename-column", "id=number"]);
+    polled.app.run(&["adopt", "plan", "outbox", "--rename-column", "id=number"]);
     polled.assert_succeeds("adopt apply outbox");
-    polled
-        .sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '3')")
-        .await;
+    polled.sql("INSERT INTO outbox (aggregate, body) VALUES ('a', '3')").await;
     polled.sql("ALTER TABLE outbox RENAME number TO id").await;
     polled.assert_delivered("aggregate = 'a'").await;
 }

@@ -32,10 +32,7 @@ async fn is_not_ready_without_contracts_or_while_read_only() {
     await_response("/readyz/append", "503", "DATABASE_READ_ONLY").await;
     await_response("/readyz/relay", "200", "").await;
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
-    assert!(
-        preflight.contains("! appends: default_transaction_read_only is on"),
-        "{preflight}"
-    );
+    assert!(preflight.contains("! appends: default_transaction_read_only is on"), "{preflight}");
 
     session.execute(set("DEFAULT")).await.unwrap();
     await_response("/readyz/append", "200", "").await;

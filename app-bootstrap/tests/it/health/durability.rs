@@ -13,39 +13,27 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
     let preflight = |code: i32, expected: &str| {
         let output = app.output(&["preflight"]);
         let text = String::from_utf8(output.stdout).unwrap();
-        assert!(
-            output.status.code() == Some(code) && text.contains(expected),
-            "{text}"
-        );
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{text}");
     };
     let topic = &app.topic;
-    preflight(
-        0,
-        &format!("? durability of topic {topic}: retention.ms is 600000,"),
-    );
+    preflight(0, &format!("? durability of topic {topic}: retention.ms is 600000,"));
 
     let address = enable_metrics(&app);
     let relay = app.serve_fast();
     let await_readiness = async |status: &str, codes: [bool; 2]| {
-        eventually(
-            &format!("/readyz answers {status} with {codes:?}"),
-            async || {
-                let answer = get(&address, "/readyz")?;
-                let found =
-                    ["TOPIC_NOT_DURABLE", "DESTINATION_CHANGED"].map(|code| answer.contains(code));
-                (answer.starts_with(&format!("HTTP/1.0 {status}")) && found == codes).then_some(())
-            },
-        )
+        eventually(&format!("/readyz answers {status} with {codes:?}"), async || {
+            let answer = get(&address, "/readyz")?;
+            let found =
+                ["TOPIC_NOT_DURABLE", "DESTINATION_CHANGED"].map(|code| answer.contains(code));
+            (answer.starts_with(&format!("HTTP/1.0 {status}")) && found == codes).then_some(())
+        })
         .await;
     };
     await_readiness("200", [true, false]).await;
     app.append(0..1).await;
     app.records(1).await;
 
-    configure(
-        &app,
-        "minimum-retention = \"1h\"\nminimum-replication-factor = 2",
-    );
+    configure(&app, "minimum-retention = \"1h\"\nminimum-replication-factor = 2");
     preflight(
         EXIT_UNHEALTHY,
         "retention.ms is 600000, but must be at least 3600000 (minimum-retention); the replication factor is 1, but must be at least 2",
@@ -55,10 +43,7 @@ async fn warns_of_short_retention_and_stalls_below_a_minimum() {
     app.append(1..2).await;
 
     alter_topic(&app, &[("retention.ms", "3600000")]).await;
-    app.edit(
-        "minimum-replication-factor = 2",
-        "minimum-replication-factor = 1",
-    );
+    app.edit("minimum-replication-factor = 2", "minimum-replication-factor = 1");
     relay.signal("-HUP");
     await_readiness("200", [false, false]).await;
     app.records(2).await;

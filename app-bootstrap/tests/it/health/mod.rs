@@ -14,10 +14,7 @@ use std::time::Duration;
 pub(crate) fn enable_metrics(app: &TestApp) -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = free.local_addr().unwrap().to_string();
-    app.edit(
-        "[kafka]",
-        &format!("[metrics]\nlisten = \"{address}\"\n\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("[metrics]\nlisten = \"{address}\"\n\n[kafka]"));
     address
 }
 
@@ -29,9 +26,8 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
     app.append(0..7).await;
     let page = eventually("seven events are counted", async || {
         let page = get(&address, "/metrics")?;
-        let sent = page
-            .lines()
-            .filter(|line| line.starts_with("messaging_client_sent_messages_total{"));
+        let sent =
+            page.lines().filter(|line| line.starts_with("messaging_client_sent_messages_total{"));
         let counts = sent.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u32>().ok());
         // The database is polled at startup and then every few seconds.
         let has_backlog = page.contains("countersign_outbox_oldest_age_seconds");
@@ -41,25 +37,15 @@ async fn the_metrics_listener_serves_only_metrics_and_probes() {
         (has_backlog && has_client_stats && counts.sum::<u32>() == 7).then_some(page)
     });
     let page = page.await;
-    assert!(
-        page.contains("content-type: application/openmetrics-text"),
-        "{page}"
-    );
+    assert!(page.contains("content-type: application/openmetrics-text"), "{page}");
     assert!(page.ends_with("# EOF\n"), "{page}");
     let lanes = format!(
         "countersign_relay_lanes{{messaging_destination_name=\"shop-events\"}} {PARTITIONS}"
     );
     assert!(page.contains(&lanes), "{page}");
-    for (page, status) in [
-        ("/livez", "200"),
-        ("/readyz", "200"),
-        ("/descriptor", "404"),
-    ] {
+    for (page, status) in [("/livez", "200"), ("/readyz", "200"), ("/descriptor", "404")] {
         let response = get(&address, page).unwrap();
-        assert!(
-            response.starts_with(&format!("HTTP/1.0 {status}")),
-            "{page}: {response}"
-        );
+        assert!(response.starts_with(&format!("HTTP/1.0 {status}")), "{page}: {response}");
     }
 }
 
@@ -70,11 +56,7 @@ async fn propagates_trace_context_to_the_record_headers() {
     let _relay = app.serve();
     let append = "SELECT countersign.append('shop.order.placed', 'order-1', \
         '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', traceparent => $1, tracestate => 'shop=1')";
-    sqlx::query(append)
-        .bind(PARENT)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(append).bind(PARENT).execute(&mut app.connect().await).await.unwrap();
     app.records(1).await;
     let consumer = consumer(&app.brokers, &app.topic, PARTITIONS);
     let traces = eventually("the record", async || {
@@ -82,11 +64,7 @@ async fn propagates_trace_context_to_the_record_headers() {
         let headers = record.headers()?.iter();
         let traces = headers.filter(|header| header.key.starts_with("trace"));
         let text = |value: &[u8]| String::from_utf8(value.to_vec()).unwrap();
-        Some(
-            traces
-                .map(|header| text(header.value.unwrap()))
-                .collect::<Vec<_>>(),
-        )
+        Some(traces.map(|header| text(header.value.unwrap())).collect::<Vec<_>>())
     });
     assert_eq!(traces.await, [PARENT, "shop=1"]);
 }
@@ -130,10 +108,8 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
     let spans = Arc::new(Mutex::new(Vec::new()));
     let kept = Arc::clone(&spans);
     std::thread::spawn(move || collect(&listener, &kept));
-    let variables = [
-        ("OTEL_EXPORTER_OTLP_ENDPOINT", &*address),
-        ("OTEL_BSP_SCHEDULE_DELAY", "100"),
-    ];
+    let variables =
+        [("OTEL_EXPORTER_OTLP_ENDPOINT", &*address), ("OTEL_BSP_SCHEDULE_DELAY", "100")];
     let serving = app.serve_with("countersign.toml", &variables);
 
     let mut database = app.connect().await;
@@ -144,20 +120,11 @@ async fn exports_send_and_process_spans_only_for_sampled_traces() {
             sqlx::query(append).bind(format!("00-{}-00f067aa0ba902b7-{flags}", trace.repeat(32)));
         append.execute(&mut database).await.unwrap();
     }
-    let has = |bytes: &[u8]| {
-        spans
-            .lock()
-            .unwrap()
-            .windows(bytes.len())
-            .any(|part| part == bytes)
-    };
+    let has = |bytes: &[u8]| spans.lock().unwrap().windows(bytes.len()).any(|part| part == bytes);
     for operation in ["send", "process"] {
         let name = format!("{operation} {}", app.topic);
         eventually(&name, async || has(name.as_bytes()).then_some(())).await;
     }
-    assert!(
-        has(&[0xaa; 16]) && !has(&[0xbb; 16]),
-        "only the sampled trace is exported"
-    );
+    assert!(has(&[0xaa; 16]) && !has(&[0xbb; 16]), "only the sampled trace is exported");
     assert_eq!(serving.stop().await, Some(0));
 }

@@ -21,21 +21,10 @@ use std::process::Command;
 
 /// Runs an audited command with `--json`. Returns its exit code, and its last line of output or else its message.
 fn run_json(app: &TestApp, environment: &[(String, String)], command: &str) -> (i32, Value) {
-    let arguments: Vec<_> = ["--json"]
-        .into_iter()
-        .chain(command.split(' '))
-        .chain(REASON)
-        .collect();
-    let output = app
-        .command(&arguments)
-        .envs(environment.iter().cloned())
-        .output()
-        .unwrap();
-    let last = String::from_utf8(output.stdout)
-        .unwrap()
-        .lines()
-        .last()
-        .map(str::to_owned);
+    let arguments: Vec<_> =
+        ["--json"].into_iter().chain(command.split(' ')).chain(REASON).collect();
+    let output = app.command(&arguments).envs(environment.iter().cloned()).output().unwrap();
+    let last = String::from_utf8(output.stdout).unwrap().lines().last().map(str::to_owned);
     let message = || String::from_utf8_lossy(&output.stderr).into();
     let result = last.map_or_else(message, |line| serde_json::from_str(&line).unwrap());
     (output.status.code().unwrap(), result)
@@ -62,15 +51,8 @@ pub(crate) fn dump_contains(app: &TestApp, text: &str) -> bool {
     // `pg_dump` must be as new as the server under test.
     let fetch = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/services/fetch.sh");
     let script = r#"source "$0"; exec "$(postgres_home)/bin/pg_dump" "$1""#;
-    let dump = Command::new("bash")
-        .args(["-ec", script, fetch, &app.url])
-        .output()
-        .unwrap();
-    assert!(
-        dump.status.success(),
-        "{}",
-        String::from_utf8_lossy(&dump.stderr)
-    );
+    let dump = Command::new("bash").args(["-ec", script, fetch, &app.url]).output().unwrap();
+    assert!(dump.status.success(), "{}", String::from_utf8_lossy(&dump.stderr));
     let dump = String::from_utf8_lossy(&dump.stdout);
     let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
     dump.contains(text) || dump.contains(&hex)
@@ -78,14 +60,7 @@ pub(crate) fn dump_contains(app: &TestApp, text: &str) -> bool {
 
 async fn append_order(app: &TestApp, id: &str, aggregate: &str, customer: &str) {
     let payload = json!({ "customer": customer, "total": "1", "lines": [] });
-    append(
-        app,
-        "shop.order.placed",
-        id,
-        aggregate,
-        &payload.to_string(),
-    )
-    .await;
+    append(app, "shop.order.placed", id, aggregate, &payload.to_string()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,23 +82,12 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     append_order(&app, "behind", "person-4711", "Secret Name").await;
     append_order(&app, "kept", "other", "Public Name").await;
     await_subscription(&app, json!({ "held": 1, "stored": 2 })).await;
-    append(
-        &app,
-        "shop.order.placed",
-        "failed",
-        "person-4711",
-        r#"{"wrong": "Secret Name"}"#,
-    )
-    .await;
+    append(&app, "shop.order.placed", "failed", "person-4711", r#"{"wrong": "Secret Name"}"#).await;
     append_order(&app, "parked", "person-4711", "Secret Name").await;
     await_row_count(&app, "outbox_parked", 2).await;
     run_audited(&app, "events payload held");
     run_audited(&app, "outbox pause --all");
-    std::fs::write(
-        app.path().join("before.jsonl"),
-        app.run(&["audit", "export"]),
-    )
-    .unwrap();
+    std::fs::write(app.path().join("before.jsonl"), app.run(&["audit", "export"])).unwrap();
 
     let (_, preview) = run_json(&app, &[], "events erase --aggregate person-4711");
     let counts = json!({ "events": 4, "undelivered": 2, "legalHolds": 0, "heldRecords": 2, "sourceRows": 0 });
@@ -137,14 +101,8 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
             "{message}"
         );
     }
-    assert_eq!(
-        run_json(&app, &server, &format!("erasures approve {id}")).1["state"],
-        "APPROVED"
-    );
-    assert_eq!(
-        run_json(&app, &server, &format!("erasures apply {id}")).0,
-        EXIT_REJECTED
-    );
+    assert_eq!(run_json(&app, &server, &format!("erasures approve {id}")).1["state"], "APPROVED");
+    assert_eq!(run_json(&app, &server, &format!("erasures apply {id}")).0, EXIT_REJECTED);
     assert!(dump_contains(&app, "Secret Name"));
 
     let (code, result) = run_json(&app, &[], &format!("erasures apply {id}"));
@@ -155,39 +113,19 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     await_row_count(&app, "outbox_erased_event", 5).await;
     await_row_count(&app, "outbox_parked", 0).await;
     await_row_count(&app, "outbox_waiting", 0).await;
-    assert!(
-        app.run(&["erasures", "list", "--aggregate", "person-4711"])
-            .contains(id)
-    );
-    assert_eq!(
-        audit_details(&app, "finish_erasure").await[0]["approvedBy"],
-        "developer"
-    );
-    std::fs::write(
-        app.path().join("after.jsonl"),
-        app.run(&["audit", "export"]),
-    )
-    .unwrap();
+    assert!(app.run(&["erasures", "list", "--aggregate", "person-4711"]).contains(id));
+    assert_eq!(audit_details(&app, "finish_erasure").await[0]["approvedBy"], "developer");
+    std::fs::write(app.path().join("after.jsonl"), app.run(&["audit", "export"])).unwrap();
     app.run(&["audit", "verify", "before.jsonl", "after.jsonl"]);
 
     let sent = read(&app, &app.topic, 3);
-    let partition = sent
-        .iter()
-        .find(|one| one.header("ce_id") == Some("held"))
-        .unwrap()
-        .partition;
-    let in_partition = sent
-        .iter()
-        .filter(|one| one.partition == partition)
-        .enumerate();
+    let partition = sent.iter().find(|one| one.header("ce_id") == Some("held")).unwrap().partition;
+    let in_partition = sent.iter().filter(|one| one.partition == partition).enumerate();
     let expected: Vec<_> = in_partition
         .map(|(offset, one)| (offset, one.header("ce_id").unwrap()))
         .filter(|(_, id)| *id != "kept")
         .map(|(offset, id)| {
-            format!(
-                "{}  partition {partition}  offset {offset}  {id}\n",
-                app.topic
-            )
+            format!("{}  partition {partition}  offset {offset}  {id}\n", app.topic)
         })
         .collect();
     assert_eq!(app.run(&["erasures", "offsets", id]), expected.concat());
@@ -197,10 +135,7 @@ async fn erases_an_aggregate_from_every_table_with_two_operators() {
     run_audited(&app, "outbox unpause --all");
     append_order(&app, "new", "person-4711", "New Name").await;
     billing.receives(2).await;
-    assert_eq!(
-        billing.ids(),
-        BTreeSet::from(["kept".to_owned(), "new".to_owned()])
-    );
+    assert_eq!(billing.ids(), BTreeSet::from(["kept".to_owned(), "new".to_owned()]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -253,51 +188,28 @@ async fn erases_a_tenant_except_for_legal_holds_and_waits_for_events_in_flight()
     limited.tenants = Reach::Only([tenant("acme-2")].into());
     let mut reader = Principal::owner("reader".parse().unwrap());
     reader.permissions.remove(&Permission::Destroy);
-    let (api, key, acme) = (
-        operators(&app),
-        "denied".parse().unwrap(),
-        ErasureSubject::Tenant(tenant("acme")),
-    );
+    let (api, key, acme) =
+        (operators(&app), "denied".parse().unwrap(), ErasureSubject::Tenant(tenant("acme")));
     for principal in [&limited, &reader] {
-        api.request_erasure(principal, &key, why(), &acme)
-            .await
-            .unwrap_err();
+        api.request_erasure(principal, &key, why(), &acme).await.unwrap_err();
     }
     assert_eq!(audit_details(&app, "denied").await.len(), 2);
-    assert_eq!(
-        run_json(&app, &[], "events erase --tenant system").0,
-        EXIT_REJECTED
-    );
+    assert_eq!(run_json(&app, &[], "events erase --tenant system").0, EXIT_REJECTED);
 
     let id = request_and_approve(&app, "--tenant acme").await;
     assert_eq!(api.erasures(&limited, None).await.unwrap(), []);
     // An operator who is interrupted leaves the erasure to any other process.
-    let mut apply = app
-        .command(&["erasures", "apply", &id])
-        .args(REASON)
-        .spawn()
-        .unwrap();
-    wait_for(
-        &app,
-        "(SELECT waiting_for IS NOT NULL FROM countersign.outbox_erasure)",
-    )
-    .await;
+    let mut apply = app.command(&["erasures", "apply", &id]).args(REASON).spawn().unwrap();
+    wait_for(&app, "(SELECT waiting_for IS NOT NULL FROM countersign.outbox_erasure)").await;
     apply.kill().unwrap();
     apply.wait().unwrap();
     await_row_count(&app, "outbox_erased_event", 700).await;
     // Expire the lease, so that e-1000 is no longer in flight. Of acme's 1,200 events, only e-2 then remains.
-    sql(
-        &app,
-        "UPDATE countersign.outbox_worker SET lease_until = now()",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_worker SET lease_until = now()").await;
     let output = app.output(&["--json", "erasures", "follow", &id]);
     let result: Value = serde_json::from_slice(&output.stdout).unwrap();
     let counts = json!({ "events": 1199, "undelivered": 1199, "legalHolds": 1, "heldRecords": 0, "sourceRows": 0 });
-    assert_eq!(
-        (output.status.code(), &result["erased"]),
-        (Some(EXIT_PARTIAL), &counts)
-    );
+    assert_eq!((output.status.code(), &result["erased"]), (Some(EXIT_PARTIAL), &counts));
     await_row_count(&app, "outbox_event", 1201).await;
     await_row_count(&app, "outbox_waiting", 1201).await;
     let offsets = app.run(&["erasures", "offsets", &id]);
@@ -333,11 +245,7 @@ async fn keeps_events_for_their_contracts_own_period() {
              SET ROLE countersign_relay; SELECT countersign.remove_old('30 days', 100)"
         );
         sql(&app, &age).await;
-        query_column(
-            &app,
-            "SELECT event_id FROM countersign.outbox_event ORDER BY position",
-        )
-        .await
+        query_column(&app, "SELECT event_id FROM countersign.outbox_event ORDER BY position").await
     };
     assert_eq!(after_days(0).await, ["short", "usual", "long", "held"]);
     assert_eq!(after_days(1).await, ["usual", "long", "held"]);
@@ -361,10 +269,7 @@ async fn keeps_events_for_their_contracts_own_period() {
     )
     .unwrap();
     let message = String::from_utf8(app.output(&["contracts", "publish"]).stderr).unwrap();
-    assert!(
-        message.contains("`retention`: must be a duration from 1s"),
-        "{message}"
-    );
+    assert!(message.contains("`retention`: must be a duration from 1s"), "{message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -376,22 +281,14 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
     await_row_count(&app, "outbox_parked", 2).await;
     run_audited(&app, "outbox pause --all");
     append_order(&app, "pending", "b", "Ada").await;
-    sql(
-        &app,
-        "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')",
-    )
-    .await;
+    sql(&app, "DELETE FROM countersign.outbox_event WHERE event_id IN ('failed', 'pending')").await;
     let deleted = audit_details(&app, "delete_unresolved_events").await;
     assert_eq!(deleted[0]["eventIds"], json!(["failed", "pending"]));
     run_audited(&app, "outbox unpause --all");
     assert_eq!(app.records(1).await[0]["eventId"], "parked");
     wait_until_delivered(&app).await;
     let status: Value = serde_json::from_str(&app.run(&["--json", "outbox", "status"])).unwrap();
-    assert_eq!(
-        (&status["unresolved"], &status["held"]),
-        (&json!(0), &json!(0)),
-        "{status}"
-    );
+    assert_eq!((&status["unresolved"], &status["held"]), (&json!(0), &json!(0)), "{status}");
 }
 
 /// The operators' user at first lacks privileges on the adopted table (SQLSTATE 42501), so the erasure deletes the two
@@ -399,19 +296,14 @@ async fn an_event_deleted_by_hand_leaves_the_backlog_and_is_audited() {
 #[tokio::test(flavor = "multi_thread")]
 async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let app = TestApp::ready().await;
-    let (orders, users) = (
-        format!("{}.order", app.topic),
-        format!("{}.user", app.topic),
-    );
+    let (orders, users) = (format!("{}.order", app.topic), format!("{}.user", app.topic));
     app.create_topic(&orders, 1).await;
     app.create_topic(&users, 1).await;
     let table = "CREATE TABLE outbox (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), aggregatetype text NOT NULL, \
                  aggregateid text NOT NULL, payload jsonb)";
     sql(&app, table).await;
     let route = format!("route.topic.replacement={}.${{routedByValue}}", app.topic);
-    app.run(&[
-        "adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users,
-    ]);
+    app.run(&["adopt", "plan", "outbox", "--set", &route, "--topic", &orders, "--topic", &users]);
     let relay = app.serve();
     run_audited(&app, "adopt apply outbox --approval CHG-1");
     relay.stop().await;
@@ -419,30 +311,16 @@ async fn erases_rows_of_an_adopted_table_or_reports_that_it_could_not() {
     let rows = r#"INSERT INTO outbox (aggregatetype, aggregateid, payload)
                   VALUES ('order', '1', '["Secret Name"]'), ('user', '1', '["Secret Name"]'), ('order', '2', '["Public Name"]')"#;
     sql(&app, rows).await;
-    sql(
-        &app,
-        "DO 'BEGIN PERFORM countersign.release_adopted_rows(60); END'",
-    )
-    .await;
+    sql(&app, "DO 'BEGIN PERFORM countersign.release_adopted_rows(60); END'").await;
 
     let result = erase(&app, "--aggregate 1").await;
     let note = result["remaining"][0].as_str().unwrap();
-    assert!(
-        note.contains("public.outbox could not be deleted (SQLSTATE 42501)"),
-        "{result}"
-    );
+    assert!(note.contains("public.outbox could not be deleted (SQLSTATE 42501)"), "{result}");
     assert_eq!(result["erased"]["events"], 2);
-    sql(
-        &app,
-        &format!("GRANT SELECT, DELETE ON outbox TO {}_operator", app.topic),
-    )
-    .await;
+    sql(&app, &format!("GRANT SELECT, DELETE ON outbox TO {}_operator", app.topic)).await;
     let other_type = erase(&app, "--aggregate 1 --aggregate-type invoice").await;
     assert_eq!(other_type["erased"]["sourceRows"], 0);
     let result = erase(&app, "--aggregate 1").await;
-    assert_eq!(
-        (&result["erased"]["sourceRows"], &result["remaining"]),
-        (&json!(2), &json!([]))
-    );
+    assert_eq!((&result["erased"]["sourceRows"], &result["remaining"]), (&json!(2), &json!([])));
     assert!(!dump_contains(&app, "Secret Name") && dump_contains(&app, "Public Name"));
 }

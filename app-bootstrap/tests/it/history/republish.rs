@@ -106,19 +106,12 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
     deliver(&app, EVENTS - APPLIED_BEFORE).await;
     recreate(&app, PARTITIONS).await;
 
-    let report = run_json(
-        &app,
-        EXIT_UNHEALTHY,
-        "outbox verify --destination shop-events",
-    );
+    let report = run_json(&app, EXIT_UNHEALTHY, "outbox verify --destination shop-events");
     assert_eq!(report["missing"], EVENTS, "{report}");
     let report = report["reportId"].as_str().unwrap();
     let republish = format!("events republish --report {report} --no-input");
     let done = run_json(&app, 0, &republish);
-    assert!(
-        done["state"] == "DONE" && done["applied"] == EVENTS,
-        "{done}"
-    );
+    assert!(done["state"] == "DONE" && done["applied"] == EVENTS, "{done}");
 
     consume_until(&app, EVENTS).await;
     // The inbox stores each envelope's hash, so the last count shows that ids and bytes are unchanged.
@@ -130,9 +123,7 @@ async fn assert_one_republish_restores<const EVENTS: u32>() {
                   FROM effect JOIN countersign.outbox_event USING (position)) AS applied";
     assert_eq!(
         query_column(&app, effects).await,
-        [format!(
-            "{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged"
-        )]
+        [format!("{EVENTS} effects of {EVENTS} events, 0 out of order, {EVENTS} unchanged")]
     );
 }
 
@@ -162,10 +153,7 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let mut approve = app.command(&[&["bulk", "approve", "lost"][..], &REASON].concat());
     assert!(approve.envs(server).output().unwrap().status.success());
     let canary = run_json(&app, EXIT_PARTIAL, "bulk apply lost");
-    assert!(
-        canary["state"] == "PAUSED" && canary["applied"] == 2,
-        "{canary}"
-    );
+    assert!(canary["state"] == "PAUSED" && canary["applied"] == 2, "{canary}");
     run_audited(&app, "bulk resume lost");
 
     let mut records: Vec<_> = (app.records(10).await.iter().map(Value::to_string)).collect();
@@ -178,27 +166,16 @@ async fn republish_past_the_horizon_needs_a_second_operator_and_pauses_at_its_ca
     let shown: Value =
         serde_json::from_str(&app.run(&["--json", "events", "show", first])).unwrap();
     let steps = shown["timeline"].as_array().unwrap().iter();
-    let steps: Vec<_> = steps
-        .filter(|step| !step["what"].to_string().contains("deferred"))
-        .collect();
+    let steps: Vec<_> =
+        steps.filter(|step| !step["what"].to_string().contains("deferred")).collect();
     let stages: Vec<_> = steps.iter().map(|step| &step["stage"]).collect();
-    assert_eq!(
-        stages,
-        ["append", "publish", "operator", "publish"],
-        "{shown}"
-    );
+    assert_eq!(stages, ["append", "publish", "operator", "publish"], "{shown}");
     assert!(
         steps[2]["what"] == "republish" && steps[2]["approval"]["approvedBy"] == "developer",
         "{shown}"
     );
-    let latest = format!(
-        "sent; acknowledged by the broker at offset {}",
-        shown["offset"]
-    );
-    assert!(
-        steps[3]["what"] == latest && steps[1]["what"] != latest,
-        "{shown}"
-    );
+    let latest = format!("sent; acknowledged by the broker at offset {}", shown["offset"]);
+    assert!(steps[3]["what"] == latest && steps[1]["what"] != latest, "{shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,55 +192,30 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     sql(&app, &append).await;
     await_row_count(&app, "outbox_parked", 400).await;
     let causes = app.run(&["events", "causes"]);
-    assert!(
-        causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"),
-        "{causes}"
-    );
+    assert!(causes.starts_with("INVALID_PAYLOAD  300 failed  at least 100 parked"), "{causes}");
     let history = app.run(&["events", "history", "--aggregate", "order-7"]);
-    let parked: Vec<_> = history
-        .lines()
-        .map(|line| line.contains("  parked"))
-        .collect();
+    let parked: Vec<_> = history.lines().map(|line| line.contains("  parked")).collect();
     assert_eq!(parked, [false, false, true, false], "{history}");
     let misused = String::from_utf8(app.output(&["events", "show", "order-7"]).stderr).unwrap();
     assert!(misused.contains("events history --aggregate"), "{misused}");
 
     let shown = app.run(&["events", "show", "e-399"]);
-    assert!(
-        shown.contains("events skip e-399") && !shown.contains("events requeue"),
-        "{shown}"
-    );
+    assert!(shown.contains("events skip e-399") && !shown.contains("events requeue"), "{shown}");
     let dry_run = [&["events", "requeue", "e-399", "--dry-run"][..], &REASON].concat();
     let warning = String::from_utf8(app.output(&dry_run).stderr).unwrap();
     assert!(warning.contains("would fail again"), "{warning}");
 
     let skip = "events skip --all --failure INVALID_PAYLOAD --key deploy --no-input";
     let preview = run_json(&app, EXIT_REJECTED, skip);
-    assert_eq!(
-        ["matched", "scopes", "waiting"].map(|count| &preview[count]),
-        [300, 100, 100]
-    );
-    let typed = [
-        &["bulk", "apply", "deploy", "--approval", "bob"][..],
-        &REASON,
-    ]
-    .concat();
+    assert_eq!(["matched", "scopes", "waiting"].map(|count| &preview[count]), [300, 100, 100]);
+    let typed = [&["bulk", "apply", "deploy", "--approval", "bob"][..], &REASON].concat();
     let typed = String::from_utf8(app.output(&typed).stderr).unwrap();
-    assert!(
-        typed.contains("An approval reference does not count"),
-        "{typed}"
-    );
+    assert!(typed.contains("An approval reference does not count"), "{typed}");
 
     // The approver has no profile, so the suggested command must name the server too.
-    let (_, url) = server
-        .iter()
-        .find(|(name, _)| name == "COUNTERSIGN_SERVER")
-        .unwrap();
+    let (_, url) = server.iter().find(|(name, _)| name == "COUNTERSIGN_SERVER").unwrap();
     let mut list = app.command(&["bulk", "list", "--server", url]);
-    let list = list
-        .envs(server.clone())
-        .env_remove("COUNTERSIGN_SERVER")
-        .output();
+    let list = list.envs(server.clone()).env_remove("COUNTERSIGN_SERVER").output();
     let list = String::from_utf8(list.unwrap().stdout).unwrap();
     for part in [
         "filter: failure INVALID_PAYLOAD",
@@ -273,15 +225,8 @@ async fn one_approved_skip_resolves_300_invalid_payloads_of_100_aggregates() {
     ] {
         assert!(list.contains(part), "{part}\n{list}");
     }
-    let review = list
-        .lines()
-        .find_map(|line| line.strip_prefix("  review: countersign "));
-    let review = review
-        .unwrap()
-        .split(" --server")
-        .next()
-        .unwrap()
-        .split(' ');
+    let review = list.lines().find_map(|line| line.strip_prefix("  review: countersign "));
+    let review = review.unwrap().split(" --server").next().unwrap().split(' ');
     let review: Vec<_> = review.chain(["--limit", "1000"]).collect();
     assert_eq!(app.run(&review).lines().count(), 300);
     let as_approver = |step| {
@@ -312,15 +257,10 @@ async fn shows_the_preview_without_a_terminal_and_notes_its_aggregate_after_an_e
     let _relay = app.serve();
     deliver(&app, 1).await;
     let preview = run_json(&app, EXIT_REJECTED, "events republish --aggregate order-1");
-    assert!(
-        preview["state"] == "PREVIEWED" && preview["matched"] == 1,
-        "{preview}"
-    );
+    assert!(preview["state"] == "PREVIEWED" && preview["matched"] == 1, "{preview}");
     let erased = crate::history::erasure::erase(&app, "--aggregate order-1").await;
     assert!(
-        erased["remaining"]
-            .to_string()
-            .contains("A bulk action selected this aggregate"),
+        erased["remaining"].to_string().contains("A bulk action selected this aggregate"),
         "{erased}"
     );
 }

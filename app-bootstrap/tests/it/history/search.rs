@@ -34,9 +34,7 @@ impl Drop for Running {
 fn run_json(app: &TestApp, command: &str) -> Vec<Value> {
     let output = run(app, &format!("{command} --json"));
     let lines = output.lines();
-    lines
-        .map(|row| serde_json::from_str(row).unwrap())
-        .collect()
+    lines.map(|row| serde_json::from_str(row).unwrap()).collect()
 }
 
 fn run(app: &TestApp, command: &str) -> String {
@@ -91,11 +89,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
         "SELECT countersign.append('shop.order.placed', 'order-7', '{}', tenant_id => 'acme')";
     database.execute(tenant).await.unwrap();
     append(&app, "order", 2_000, 500).await;
-    assert_eq!(
-        run_index_job(&mut database).await,
-        960,
-        "a writer is still open"
-    );
+    assert_eq!(run_index_job(&mut database).await, 960, "a writer is still open");
     slow.execute("COMMIT").await.unwrap();
     restrict_to_roles(&mut app, "countersign_operator").await;
 
@@ -110,21 +104,11 @@ async fn search_is_complete_before_during_and_after_indexing() {
     let found = sqlx::query_scalar::<_, Vec<i64>>(found).fetch_one(&mut database);
     assert_eq!(found.await.unwrap(), positions);
 
-    let find = |filters: &str| {
-        column(
-            &run_json(&app, &format!("events history {filters}")),
-            "position",
-        )
-    };
-    assert_eq!(
-        find("--aggregate order-7 --newest-first --limit 2"),
-        [2_510, 2_010]
-    );
+    let find =
+        |filters: &str| column(&run_json(&app, &format!("events history {filters}")), "position");
+    assert_eq!(find("--aggregate order-7 --newest-first --limit 2"), [2_510, 2_010]);
     assert_eq!(find("--aggregate order-7 --tenant acme"), [1_003]);
-    assert_eq!(
-        find("--aggregate order-499 --newest-first --limit 2"),
-        [3_002, 2_502]
-    );
+    assert_eq!(find("--aggregate order-499 --newest-first --limit 2"), [3_002, 2_502]);
     assert_eq!(find(&late), [1_001]);
     assert!(find("--contract shop.order.paid").is_empty());
     assert!(find("--state DELIVERY_RECORDED").is_empty());
@@ -138,10 +122,7 @@ async fn search_is_complete_before_during_and_after_indexing() {
     assert_eq!(find(&format!("{contract} --since {}", at(5))), expected);
     let expected: Vec<_> = (507..2_010).rev().collect();
     let period = format!("--since {} --until {}", at(1), at(6));
-    assert_eq!(
-        find(&format!("{contract} {period} --newest-first")),
-        expected
-    );
+    assert_eq!(find(&format!("{contract} {period} --newest-first")), expected);
 
     run(&app, &format!("events hold {late} {WHY}"));
     assert_eq!(find("--state HOLD"), [1_001]);
@@ -175,56 +156,23 @@ async fn erased_events_are_named_and_tenants_see_only_their_own() {
     restrict_to_roles(&mut app, "countersign_operator").await;
     for command in [["events", "history", "order-1"], ["events", "show", "gone"]] {
         let printed = String::from_utf8(app.output(&command).stderr).unwrap();
-        assert!(
-            printed.contains("erased at") && printed.contains("gdpr-1"),
-            "{printed}"
-        );
+        assert!(printed.contains("erased at") && printed.contains("gdpr-1"), "{printed}");
     }
     let listed = run(&app, "events history acme");
-    assert!(
-        listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"),
-        "{listed}"
-    );
+    assert!(listed.ends_with("tenant acme  billing=APPLIED  shipping=APPLIED\n"), "{listed}");
 
     let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
-    let operators = Operators {
-        store: store.clone(),
-        view: store,
-    };
+    let operators = Operators { store: store.clone(), view: store };
     let mut ada = Principal::owner("ada".parse().unwrap());
     ada.tenants = Reach::Only([TenantScope::from_stored("acme").unwrap()].into());
-    let query = || EventQuery {
-        aggregate: Some("order-1".to_owned()),
-        ..EventQuery::default()
-    };
-    let page = PageRequest {
-        cursor: None,
-        newest_first: false,
-        limit: 10,
-    };
-    let found = operators
-        .search_events(&ada, query(), page)
-        .await
-        .unwrap()
-        .events;
+    let query = || EventQuery { aggregate: Some("order-1".to_owned()), ..EventQuery::default() };
+    let page = PageRequest { cursor: None, newest_first: false, limit: 10 };
+    let found = operators.search_events(&ada, query(), page).await.unwrap().events;
     assert_eq!((found.len(), found[0].tenant.as_str()), (1, "acme"));
     let start = TailCursor::default();
-    assert_eq!(
-        operators
-            .tail_events(&ada, query(), Some(&start), 0)
-            .await
-            .unwrap()
-            .events,
-        found
-    );
+    assert_eq!(operators.tail_events(&ada, query(), Some(&start), 0).await.unwrap().events, found);
     assert_eq!(operators.erased_events(&ada, query()).await.unwrap(), []);
-    assert_eq!(
-        operators
-            .consumer_outcomes(&ada, &[found[0].position])
-            .await
-            .unwrap(),
-        []
-    );
+    assert_eq!(operators.consumer_outcomes(&ada, &[found[0].position]).await.unwrap(), []);
     ada.permissions.clear();
     assert!(operators.search_events(&ada, query(), page).await.is_err());
 }
@@ -243,13 +191,7 @@ async fn timeline_reaches_each_subscription() {
     ];
     let receivers = subscriptions.map(|(name, status, settings)| {
         let receiver = Receiver::start(Duration::ZERO);
-        receiver.answer(move |aggregate, _| {
-            if aggregate == "order-1" {
-                status
-            } else {
-                "200 OK"
-            }
-        });
+        receiver.answer(move |aggregate, _| if aggregate == "order-1" { status } else { "200 OK" });
         receiver.subscribe(&app, name, settings);
         receiver
     });
@@ -278,21 +220,14 @@ async fn timeline_reaches_each_subscription() {
     let record = events[0]["subscriptions"][2]["record"].as_str().unwrap();
     // It has been held since its last attempt, not since it was first stored for a retry.
     let attempts = run_json(&app, &format!("inbox attempts {record} {WHY}"));
-    let attempts: Vec<_> = attempts
-        .iter()
-        .map(|one| one["at"].as_str().unwrap())
-        .collect();
+    let attempts: Vec<_> = attempts.iter().map(|one| one["at"].as_str().unwrap()).collect();
     let later =
         "SELECT count(*) FROM unnest($1::text[]) AS at WHERE at::timestamptz > $2::timestamptz";
     let later = sqlx::query_scalar(later)
         .bind(&attempts)
         .bind(events[0]["subscriptions"][2]["at"].as_str());
     let later: i64 = later.fetch_one(&mut database).await.unwrap();
-    assert!(
-        attempts.len() > 2 && later <= 1,
-        "{attempts:?}: {}",
-        events[0]
-    );
+    assert!(attempts.len() > 2 && later <= 1, "{attempts:?}: {}", events[0]);
     let shown = run(&app, &format!("events show {first}"));
     for text in [
         "  appended by postgres",
@@ -307,10 +242,7 @@ async fn timeline_reaches_each_subscription() {
     }
     assert!(!shown.contains("private text"), "{shown}");
     let listed = run(&app, "events history --aggregate order-1 --limit 1");
-    assert!(
-        listed.contains("discards=DEAD_LETTERED  holds=HELD"),
-        "{listed}"
-    );
+    assert!(listed.contains("discards=DEAD_LETTERED  holds=HELD"), "{listed}");
 
     receivers[2].answer(|_, _| "200 OK");
     run(&app, &format!("inbox skip {record} {WHY} --approval CHG-1"));
@@ -319,10 +251,7 @@ async fn timeline_reaches_each_subscription() {
         (states(&events[1])[2] == "APPLIED").then_some(events)
     })
     .await;
-    assert_eq!(
-        states(&events[0]),
-        ["APPLIED", "DEAD_LETTERED", "SKIPPED", "RETRYING"]
-    );
+    assert_eq!(states(&events[0]), ["APPLIED", "DEAD_LETTERED", "SKIPPED", "RETRYING"]);
 
     // The relay's own job indexes behind the writers.
     let skip = "SELECT setval('countersign.outbox_position', 5000)";
@@ -384,25 +313,12 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
 
     // The relay's token belongs to `developer`, who approves only the bulk action.
     let relay = app.serve();
-    run(
-        &app,
-        &format!("events skip {typed} --reference INC-2 --reason test --approval developer"),
-    );
+    run(&app, &format!("events skip {typed} --reference INC-2 --reason test --approval developer"));
     let preview = format!("events skip --all --key bulk-1 --dry-run {WHY}");
-    let bulk = run_json(&app, &preview)[0]["bulkId"]
-        .as_str()
-        .unwrap()
-        .to_owned();
+    let bulk = run_json(&app, &preview)[0]["bulkId"].as_str().unwrap().to_owned();
     let approve = format!("bulk approve {bulk} {WHY}");
     let mut approve = app.command(&approve.split(' ').collect::<Vec<_>>());
-    assert!(
-        approve
-            .envs(operator_api(&relay).await)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    assert!(approve.envs(operator_api(&relay).await).output().unwrap().status.success());
     run(&app, &format!("bulk apply {bulk} {WHY}"));
 
     let skips = eventually("both are skipped", async || {
@@ -411,18 +327,9 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     .await;
     assert_eq!(column(&skips, "subject"), [given.as_str(), typed.as_str()]);
     assert_eq!(column(&skips, "approval"), ["developer"; 2]);
-    assert_eq!(
-        column(&skips, "approvedBy"),
-        [json!("developer"), Value::Null]
-    );
-    assert_eq!(
-        column(&skips, "unverifiedReference"),
-        [Value::Null, json!("developer")]
-    );
-    let words = [
-        "approved by developer",
-        "unverified approval reference \"developer\"",
-    ];
+    assert_eq!(column(&skips, "approvedBy"), [json!("developer"), Value::Null]);
+    assert_eq!(column(&skips, "unverifiedReference"), [Value::Null, json!("developer")]);
+    let words = ["approved by developer", "unverified approval reference \"developer\""];
     for (event, [shown, absent]) in [(&given, words), (&typed, [words[1], words[0]])] {
         for command in ["events show", "audit list --subject"] {
             let text = run(&app, &format!("{command} {event}"));
@@ -431,23 +338,14 @@ async fn audit_distinguishes_an_approval_reference_from_a_second_operators_appro
     }
 
     // A payload read can reuse the bulk action's id as its key, and must not inherit its approval.
-    run(
-        &app,
-        &format!("events payload {typed} {WHY} --key {bulk} --approval developer"),
-    );
+    run(&app, &format!("events payload {typed} {WHY} --key {bulk} --approval developer"));
     let reads = run_json(&app, "audit list --action read_payload");
     assert_eq!(column(&reads, "approvedBy"), [Value::Null]);
 
     assert_eq!(run_json(&app, "audit list --reference INC-2"), skips[1..]);
     let at = skips[0]["actedAt"].as_str().unwrap();
-    assert_eq!(
-        run_json(&app, &format!("audit list --action skip --since {at}")),
-        skips[..1]
-    );
-    assert_eq!(
-        run_json(&app, &format!("audit list --action skip --until {at}")),
-        skips[1..]
-    );
+    assert_eq!(run_json(&app, &format!("audit list --action skip --since {at}")), skips[..1]);
+    assert_eq!(run_json(&app, &format!("audit list --action skip --until {at}")), skips[1..]);
     std::fs::write(app.path().join("new"), run(&app, "audit export")).unwrap();
     assert!(run(&app, "audit verify old new").contains("intact"));
 }
@@ -486,10 +384,7 @@ async fn payloads_are_escaped_only_on_a_terminal() {
     assert_eq!(run(&app, &read), format!("{payload}\n"));
 
     let on_terminal = |arguments: &str| {
-        let command = format!(
-            "'{}' {arguments} 2>/dev/null",
-            env!("CARGO_BIN_EXE_countersign")
-        );
+        let command = format!("'{}' {arguments} 2>/dev/null", env!("CARGO_BIN_EXE_countersign"));
         let output = Command::new("script")
             .args(["-qec", &command, "/dev/null"])
             .current_dir(app.path())
@@ -497,10 +392,7 @@ async fn payloads_are_escaped_only_on_a_terminal() {
             .output()
             .expect("util-linux `script` provides the terminal");
         assert!(output.status.success(), "{output:?}");
-        String::from_utf8(output.stdout)
-            .unwrap()
-            .trim_end()
-            .to_owned()
+        String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
     };
     assert_eq!(
         on_terminal(&read),

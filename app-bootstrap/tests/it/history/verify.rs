@@ -25,10 +25,7 @@ pub(crate) async fn use_least_privilege(app: &TestApp) {
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
     sql(app, &users).await;
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &format!("postgres://{name}_relay:test@{server}"),
-    );
+    app.edit("secret://env/DATABASE_URL", &format!("postgres://{name}_relay:test@{server}"));
     let operators = format!(
         "[operators]\nlisten = \"127.0.0.1:0\"\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]"
     );
@@ -38,49 +35,25 @@ pub(crate) async fn use_least_privilege(app: &TestApp) {
 /// Verifies the topic. Returns the report's nonzero results and the listed events.
 fn verify(app: &TestApp, environment: &[(String, String)], more: &[&str]) -> (Value, Vec<Value>) {
     let mut command = app.command(&VERIFY);
-    let output = command
-        .args(more)
-        .envs(environment.iter().cloned())
-        .output()
-        .unwrap();
+    let output = command.args(more).envs(environment.iter().cloned()).output().unwrap();
     let stdout = String::from_utf8(output.stdout).unwrap();
-    let mut lines = stdout
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let mut lines = stdout.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let stderr = String::from_utf8_lossy(&output.stderr);
     let (report, items) = (lines.next().expect(&stderr), lines.collect::<Vec<_>>());
-    let results = [
-        "found",
-        "missing",
-        "different",
-        "expired",
-        "compacted",
-        "otherTopic",
-    ];
+    let results = ["found", "missing", "different", "expired", "compacted", "otherTopic"];
     let results = results.map(|name| (name, report[name].as_u64().unwrap()));
-    assert_eq!(
-        report["events"],
-        results.iter().map(|(_, count)| count).sum::<u64>()
-    );
+    assert_eq!(report["events"], results.iter().map(|(_, count)| count).sum::<u64>());
     assert_eq!(
         output.status.code(),
         Some(if items.is_empty() { 0 } else { EXIT_UNHEALTHY }),
         "{stderr}"
     );
-    (
-        results
-            .into_iter()
-            .filter(|(_, count)| *count > 0)
-            .collect(),
-        items,
-    )
+    (results.into_iter().filter(|(_, count)| *count > 0).collect(), items)
 }
 
 async fn await_verify_counts(app: &TestApp, expected: Value) {
-    eventually(&expected.to_string(), async || {
-        (verify(app, &[], &[]).0 == expected).then_some(())
-    })
-    .await;
+    eventually(&expected.to_string(), async || (verify(app, &[], &[]).0 == expected).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,29 +86,20 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "found": 4490, "missing": 10 }));
-    let offsets: Vec<_> = items
-        .iter()
-        .map(|item| item["offset"].as_i64().unwrap())
-        .collect();
+    let offsets: Vec<_> = items.iter().map(|item| item["offset"].as_i64().unwrap()).collect();
     assert_eq!(offsets, (0..10).collect::<Vec<_>>());
-    app.kafka()
-        .configure(&[("retention.bytes", "1000000000")])
-        .await;
+    app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     await_verify_counts(&app, json!({ "found": 4490, "expired": 10 })).await;
 
     app.kafka().delete().await;
     let (counts, items) = verify(&app, &[], &["--limit", "5000"]);
     assert_eq!(counts, json!({ "missing": 4500 }));
-    let named = items
-        .iter()
-        .map(|item| item["eventId"].as_str().unwrap().to_owned());
+    let named = items.iter().map(|item| item["eventId"].as_str().unwrap().to_owned());
     assert!(named.eq((1..=4500).map(|number| format!("e-{number}"))));
 
     // Even a new topic whose log starts behind the acknowledged offsets explains nothing.
     app.create_topic(&app.topic, PARTITIONS).await;
-    app.kafka()
-        .configure(&[("retention.bytes", "1000000000")])
-        .await;
+    app.kafka().configure(&[("retention.bytes", "1000000000")]).await;
     for _ in 0..10 {
         produce(&app, "other", "{}").await;
     }
@@ -143,15 +107,8 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
     app.kafka().delete_before(0, 10).await;
     let (counts, items) = verify(&app, &[], &[]);
     assert_eq!(counts, json!({ "missing": 4499, "different": 1 }));
-    assert_eq!(
-        (&items[6]["eventId"], &items[6]["problem"]),
-        (&json!("e-7"), &json!("DIFFERENT"))
-    );
-    wait_for(
-        &app,
-        "NOT EXISTS (SELECT FROM countersign.outbox_verification_expected)",
-    )
-    .await;
+    assert_eq!((&items[6]["eventId"], &items[6]["problem"]), (&json!("e-7"), &json!("DIFFERENT")));
+    wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_verification_expected)").await;
 
     let unknown = app.output(&["outbox", "verify", "--destination", "nowhere"]);
     assert_eq!(unknown.status.code(), Some(EXIT_REJECTED));
@@ -159,43 +116,24 @@ async fn distinguishes_retention_from_deleted_records_and_deleted_topics() {
 
 async fn produce(app: &TestApp, id: &str, value: &str) {
     let mut config = ClientConfig::new();
-    let producer: FutureProducer = config
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
-    let headers = OwnedHeaders::new().insert(Header {
-        key: "id",
-        value: Some(id),
-    });
-    let record = FutureRecord::to(&app.topic)
-        .partition(0)
-        .key(id)
-        .payload(value)
-        .headers(headers);
-    producer
-        .send(record, Duration::from_secs(30))
-        .await
-        .unwrap();
+    let producer: FutureProducer = config.set("bootstrap.servers", &app.brokers).create().unwrap();
+    let headers = OwnedHeaders::new().insert(Header { key: "id", value: Some(id) });
+    let record = FutureRecord::to(&app.topic).partition(0).key(id).payload(value).headers(headers);
+    producer.send(record, Duration::from_secs(30)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn verifies_every_wire_format() {
     let app = TestApp::migrated().await;
-    configure(
-        &app,
-        "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
-    );
+    configure(&app, "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"");
     add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
     add_contract(&app, "clinic.deleted", "tombstone = true");
     app.prepare();
     let relay = app.serve();
     let mut previous = "envelope";
-    for (sequence, format) in (1..).zip([
-        "envelope",
-        "payload",
-        "cloudevents",
-        "cloudevents-structured",
-    ]) {
+    for (sequence, format) in
+        (1..).zip(["envelope", "payload", "cloudevents", "cloudevents-structured"])
+    {
         switch_format(&app, previous, format).await;
         append_full(&app, format, sequence).await;
         append(&app, "clinic.deleted", &format!("{format}-null"), "b", "{}").await;
@@ -208,10 +146,7 @@ async fn verifies_every_wire_format() {
     assert_eq!(relay.stop().await, Some(0));
     let mut app = app;
     let topic = format!("{}-records", app.topic);
-    app.edit(
-        &format!("topic = \"{}\"", app.topic),
-        &format!("topic = \"{topic}\""),
-    );
+    app.edit(&format!("topic = \"{}\"", app.topic), &format!("topic = \"{topic}\""));
     app.topic = topic;
     app.create_topic(&app.topic, 1).await;
     app.edit("key = \"aggregate-id\"\n", "");
@@ -223,20 +158,11 @@ async fn verifies_every_wire_format() {
         append(&app, "clinic.booked", id, "c", payload).await;
     }
     wait_until_delivered(&app).await;
-    assert_eq!(
-        verify(&app, &[], &[]).0,
-        json!({ "found": 3, "otherTopic": 8 })
-    );
+    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 3, "otherTopic": 8 }));
     app.kafka().delete_before(0, 1).await;
-    assert_eq!(
-        verify(&app, &[], &[]).0,
-        json!({ "found": 2, "missing": 1, "otherTopic": 8 })
-    );
+    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 2, "missing": 1, "otherTopic": 8 }));
     recreate(&app, 1).await;
-    assert_eq!(
-        verify(&app, &[], &[]).0,
-        json!({ "missing": 3, "otherTopic": 8 })
-    );
+    assert_eq!(verify(&app, &[], &[]).0, json!({ "missing": 3, "otherTopic": 8 }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,11 +170,8 @@ async fn allows_for_compaction() {
     let app = TestApp::migrated().await;
     configure(&app, "compaction = \"allowed\"");
     add_contract(&app, "clinic.booked", "");
-    let compact = [
-        ("cleanup.policy", "compact"),
-        ("segment.ms", "1"),
-        ("min.cleanable.dirty.ratio", "0.0"),
-    ];
+    let compact =
+        [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0.0")];
     app.kafka().configure(&compact).await;
     app.prepare();
     let _relay = app.serve();
@@ -262,8 +185,5 @@ async fn allows_for_compaction() {
         (first.header("id") == Some("e-4")).then_some(())
     })
     .await;
-    assert_eq!(
-        verify(&app, &[], &[]).0,
-        json!({ "found": 2, "compacted": 3 })
-    );
+    assert_eq!(verify(&app, &[], &[]).0, json!({ "found": 2, "compacted": 3 }));
 }

@@ -17,11 +17,7 @@ async fn installs_and_inspects_an_inbox_with_only_a_database() {
     let revenue = Revenue::start(&service, configuration(&producer));
     revenue.await_applied(3).await;
     eventually("the status is healthy without a relay", async || {
-        service
-            .output(&["status", database])
-            .status
-            .success()
-            .then_some(())
+        service.output(&["status", database]).status.success().then_some(())
     })
     .await;
 
@@ -38,8 +34,5 @@ async fn installs_and_inspects_an_inbox_with_only_a_database() {
     // Production still insists on TLS, which this server lacks.
     std::fs::write(&profile, text.replace("development", "production")).unwrap();
     let refusal = error(&["migrate"]);
-    assert!(
-        refusal.contains("sslmode") && !refusal.contains("kafka"),
-        "{refusal}"
-    );
+    assert!(refusal.contains("sslmode") && !refusal.contains("kafka"), "{refusal}");
 }

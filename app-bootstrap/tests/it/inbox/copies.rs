@@ -57,11 +57,7 @@ async fn await_ready(app: &TestApp) {
 pub(super) fn assert_rejected(app: &TestApp, command: &str) -> String {
     let output = app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>());
     let message = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(
-        output.status.code(),
-        Some(EXIT_REJECTED),
-        "{command}: {message}"
-    );
+    assert_eq!(output.status.code(), Some(EXIT_REJECTED), "{command}: {message}");
     message
 }
 
@@ -114,10 +110,8 @@ async fn a_physical_copy_is_refused_until_its_original_is_gone() {
     assert_eq!(serving.stop().await, Some(0));
     let shorten = "UPDATE countersign.inbox_group SET refused_since = rival_seen_at";
     sql(&copy, shorten).await;
-    eventually("the restore continues", async || {
-        staging.ids().contains("test").then_some(())
-    })
-    .await;
+    eventually("the restore continues", async || staging.ids().contains("test").then_some(()))
+        .await;
     // The copy lacks the 60 events that the original committed after the copying, so it reports their records.
     await_row_count(&copy, "outbox_discrepancy WHERE kind = 'UNEXPLAINED'", 60).await;
     await_finding(&copy, "UNEXPLAINED_RECORDS").await;
@@ -143,10 +137,7 @@ async fn a_refused_logical_copy_becomes_independent_when_it_is_detached() {
     run_audited(&copy, "outbox unpause --all");
 
     // The copy's profile has no subscription, so its relay knows the group only from the database.
-    copy.edit(
-        &format!("\"{}\"", copy.topic),
-        &format!("\"{}\"", original.topic),
-    );
+    copy.edit(&format!("\"{}\"", copy.topic), &format!("\"{}\"", original.topic));
     let _refused = copy.serve_fast();
     await_finding(&copy, "DATABASE_COPY").await;
     let staging = Revenue::start(&copy, configuration(&original));
@@ -292,17 +283,9 @@ async fn a_refusal_outlasts_its_rival_only_if_the_rival_outlived_a_session() {
     // Reports the ranks of the group's members, or `None` if it was not inspected. Returns this database's rank, or
     // `None` if it is refused.
     let check = async |ranks: Option<&[i64]>, role| {
-        let member = |&rank| RankedMember {
-            rank,
-            host: "/10.0.0.7".to_owned(),
-        };
+        let member = |&rank| RankedMember { rank, host: "/10.0.0.7".to_owned() };
         let members: Option<Vec<_>> = ranks.map(|ranks| ranks.iter().map(member).collect());
-        let check = GroupCheck {
-            group: "g",
-            cluster: "c",
-            members: members.as_deref(),
-            role,
-        };
+        let check = GroupCheck { group: "g", cluster: "c", members: members.as_deref(), role };
         store.check_group(check).await.unwrap()
     };
     let update = async |columns: &str| {

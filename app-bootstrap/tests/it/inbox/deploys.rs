@@ -145,12 +145,7 @@ async fn a_rollback_ends_the_discrepancies_but_an_outage_does_not() {
     for (change, open_filters, discrepancies) in [(outage, 2, 1), (EXPIRE, 1, 0)] {
         sql(&app, &format!("{AGE}; {change}")).await;
         renew_filter(&app, "shop.order.placed").await;
-        await_row_count(
-            &app,
-            "inbox_filter WHERE until_offsets IS NULL",
-            open_filters,
-        )
-        .await;
+        await_row_count(&app, "inbox_filter WHERE until_offsets IS NULL", open_filters).await;
         await_row_count(&app, "outbox_discrepancy", discrepancies).await;
     }
 }

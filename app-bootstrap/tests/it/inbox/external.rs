@@ -34,24 +34,15 @@ impl Reader {
         app.edit("[destinations.shop-events]", "");
         app.edit(OWN_SOURCE, "");
         std::fs::remove_dir_all(app.path().join("messaging")).unwrap();
-        let producer = rdkafka::ClientConfig::new()
-            .set("bootstrap.servers", &app.brokers)
-            .create()
-            .unwrap();
-        Self {
-            app,
-            billing,
-            producer,
-        }
+        let producer =
+            rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
+        Self { app, billing, producer }
     }
 
     /// Writes a record to partition 0.
     pub(crate) async fn send(&self, key: &[u8], value: Option<&[u8]>, headers: &[(&str, &str)]) {
         let add = |all: OwnedHeaders, (key, value): &(&str, &str)| {
-            all.insert(Header {
-                key,
-                value: Some(*value),
-            })
+            all.insert(Header { key, value: Some(*value) })
         };
         let mut record = FutureRecord::to(&self.app.topic)
             .partition(0)
@@ -70,10 +61,7 @@ impl Reader {
         let value = json!({ "n": number }).to_string();
         producer
             .send(
-                FutureRecord::to(&self.app.topic)
-                    .partition(partition)
-                    .key("k")
-                    .payload(&value),
+                FutureRecord::to(&self.app.topic).partition(partition).key("k").payload(&value),
                 LIMIT,
             )
             .await
@@ -90,35 +78,18 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     alter_topic(app, &[("max.message.bytes", "500000")]).await;
     let cloud = |source| {
-        [
-            ("ce_specversion", "1.0"),
-            ("ce_id", "1"),
-            ("ce_source", source),
-            ("ce_type", "Paid"),
-        ]
+        [("ce_specversion", "1.0"), ("ce_id", "1"), ("ce_source", source), ("ce_type", "Paid")]
     };
     let structured =
         br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"c": 1}}"#;
     let key = b"\0\0\xff\x07";
     for _ in 0..2 {
-        reader
-            .send(
-                key,
-                Some(br#"{"n": 9007199254740993}"#),
-                &[("contract-id", "policy 7")],
-            )
-            .await;
-        reader
-            .send(key, Some(br#"{"n": 2}"#), &[("id", "from-header")])
-            .await;
+        reader.send(key, Some(br#"{"n": 9007199254740993}"#), &[("contract-id", "policy 7")]).await;
+        reader.send(key, Some(br#"{"n": 2}"#), &[("id", "from-header")]).await;
         reader.send(key, Some(br#"{"a": 1}"#), &cloud("/a")).await;
         reader.send(key, Some(br#"{"b": 1}"#), &cloud("/b")).await;
         reader
-            .send(
-                key,
-                Some(structured),
-                &[("content-type", "application/cloudevents+json")],
-            )
+            .send(key, Some(structured), &[("content-type", "application/cloudevents+json")])
             .await;
     }
     reader.send(key, None, &[]).await;
@@ -132,16 +103,9 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         payloads,
         json!([{"n": 9_007_199_254_740_993_u64}, {"n": 2}, {"a": 1}, {"b": 1}, {"c": 1}, {}])
     );
+    assert_eq!([&bodies[0]["eventId"], &bodies[1]["eventId"]], ["9007199254740993", "from-header"]);
     assert_eq!(
-        [&bodies[0]["eventId"], &bodies[1]["eventId"]],
-        ["9007199254740993", "from-header"]
-    );
-    assert_eq!(
-        [
-            &bodies[0]["contractId"],
-            &bodies[5]["contractId"],
-            &bodies[0]["logicalDestination"]
-        ],
+        [&bodies[0]["contractId"], &bodies[5]["contractId"], &bodies[0]["logicalDestination"]],
         ["external.record", "external.tombstone", "external"]
     );
     for body in &bodies {
@@ -157,15 +121,9 @@ async fn delivers_plain_json_cloud_events_and_tombstones_once() {
         (&large, "limit of 8192"),
     ];
     for (value, reason) in held {
-        reader
-            .send(reason.as_bytes(), Some(value.as_bytes()), &[])
+        reader.send(reason.as_bytes(), Some(value.as_bytes()), &[]).await;
+        await_row_count(app, &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"), 1)
             .await;
-        await_row_count(
-            app,
-            &format!("inbox_hold WHERE strpos(reason, $${reason}$$) > 0"),
-            1,
-        )
-        .await;
     }
 }
 
@@ -210,10 +168,7 @@ async fn an_offset_id_survives_a_dead_letter_but_not_a_recreated_topic() {
     await_row_count(app, "inbox_hold", 0).await;
     let bodies = accept_and_record_bodies(&reader.billing);
     replay(app, &dead, 1).await;
-    assert_eq!(
-        ids.try_recv().unwrap(),
-        bodies.lock().unwrap()[0]["eventId"]
-    );
+    assert_eq!(ids.try_recv().unwrap(), bodies.lock().unwrap()[0]["eventId"]);
 
     recreate(app, 6).await;
     reader.produce_numbered(3, 1).await;
@@ -252,13 +207,7 @@ async fn a_subscription_without_contracts_owes_all_events_from_its_start() {
 async fn records_with_equal_values_are_delivered_and_skipped_separately() {
     let reader = Reader::new("id = 'offset'").await;
     let app = &reader.app;
-    reader.billing.respond(|body| {
-        if body["aggregate"]["sequence"] == 0 {
-            422
-        } else {
-            200
-        }
-    });
+    reader.billing.respond(|body| if body["aggregate"]["sequence"] == 0 { 422 } else { 200 });
     // Three records for each of 26 keys. The first is rejected, and its key's other two wait behind it.
     for key in (b'a'..=b'z').cycle().take(78) {
         reader.send(&[key], Some(b"{}"), &[]).await;
@@ -274,35 +223,19 @@ async fn records_with_equal_values_are_delivered_and_skipped_separately() {
 async fn a_rust_handler_takes_any_record() {
     let reader = Reader::new("").await;
     reader.send(b"k", Some(br#"{"specversion": "1.0", "id": "1", "source": "/c", "type": "Paid", "data": {"n": 1}}"#), &[]).await;
-    for (id, value) in [
-        ("m-1", r#"{"n": 2}"#),
-        ("m-1", r#"{"n": 2}"#),
-        ("m-2", r#"{"n": 3}"#),
-    ] {
-        reader
-            .send(b"k", Some(value.as_bytes()), &[("message-id", id)])
-            .await;
+    for (id, value) in [("m-1", r#"{"n": 2}"#), ("m-1", r#"{"n": 2}"#), ("m-2", r#"{"n": 3}"#)] {
+        reader.send(b"k", Some(value.as_bytes()), &[("message-id", id)]).await;
     }
     sql(&reader.app, "CREATE TABLE seen (line text)").await;
-    let consumer = Consumer::new(
-        "revenue",
-        &sqlx::PgPool::connect_lazy(&reader.app.url).unwrap(),
-    )
-    .on_any(|mut tx, received: Received<Value>| async move {
-        let line = format!("{} {}", received.payload["n"], received.event.contract_id);
-        sqlx::query("INSERT INTO seen VALUES ($1)")
-            .bind(line)
-            .execute(&mut *tx)
-            .await?;
-        Ok(tx)
-    })
-    .mapping(
-        Mapping::default()
-            .id("header:message-id")
-            .event_type("Paid", "shop.paid"),
-    )
-    .subscribe(super::rust_consumer::configuration(&reader.app))
-    .unwrap();
+    let consumer = Consumer::new("revenue", &sqlx::PgPool::connect_lazy(&reader.app.url).unwrap())
+        .on_any(|mut tx, received: Received<Value>| async move {
+            let line = format!("{} {}", received.payload["n"], received.event.contract_id);
+            sqlx::query("INSERT INTO seen VALUES ($1)").bind(line).execute(&mut *tx).await?;
+            Ok(tx)
+        })
+        .mapping(Mapping::default().id("header:message-id").event_type("Paid", "shop.paid"))
+        .subscribe(super::rust_consumer::configuration(&reader.app))
+        .unwrap();
     consumer.run(wait_for_offset(&reader.app, 4)).await.unwrap();
     assert_eq!(
         query_column(&reader.app, "TABLE seen ORDER BY 1").await,
@@ -314,11 +247,9 @@ async fn a_rust_handler_takes_any_record() {
 async fn rejects_invalid_settings() {
     let reader =
         Reader::new("id = 'json:n'\nstart = '2026-12-01T00:00:00'\ndestination = 'shop'").await;
-    for expected in [
-        "id: the id rule must be",
-        "a time with a zone",
-        "not allowed with `destination`",
-    ] {
+    for expected in
+        ["id: the id rule must be", "a time with a zone", "not allowed with `destination`"]
+    {
         assert_fails(&reader.app, &["config", "check"], expected);
     }
 }
@@ -333,11 +264,7 @@ async fn needs_only_a_principal_that_can_read() {
     let reader = Reader::of(app, "id = 'json:/n'\nstart = 'latest'").await;
     let (app, (user, password)) = (&reader.app, USERS[0]);
     let group = "SELECT current_database() || '.billing.' || left(store_id::text, 8) FROM countersign.outbox_gate";
-    grant_group(
-        brokers.controller(),
-        user,
-        &query_column(app, group).await[0],
-    );
+    grant_group(brokers.controller(), user, &query_column(app, group).await[0]);
     grant(brokers.controller(), user, &app.topic, &[Operation::Read]);
     let [plain, safe] =
         [Listener::Plain, Listener::Safe].map(|api| brokers.addresses(api).join("\", \""));

@@ -22,27 +22,14 @@ async fn assert_outcomes(settings: &str, cases: &[Case<'_>]) {
     let reader = Reader::new(&format!("id = 'offset'\n{settings}")).await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
     for (offset, (value, headers, _)) in cases.iter().enumerate() {
-        reader
-            .send(
-                offset.to_string().as_bytes(),
-                Some(value.as_bytes()),
-                headers,
-            )
-            .await;
+        reader.send(offset.to_string().as_bytes(), Some(value.as_bytes()), headers).await;
     }
     let _serving = app.serve();
     wait_for_offset(app, cases.len()).await;
-    let held = query_column(
-        app,
-        "SELECT record_offset::text FROM countersign.inbox_hold",
-    )
-    .await;
+    let held = query_column(app, "SELECT record_offset::text FROM countersign.inbox_hold").await;
     let bodies = bodies.lock().unwrap();
     for (offset, (_, headers, expected)) in cases.iter().enumerate() {
-        let outcome = match bodies
-            .iter()
-            .any(|body| body["aggregate"]["sequence"] == offset)
-        {
+        let outcome = match bodies.iter().any(|body| body["aggregate"]["sequence"] == offset) {
             true => Delivered,
             false if held.contains(&offset.to_string()) => Held,
             false => Skipped,
@@ -67,10 +54,7 @@ async fn skips_an_unlisted_type_whatever_its_content() {
         ("<a/>", &[], Held),
         (
             r#"{"type": "Sent", "#,
-            &[
-                ("type", "json"),
-                ("content-type", "application/cloudevents+json"),
-            ],
+            &[("type", "json"), ("content-type", "application/cloudevents+json")],
             Held,
         ),
         (r#"{"envelopeVersion":1,"#, &[lost], Held),
@@ -82,20 +66,11 @@ async fn skips_an_unlisted_type_whatever_its_content() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_a_quoted_or_wrapped_cloud_event_type() {
     let event = |id, kind| {
-        [
-            ("ce_specversion", "1.0"),
-            ("ce_source", "/a"),
-            ("ce_id", id),
-            ("ce_type", kind),
-        ]
+        [("ce_specversion", "1.0"), ("ce_source", "/a"), ("ce_id", id), ("ce_type", kind)]
     };
     let cases: &[Case<'_>] = &[
         ("{}", &event("1", "\"Sent\""), Delivered),
-        (
-            "{}",
-            &event("2", r#"{"schema": null, "payload": "Sent"}"#),
-            Delivered,
-        ),
+        ("{}", &event("2", r#"{"schema": null, "payload": "Sent"}"#), Delivered),
         ("{}", &event("3", "\"Lost\""), Skipped),
     ];
     assert_outcomes(SENT, cases).await;
@@ -114,11 +89,7 @@ async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_recor
         ("{}", &[other, version], Delivered),
         ("{}", &[own, ("payload-version", "2.0")], Delivered),
         ("{}", &[other, sequence], Delivered),
-        (
-            "{}",
-            &[("ce_contractid", "C-7"), ("ce_payloadversion", "2")],
-            Delivered,
-        ),
+        ("{}", &[("ce_contractid", "C-7"), ("ce_payloadversion", "2")], Delivered),
         (r#"{"eventId":"e","envelopeVersion":2}"#, &[], Held),
         (
             r#"{"envelopeVersion":"1","contractId":"a.b","payloadVersion":1,"logicalDestination":"c"}"#,
@@ -127,11 +98,7 @@ async fn countersign_field_names_with_foreign_values_do_not_mark_an_outbox_recor
         ),
         ("{}", &[own, version], Held),
         ("{}", &[own, version, ("aggregate-sequence", "x")], Held),
-        (
-            "{}",
-            &[other, version, sequence, ("event-index", "0")],
-            Held,
-        ),
+        ("{}", &[other, version, sequence, ("event-index", "0")], Held),
     ];
     assert_outcomes("", cases).await;
 }

@@ -22,17 +22,8 @@ pub(crate) fn record_requests(billing: &Billing) -> impl Fn(&str) -> (Value, Val
     });
     move |field| {
         let requests = requests.lock().unwrap();
-        let fields = requests
-            .iter()
-            .map(|(body, _)| body[field].clone())
-            .collect();
-        (
-            fields,
-            requests
-                .iter()
-                .map(|(_, metadata)| metadata.clone())
-                .collect(),
-        )
+        let fields = requests.iter().map(|(body, _)| body[field].clone()).collect();
+        (fields, requests.iter().map(|(_, metadata)| metadata.clone()).collect())
     }
 }
 
@@ -56,13 +47,7 @@ async fn send_cloud_events(reader: &Reader) {
         "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "datacontenttype": "application/json",
         "subject": null, "region": 7, "unlisted": "x", "traceparent": TRACE, "tracestate": "a=b", "data": {},
     });
-    reader
-        .send(
-            b"k",
-            Some(structured.to_string().as_bytes()),
-            &[("x-tenant", "acme")],
-        )
-        .await;
+    reader.send(b"k", Some(structured.to_string().as_bytes()), &[("x-tenant", "acme")]).await;
 }
 
 fn standard_metadata(id: &str) -> Value {
@@ -80,11 +65,8 @@ async fn always_passes_standard_attributes_and_a_valid_trace() {
     let reader = Reader::new("id = 'offset'").await;
     let requests = record_requests(&reader.billing);
     send_cloud_events(&reader).await;
-    let dropped = [
-        ("traceparent", "invalid"),
-        ("tracestate", "a=b"),
-        ("countersign-schema-type", "forged"),
-    ];
+    let dropped =
+        [("traceparent", "invalid"), ("tracestate", "a=b"), ("countersign-schema-type", "forged")];
     reader.send(b"k", Some(b"{}"), &dropped).await;
     let _serving = reader.app.serve();
     wait_for_offset(&reader.app, 3).await;
@@ -105,9 +87,7 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     reader.send(b"k", Some(b"<a/>"), &[]).await;
     send_cloud_events(&reader).await;
     for note in ["a b+\"%é\r\n", &" ".repeat(1_400)] {
-        reader
-            .send(b"k", Some(b"{}"), &[("note", note), ("X-Tenant", "")])
-            .await;
+        reader.send(b"k", Some(b"{}"), &[("note", note), ("X-Tenant", "")]).await;
     }
     let _serving = app.serve();
     await_row_count(app, "inbox_hold", 5).await;
@@ -121,10 +101,7 @@ async fn forwards_listed_headers_of_stored_records_within_the_limit() {
     });
     let encoded = json!({"countersign-header-x-tenant": "", "countersign-header-note": "a%20b+%22%25%C3%A9%0D%0A"});
     let too_large = json!({"countersign-header-x-tenant": "", "countersign-omitted-headers": "1"});
-    assert_eq!(
-        requests("payload").1,
-        json!([binary, structured, encoded, too_large])
-    );
+    assert_eq!(requests("payload").1, json!([binary, structured, encoded, too_large]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,10 +154,7 @@ async fn rejects_wildcards_credentials_and_conflicting_settings() {
         ("forward-headers = ['countersign-union']", "reserved"),
         ("forward-headers = ['a', 'A']", "listed twice"),
         ("unions = 'unwrap'", "needs registry.url"),
-        (
-            "type-from = 'schema'\ntype-header = 'kind'",
-            "remove one setting",
-        ),
+        ("type-from = 'schema'\ntype-header = 'kind'", "remove one setting"),
     ] {
         reader.app.edit("# setting", setting);
         assert_fails(&reader.app, &["config", "check"], expected);
@@ -195,12 +169,7 @@ async fn escaped_names_use_only_the_room_that_the_plain_ones_leave() {
     let reader =
         Reader::new("id = 'offset'\nforward-headers = ['big_one', 'A.b', 'a-b', 'c-d']").await;
     let (requests, long) = (record_requests(&reader.billing), "x".repeat(1_500));
-    let headers = [
-        ("big_one", &*long),
-        ("A.b", "dot"),
-        ("a-b", "hyphen"),
-        ("c-d", &long),
-    ];
+    let headers = [("big_one", &*long), ("A.b", "dot"), ("a-b", "hyphen"), ("c-d", &long)];
     reader.send(b"k", Some(b"{}"), &headers).await;
     let _serving = reader.app.serve();
     crate::wire::consumers::wait_for_offset(&reader.app, 1).await;

@@ -12,12 +12,8 @@ const PAID: &str = "contracts = ['payment.paid', 'payment.refunded']
 types = ['Paid=payment.paid', 'Refunded=payment.refunded']";
 
 fn cloud_event<'a>(id: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-    let attributes = [
-        ("ce_specversion", "1.0"),
-        ("ce_source", "/pay"),
-        ("ce_type", "Paid"),
-        ("ce_id", id),
-    ];
+    let attributes =
+        [("ce_specversion", "1.0"), ("ce_source", "/pay"), ("ce_type", "Paid"), ("ce_id", id)];
     [&attributes, more].concat()
 }
 
@@ -41,34 +37,17 @@ async fn a_cloud_events_type_decides_unless_a_header_is_mapped() {
         ("5", ("ce_type", "Unmapped")),
     ] {
         let value = format!(r#"{{"n": {id}}}"#);
-        reader
-            .send(b"k", Some(value.as_bytes()), &cloud_event(id, &[header]))
-            .await;
+        reader.send(b"k", Some(value.as_bytes()), &cloud_event(id, &[header])).await;
     }
     let structured = json!({ "specversion": "1.0", "id": "6", "source": "/pay", "type": "Paid", "data": { "n": 6 } });
-    reader
-        .send(
-            b"k",
-            Some(structured.to_string().as_bytes()),
-            &[("id", "e-6")],
-        )
-        .await;
+    reader.send(b"k", Some(structured.to_string().as_bytes()), &[("id", "e-6")]).await;
     let _serving = app.serve();
     wait_for_offset(app, 6).await;
     let (paid, refunded) = ("payment.paid", "payment.refunded");
-    assert_eq!(
-        fields(&bodies, "contractId"),
-        json!([paid, paid, paid, refunded, paid])
-    );
-    assert_eq!(
-        fields(&bodies, "payload"),
-        json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n })))
-    );
+    assert_eq!(fields(&bodies, "contractId"), json!([paid, paid, paid, refunded, paid]));
+    assert_eq!(fields(&bodies, "payload"), json!([1, 2, 3, 4, 6].map(|n| json!({ "n": n }))));
     await_subscription(app, json!({ "filtered": 1, "stored": 0 })).await;
-    assert!(
-        app.run(&["subscriptions", "list"])
-            .contains("filtered out: 1")
-    );
+    assert!(app.run(&["subscriptions", "list"]).contains("filtered out: 1"));
 }
 
 /// The two records of each pair have the same id but different keys, so they could be delivered in parallel. The
@@ -80,13 +59,7 @@ async fn holds_the_second_of_two_records_that_arrive_together_with_one_id() {
     for pair in 0..10 {
         for key in ["a", "b"] {
             let value = json!({ "id": pair, "key": key }).to_string();
-            reader
-                .send(
-                    format!("{key}{pair}").as_bytes(),
-                    Some(value.as_bytes()),
-                    &[],
-                )
-                .await;
+            reader.send(format!("{key}{pair}").as_bytes(), Some(value.as_bytes()), &[]).await;
         }
     }
     let _serving = app.serve();
@@ -123,9 +96,7 @@ async fn erases_held_records_by_the_aggregate_that_the_webhook_showed() {
     assert_eq!(other_type["erased"]["heldRecords"], 0);
     for (number, option) in [(0, ""), (1, ""), (2, ""), (3, " --aggregate-type external")] {
         let (secret, shown) = (format!("private-{number}"), shown.lock().unwrap().clone());
-        let body = shown
-            .iter()
-            .find(|body| body["payload"]["secret"] == secret);
+        let body = shown.iter().find(|body| body["payload"]["secret"] == secret);
         let aggregate = body.unwrap()["aggregate"]["id"].as_str().unwrap();
         let result = erase(app, &format!("--aggregate {aggregate}{option}")).await;
         assert_eq!(result["erased"]["heldRecords"], 1, "{aggregate}");
@@ -171,24 +142,17 @@ async fn the_id_rule_outranks_an_id_header_only_after_an_opt_in_that_is_kept() {
 async fn delivers_a_nul_and_a_cloud_event_with_its_own_contract_id() {
     let reader = Reader::new("id = 'offset'\ncontracts = ['external.record']").await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
-    reader
-        .send(b"k", Some(br#"{"text": "a\u0000b"}"#), &[])
-        .await;
+    reader.send(b"k", Some(br#"{"text": "a\u0000b"}"#), &[]).await;
     let binary = cloud_event("1", &[("ce_contractid", "C-7")]);
     reader.send(b"k", Some(br#"{"n": 1}"#), &binary).await;
     let structured = json!({ "specversion": "1.0", "id": "2", "source": "/pay", "type": "Paid", "contractid": "C-7", "data": { "n": 2 } });
     let content_type = [("content-type", "application/cloudevents+json")];
-    reader
-        .send(b"k", Some(structured.to_string().as_bytes()), &content_type)
-        .await;
+    reader.send(b"k", Some(structured.to_string().as_bytes()), &content_type).await;
     // This tombstone is filtered out, because `contracts` does not list `external.tombstone`.
     reader.send(b"k", None, &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 4).await;
-    assert_eq!(
-        fields(&bodies, "payload"),
-        json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }])
-    );
+    assert_eq!(fields(&bodies, "payload"), json!([{ "text": "a\0b" }, { "n": 1 }, { "n": 2 }]));
     await_row_count(app, "inbox_hold", 0).await;
 }
 
@@ -220,10 +184,7 @@ async fn start_takes_a_toml_time_and_a_time_as_psql_prints_it() {
         ("2026-03-04T05:06:07Z", "2026-03-04T05:06:07Z"),
         ("2026-03-04 05:06:07+01:00", "2026-03-04T05:06:07+01:00"),
         ("'2026-03-04 05:06:07+00'", "2026-03-04T05:06:07+00:00"),
-        (
-            "'2026-03-04 05:06:07.123456-03:30'",
-            "2026-03-04T05:06:07.123456-03:30",
-        ),
+        ("'2026-03-04 05:06:07.123456-03:30'", "2026-03-04T05:06:07.123456-03:30"),
     ] {
         app.edit(previous, written);
         assert!(app.run(&["config", "show"]).contains(shown), "{written}");

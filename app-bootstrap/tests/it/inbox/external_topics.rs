@@ -22,9 +22,7 @@ async fn status_reports_unknown_lag_after_the_consumer_is_killed() {
     // A subscription counts as unserved after a minute without a report.
     let age = "UPDATE countersign.inbox_partition SET reported_at = reported_at - interval '61 s'";
     sql(app, age).await;
-    let status = await_status_problems(app, &["SUBSCRIPTION_UNSERVED"])
-        .await
-        .to_string();
+    let status = await_status_problems(app, &["SUBSCRIPTION_UNSERVED"]).await.to_string();
     assert!(status.contains("lag is unknown"), "{status}");
 }
 

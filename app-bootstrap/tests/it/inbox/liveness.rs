@@ -29,26 +29,16 @@ fn first_retrying(app: &TestApp) -> String {
 }
 
 async fn await_status_text(app: &TestApp, text: &str) {
-    eventually(text, async || {
-        status(app).to_string().contains(text).then_some(())
-    })
-    .await;
+    eventually(text, async || status(app).to_string().contains(text).then_some(())).await;
 }
 
 /// Five aggregates, each with a poison message and then ten good events.
 async fn five_rejections(app: &TestApp, receiver: &Receiver) {
     append(app, "order", 5, 5).await;
-    let poison = query_column(
-        app,
-        "SELECT aggregate_sequence::text FROM countersign.outbox_event",
-    )
-    .await;
+    let poison =
+        query_column(app, "SELECT aggregate_sequence::text FROM countersign.outbox_event").await;
     receiver.answer_by_sequence(move |sequence| {
-        if poison.contains(&sequence.to_string()) {
-            REJECTED
-        } else {
-            "200 OK"
-        }
+        if poison.contains(&sequence.to_string()) { REJECTED } else { "200 OK" }
     });
     append(app, "order", 50, 5).await;
 }
@@ -78,10 +68,7 @@ async fn the_alert_for_five_poison_messages_names_the_skip_command() {
     five_rejections(&app, &receiver).await;
     let _serving = app.serve_fast();
     await_status_text(&app, "countersign inbox skip").await;
-    run_audited(
-        &app,
-        &format!("inbox skip {} --approval CHG-1", first_retrying(&app)),
-    );
+    run_audited(&app, &format!("inbox skip {} --approval CHG-1", first_retrying(&app)));
     receiver.accepts(10).await;
     await_subscription(&app, json!({"state": "ACTIVE", "held": 4})).await;
 }
@@ -92,19 +79,11 @@ async fn the_alert_for_five_poison_messages_names_the_skip_command() {
 async fn other_keys_pass_the_backlog_of_a_busy_key() {
     let receiver = Receiver::start(Duration::from_millis(200));
     let app = backlog::app(1, &[receiver.address], "", "").await;
-    Backlog {
-        keys: 1,
-        ..Backlog::new("busy", 0..1, 1_500)
-    }
-    .write(&app);
+    Backlog { keys: 1, ..Backlog::new("busy", 0..1, 1_500) }.write(&app);
     Backlog::new("other", 0..1, 20).write(&app);
     let _serving = app.serve();
     let count = |prefix: &str| {
-        receiver
-            .requests()
-            .iter()
-            .filter(|one| one.aggregate.starts_with(prefix))
-            .count()
+        receiver.requests().iter().filter(|one| one.aggregate.starts_with(prefix)).count()
     };
     eventually("either kind of key has advanced", async || {
         (count("other") == 20 || count("busy") > 200).then_some(())
@@ -117,13 +96,7 @@ async fn other_keys_pass_the_backlog_of_a_busy_key() {
 #[tokio::test(flavor = "multi_thread")]
 async fn widespread_rejections_page_until_the_records_are_retried() {
     let (app, receiver) = subscribed("").await;
-    receiver.answer(|key, _| {
-        if key.starts_with("bad") {
-            REJECTED
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|key, _| if key.starts_with("bad") { REJECTED } else { "200 OK" });
     let _serving = app.serve_fast();
     // Successes in between keep the circuit breaker closed.
     for round in 1..=5 {
@@ -141,15 +114,9 @@ async fn widespread_rejections_page_until_the_records_are_retried() {
                    UPDATE countersign.inbox_consumption SET applied_at = applied_at - interval '20 minutes'";
     sql(&app, earlier).await;
     let page = status(&app)["problems"][0].clone();
-    assert_eq!(
-        [&page["code"], &page["severity"]],
-        ["SUBSCRIPTION_FAILING", "page"]
-    );
+    assert_eq!([&page["code"], &page["severity"]], ["SUBSCRIPTION_FAILING", "page"]);
     let (page, remedy) = (page.to_string(), "inbox retry --all --subscription billing");
-    assert!(
-        page.contains(remedy) && !page.contains("Retries continue"),
-        "{page}"
-    );
+    assert!(page.contains(remedy) && !page.contains("Retries continue"), "{page}");
 
     receiver.answer(|_, _| "200 OK");
     run_audited(&app, &format!("{remedy} --no-input"));
@@ -187,10 +154,7 @@ async fn a_record_that_was_retried_too_early_is_counted_and_retried_again() {
 
     let status = await_status_problems(&app, &["RECORDS_HELD"]).await;
     let counts = &status["subscriptions"][0];
-    assert_eq!(
-        [&counts["held"], &counts["retrying"], &counts["stored"]],
-        [1, 0, 2]
-    );
+    assert_eq!([&counts["held"], &counts["retrying"], &counts["stored"]], [1, 0, 2]);
     app.output(&[&["inbox", "skip", "--all"][..], &REASON].concat());
     await_row_count(&app, "inbox_bulk_item", 0).await;
 
@@ -214,13 +178,7 @@ async fn delivery_resumes_beside_a_probe_that_hangs() {
     let hung = {
         let requests = receiver.requests();
         let next = requests.len();
-        receiver.answer(move |_, earlier| {
-            if earlier == next {
-                Receiver::HANG
-            } else {
-                "200 OK"
-            }
-        });
+        receiver.answer(move |_, earlier| if earlier == next { Receiver::HANG } else { "200 OK" });
         next
     };
     receiver.accepts(7).await;

@@ -13,13 +13,7 @@ const SMALL_BUDGET: &str = "consumer-memory = 500000";
 
 fn rejecting_bad_keys() -> std::sync::Arc<Receiver> {
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.answer(|key, _| {
-        if key.starts_with("bad") {
-            "422 Rejected"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|key, _| if key.starts_with("bad") { "422 Rejected" } else { "200 OK" });
     receiver
 }
 
@@ -30,11 +24,7 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(12, &[receiver.address], SMALL_BUDGET, "timeout = '1m'").await;
     receiver.stalled.send_replace(true);
-    Backlog {
-        keys: 2,
-        ..Backlog::new("key", 0..12, 50)
-    }
-    .write(&app);
+    Backlog { keys: 2, ..Backlog::new("key", 0..12, 50) }.write(&app);
     let serving = app.serve_with(
         "countersign.toml",
         &[("RUST_LOG", "info,inbound_messaging_kafka::memory=debug")],
@@ -55,20 +45,9 @@ async fn delivers_each_record_once_after_stuck_partitions_were_rewound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
     let receiver = Receiver::start(Duration::ZERO);
-    receiver.answer(|_, earlier| {
-        if earlier == 3 {
-            "503 Unavailable"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|_, earlier| if earlier == 3 { "503 Unavailable" } else { "200 OK" });
     let app = app(6, &[receiver.address], "consumer-memory = 1024", "").await;
-    Backlog {
-        keys: 1,
-        bytes: 200_000,
-        ..Backlog::new("key", 0..6, 3)
-    }
-    .write(&app);
+    Backlog { keys: 1, bytes: 200_000, ..Backlog::new("key", 0..6, 3) }.write(&app);
     let _serving = app.serve();
     receiver.accepts(18).await;
     receiver.assert_each_once_in_order();
@@ -78,11 +57,7 @@ async fn delivers_and_retries_records_that_exceed_the_whole_budget() {
 async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
     let receiver = rejecting_bad_keys();
     let app = app(1, &[receiver.address], SMALL_BUDGET, "").await;
-    Backlog {
-        keys: 200,
-        ..Backlog::new("bad", 0..1, 200)
-    }
-    .write(&app);
+    Backlog { keys: 200, ..Backlog::new("bad", 0..1, 200) }.write(&app);
     Backlog::new("good", 0..1, 30).write(&app);
     let _serving = app.serve();
     receiver.accepts(30).await;
@@ -93,29 +68,15 @@ async fn passes_a_run_of_poison_messages_that_exceeds_the_budget() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_receiver_with_sixty_partitions_raises_no_alert() {
     let receiver = Receiver::start(Duration::ZERO);
-    let app = app(
-        60,
-        &[receiver.address],
-        SMALL_BUDGET,
-        "rate-limit = 10\ntimeout = '2s'",
-    )
-    .await;
+    let app = app(60, &[receiver.address], SMALL_BUDGET, "rate-limit = 10\ntimeout = '2s'").await;
     Backlog::new("key", 0..60, 100).write(&app);
-    let variables = [
-        TestApp::SHORT_INTERVALS,
-        ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "8000"),
-    ];
+    let variables = [TestApp::SHORT_INTERVALS, ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "8000")];
     let serving = app.serve_with("countersign.toml", &variables);
     receiver.accepts(200).await;
-    let unread = query_column(
-        &app,
-        "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0",
-    )
-    .await;
-    assert!(
-        !unread.is_empty(),
-        "no partition has waited for longer than the stall limit"
-    );
+    let unread =
+        query_column(&app, "SELECT topic FROM countersign.inbox_partition WHERE next_offset = 0")
+            .await;
+    assert!(!unread.is_empty(), "no partition has waited for longer than the stall limit");
     assert_eq!(serving.warnings(), "");
     await_status_problems(&app, &[]).await;
 }
@@ -125,26 +86,13 @@ async fn raises_the_soft_limit_of_open_files() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let app = TestApp::ready().await;
     let limit = getrlimit(Resource::Nofile);
-    setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: Some(1_000),
-            ..limit
-        },
-    )
-    .unwrap();
+    setrlimit(Resource::Nofile, Rlimit { current: Some(1_000), ..limit }).unwrap();
     let serving = app.serve();
     setrlimit(Resource::Nofile, limit).unwrap();
     serving.logged("relay started").await;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", serving.id())).unwrap();
-    let files = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))
-        .unwrap();
-    assert_eq!(
-        files.split_whitespace().next().unwrap().parse().ok(),
-        limit.maximum
-    );
+    let files = limits.lines().find_map(|line| line.strip_prefix("Max open files")).unwrap();
+    assert_eq!(files.split_whitespace().next().unwrap().parse().ok(), limit.maximum);
 }
 
 /// Ten idle subscriptions with 30 partitions each must not query the database once per partition. They need eleven
@@ -162,13 +110,10 @@ async fn idle_subscriptions_share_one_query_and_one_inspector() {
     })
     .await;
     // librdkafka runs one `rdk:main` thread per client.
-    crate::app::eventually(
-        "a client for each subscription, and one for all",
-        async || {
-            let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
-            let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
-            (names.filter(|name| name == b"rdk:main\n").count() == 11).then_some(())
-        },
-    )
+    crate::app::eventually("a client for each subscription, and one for all", async || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", serving.id())).unwrap();
+        let names = threads.filter_map(|it| std::fs::read(it.ok()?.path().join("comm")).ok());
+        (names.filter(|name| name == b"rdk:main\n").count() == 11).then_some(())
+    })
     .await;
 }

@@ -48,10 +48,7 @@ async fn reports_a_removed_subscription_and_discards_its_records() {
     assert!(assert_rejected(&app, misspelt).contains("No subscription named biling"));
     assert!(dump_contains(&app, "billing body"));
     run_audited(&app, RETIRE);
-    assert_eq!(
-        audit_details(&app, "retire_subscription").await[0]["discarded"],
-        3
-    );
+    assert_eq!(audit_details(&app, "retire_subscription").await[0]["discarded"], 3);
     await_row_count(&app, "inbox_hold", 0).await;
     await_row_count(&app, "inbox_consumption", 3).await;
     assert!(!dump_contains(&app, "billing body"));
@@ -88,10 +85,7 @@ async fn transfers_the_records_of_a_renamed_subscription_in_order() {
     assert_eq!(about, "subscription billing");
     await_row_count(&app, "inbox_subscription WHERE topic_id IS NOT NULL", 2).await;
     run_audited(&app, &transfer);
-    assert_eq!(
-        audit_details(&app, "retire_subscription").await[0]["transferred"],
-        3
-    );
+    assert_eq!(audit_details(&app, "retire_subscription").await[0]["transferred"], 3);
     app.append(repeat_n(1, 1)).await;
     billing.receives(4).await;
     billing.assert_order();

@@ -18,17 +18,10 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
     append(&app, "order", 9, 3).await;
     let serving = app.serve();
     await_row_count(&app, "inbox_hold", 9).await;
-    sql(
-        &app,
-        "UPDATE countersign.inbox_hold SET stored_at = now() - interval '3 hours'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.inbox_hold SET stored_at = now() - interval '3 hours'").await;
 
     let status = String::from_utf8(app.output(&["status"]).stdout).unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("billing"))
-        .unwrap();
+    let line = status.lines().find(|line| line.starts_with("billing")).unwrap();
     let columns: Vec<_> = line.split_whitespace().collect();
     // Three records are retrying, one for each key, and the oldest was stored three hours ago.
     assert_eq!(columns[5..], ["3", "3", "h"], "{status}");
@@ -63,26 +56,14 @@ async fn retries_one_record_and_then_the_subscription_in_key_order() {
 
     for (command, expected) in [
         (&*retry_one, "No such record"),
-        (
-            "subscriptions retry billing --record nonsense",
-            "No such record",
-        ),
-        (
-            "subscriptions retry billing",
-            "No record of this subscription",
-        ),
-        (
-            "subscriptions retry biling",
-            "No subscription has this name",
-        ),
+        ("subscriptions retry billing --record nonsense", "No such record"),
+        ("subscriptions retry billing", "No record of this subscription"),
+        ("subscriptions retry biling", "No subscription has this name"),
     ] {
         let printed = remotely(command);
         assert!(printed.contains(expected), "{command}: {printed}");
     }
     let audit = audit_details(&app, "retry_now").await;
-    assert_eq!(
-        Vec::from_iter(audit.iter().map(|row| &row["records"])),
-        [3, 1, 2]
-    );
+    assert_eq!(Vec::from_iter(audit.iter().map(|row| &row["records"])), [3, 1, 2]);
     assert_eq!(audit[1]["record"], first["record"]);
 }

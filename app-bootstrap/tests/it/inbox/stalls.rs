@@ -12,19 +12,12 @@ async fn a_database_outage_after_a_dead_letter_leaves_no_stall() {
     let app = app(1, &[receiver.address], "", "record-bytes = 8192").await;
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
-    app.edit(
-        "record-bytes",
-        &format!("dead-letter-topic = '{dead_letters}'\nrecord-bytes"),
-    );
+    app.edit("record-bytes", &format!("dead-letter-topic = '{dead_letters}'\nrecord-bytes"));
     // Fail the cleanup of `inbox_hold` that follows a dead letter. The oversized record below causes one.
     let outage = "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE disk_full; END';
                   CREATE TRIGGER fail BEFORE DELETE ON countersign.inbox_hold EXECUTE FUNCTION fail()";
     sql(&app, outage).await;
-    Backlog {
-        bytes: 9_000,
-        ..Backlog::new("large", 0..1, 1)
-    }
-    .write(&app);
+    Backlog { bytes: 9_000, ..Backlog::new("large", 0..1, 1) }.write(&app);
     let serving = app.serve_fast();
     serving.logged("sent to the dead-letter topic").await;
     let is_stalled = || {

@@ -23,11 +23,7 @@ async fn reader(start: &str) -> Reader {
 /// Waits until all of the topic's records are passed, and returns the applied ones.
 async fn await_applied_ids(app: &TestApp, records: usize) -> Vec<String> {
     wait_for_offset(app, records).await;
-    query_column(
-        app,
-        "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1",
-    )
-    .await
+    query_column(app, "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,10 +32,7 @@ async fn latest_survives_a_kill_before_the_first_record_and_added_partitions() {
     let app = &reader.app;
     // The lock stops the consumer before it joins its group.
     let mut blocker = app.connect().await;
-    blocker
-        .execute("BEGIN; LOCK countersign.inbox_filter IN SHARE MODE")
-        .await
-        .unwrap();
+    blocker.execute("BEGIN; LOCK countersign.inbox_filter IN SHARE MODE").await.unwrap();
     let mut serving = app.serve();
     await_row_count(app, "inbox_subscription", 1).await;
     serving.kill();
@@ -77,10 +70,7 @@ async fn two_replicas_agree_on_one_start() {
     };
     let first = start["offsets"][0].as_u64().unwrap();
     assert!(first > 0);
-    assert_eq!(
-        applied,
-        Vec::from_iter((first + 1..=4).map(|number| number.to_string()))
-    );
+    assert_eq!(applied, Vec::from_iter((first + 1..=4).map(|number| number.to_string())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,9 +78,7 @@ async fn a_restore_to_before_the_start_stops_the_subscription_until_it_gets_a_ti
     let reader = reader("latest").await;
     let app = &reader.app;
     let backup = Snapshot::take(&app.topic).await;
-    let time = query_column(app, "SELECT to_json(now()) #>> '{}'")
-        .await
-        .remove(0);
+    let time = query_column(app, "SELECT to_json(now()) #>> '{}'").await.remove(0);
     let serving = app.serve();
     await_row_count(app, "inbox_filter", 1).await;
     assert_eq!(serving.stop().await, Some(0));
@@ -123,11 +111,7 @@ async fn takes_over_from_a_group_once_it_is_inactive() {
         .unwrap();
     old.subscribe(&[&app.topic]).unwrap();
     eventually("the old consumer commits a record", async || {
-        old.commit_message(
-            &old.poll(Duration::from_millis(100))?.ok()?,
-            CommitMode::Sync,
-        )
-        .ok()
+        old.commit_message(&old.poll(Duration::from_millis(100))?.ok()?, CommitMode::Sync).ok()
     })
     .await;
     reader.produce_numbered(0, 2).await;
@@ -152,10 +136,7 @@ async fn a_rust_consumer_keeps_its_start_in_a_renamed_group() {
             .unwrap()
             .starting_at(Start::Latest)
     };
-    consumer("old")
-        .run(await_row_count(app, "inbox_filter", 1))
-        .await
-        .unwrap();
+    consumer("old").run(await_row_count(app, "inbox_filter", 1)).await.unwrap();
     reader.produce_numbered(0, 2).await;
     consumer("new").run(wait_for_offset(app, 2)).await.unwrap();
     assert_eq!(await_applied_ids(app, 2).await, ["2"]);

@@ -33,10 +33,7 @@ async fn answer(mut stream: TcpStream, accepted: Arc<Mutex<Vec<String>>>, busy: 
         () if busy => 503,
         () if request.contains(r#""id":"order-2""#) => 422,
         () => {
-            accepted
-                .lock()
-                .unwrap()
-                .push(id.lines().next().unwrap().to_owned());
+            accepted.lock().unwrap().push(id.lines().next().unwrap().to_owned());
             204
         }
     };
@@ -68,34 +65,23 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
     });
     let serving = app.serve_fast();
     app.append(1..=5).await;
-    eventually("four events", async || {
-        (accepted.lock().unwrap().len() == 4).then_some(())
-    })
-    .await;
+    eventually("four events", async || (accepted.lock().unwrap().len() == 4).then_some(())).await;
     let held = eventually("the fifth is held", async || {
         let described = app.described();
         let reasons = described.first()?["reasons"].as_array()?.clone();
-        reasons
-            .into_iter()
-            .find(|reason| reason["code"] == "RECORDS_HELD")
+        reasons.into_iter().find(|reason| reason["code"] == "RECORDS_HELD")
     });
     let held = held.await;
     assert_eq!(held["stops"], serde_json::json!([]), "{held}");
     let counted = eventually("it is counted", async || {
         let page = get(&address, "/metrics")?;
-        let held = page
-            .lines()
-            .find(|line| line.starts_with("countersign_consumer_held_records"))?;
+        let held =
+            page.lines().find(|line| line.starts_with("countersign_consumer_held_records"))?;
         held.ends_with(" 1.0").then_some(page)
     });
     let counted = counted.await;
-    let applied = counted
-        .lines()
-        .find(|line| line.contains("outcome=\"APPLIED\""));
-    assert!(
-        applied.is_some_and(|line| line.ends_with(" 4")),
-        "{counted}"
-    );
+    let applied = counted.lines().find(|line| line.contains("outcome=\"APPLIED\""));
+    assert!(applied.is_some_and(|line| line.ends_with(" 4")), "{counted}");
 
     let listed = app.run(&["inbox", "list"]);
     let (record, _) = listed.split_once(' ').unwrap();
@@ -110,11 +96,7 @@ async fn delivers_every_event_and_holds_a_rejected_one() {
     }
     let why = ["--reference", "INC-1", "--reason", "nobody needs it"];
     let skip = [&["inbox", "skip", record][..], &why].concat();
-    assert_eq!(
-        app.output(&skip).status.code(),
-        Some(EXIT_REJECTED),
-        "without an approval"
-    );
+    assert_eq!(app.output(&skip).status.code(), Some(EXIT_REJECTED), "without an approval");
     app.run(&[&skip[..], &["--approval", "CHG-1"]].concat());
     assert!(app.run(&["inbox", "list"]).is_empty());
     assert_eq!(serving.stop().await, Some(0));

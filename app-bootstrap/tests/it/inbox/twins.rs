@@ -36,11 +36,7 @@ async fn holds_a_twin_and_drops_a_duplicate() {
     assert_eq!(collision_offsets(&reader).await, ["2", "3"]);
 
     // An earlier release stored no hash of the key and type. Without it, a twin is dropped as a duplicate.
-    sql(
-        app,
-        "UPDATE countersign.inbox_consumption SET twin_hash = NULL",
-    )
-    .await;
+    sql(app, "UPDATE countersign.inbox_consumption SET twin_hash = NULL").await;
     reader.send(b"third", VALUE, &[]).await;
     wait_for_offset(app, 5).await;
     await_row_count(app, "inbox_hold", 2).await;
@@ -79,11 +75,7 @@ async fn skipping_a_record_keeps_its_twin() {
     wait_for_offset(app, 3).await;
     resolve_held_record(app, "skip", "HANDLER_FAILED").await;
     assert_eq!(
-        query_column(
-            app,
-            "SELECT record_offset::text FROM countersign.inbox_hold"
-        )
-        .await,
+        query_column(app, "SELECT record_offset::text FROM countersign.inbox_hold").await,
         ["2"]
     );
     await_row_count(app, "inbox_hold WHERE trouble = 'IDENTITY_COLLISION'", 1).await;

@@ -22,10 +22,7 @@ async fn count(app: &TestApp, from: &str) -> i64 {
 
 async fn wait_for_stored(app: &TestApp, condition: &str, expected: i64) {
     let rows = format!("countersign.inbox_hold WHERE {condition}");
-    eventually(&rows, async || {
-        (count(app, &rows).await == expected).then_some(())
-    })
-    .await;
+    eventually(&rows, async || (count(app, &rows).await == expected).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,20 +68,9 @@ async fn preflight_checks_the_connection_limit() {
         "CREATE ROLE {} LOGIN PASSWORD 'test' CONNECTION LIMIT 12 IN ROLE countersign_relay",
         app.topic
     );
-    app.connect()
-        .await
-        .execute(AssertSqlSafe(user))
-        .await
-        .unwrap();
-    app.url = format!(
-        "postgres://{}:test@{}",
-        app.topic,
-        app.url.split_once('@').unwrap().1
-    );
-    assert!(
-        app.run(&["preflight"])
-            .contains("? postgres.max-connections: 16")
-    );
+    app.connect().await.execute(AssertSqlSafe(user)).await.unwrap();
+    app.url = format!("postgres://{}:test@{}", app.topic, app.url.split_once('@').unwrap().1);
+    assert!(app.run(&["preflight"]).contains("? postgres.max-connections: 16"));
     app.edit("[kafka]", "[postgres]\nmax-connections = 6\n[kafka]");
     assert!(!app.run(&["preflight"]).contains("? "));
 }
@@ -92,36 +78,21 @@ async fn preflight_checks_the_connection_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
     let (app, receiver) = subscribed("").await;
-    receiver.answer(|aggregate, _| {
-        if aggregate.starts_with("bad") {
-            "422 No"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|aggregate, _| if aggregate.starts_with("bad") { "422 No" } else { "200 OK" });
     append(&app, "bad", 500, 200).await;
     let relay = app.serve();
     let mut healthy = 0;
-    within(
-        Duration::from_secs(180),
-        "every poison key is held",
-        async || {
-            append(&app, &format!("good{healthy}"), 2, 1).await;
-            healthy += 2;
-            (count(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200)
-                .then_some(())
-        },
-    )
+    within(Duration::from_secs(180), "every poison key is held", async || {
+        append(&app, &format!("good{healthy}"), 2, 1).await;
+        healthy += 2;
+        (count(&app, "countersign.inbox_hold WHERE trouble IS NOT NULL").await == 200).then_some(())
+    })
     .await;
     receiver.accepts(healthy).await;
     receiver.assert_each_once_in_order();
     wait_for_stored(&app, "true", 500).await;
-    wait_for_stored(
-        &app,
-        r#"failures @> '[{"status": 422, "excerpt": "private text"}]'"#,
-        200,
-    )
-    .await;
+    wait_for_stored(&app, r#"failures @> '[{"status": 422, "excerpt": "private text"}]'"#, 200)
+        .await;
     assert!(!relay.log().contains("private text"));
 }
 
@@ -148,12 +119,7 @@ async fn a_throttled_customer_does_not_starve_the_others() {
         control.accepts(burst * (BURST + 20)).await;
         times.push([&receiver, &control].map(|one| {
             let requests = one.requests();
-            requests
-                .iter()
-                .rfind(|request| request.accepted)
-                .unwrap()
-                .at
-                - started
+            requests.iter().rfind(|request| request.accepted).unwrap().at - started
         }));
     }
     // The first burst includes the startup. From the second on, more aggregates are throttled than requests can be in flight.
@@ -168,13 +134,7 @@ async fn a_throttled_customer_does_not_starve_the_others() {
 async fn flapping_and_failing_receivers_need_no_operator() {
     let (app, receiver) = subscribed("").await;
     let _relay = app.serve();
-    receiver.answer(|_, number| {
-        if number < 60 && number % 2 == 0 {
-            "503 Busy"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|_, number| if number < 60 && number % 2 == 0 { "503 Busy" } else { "200 OK" });
     append(&app, "order", 100, 50).await;
     receiver.accepts(100).await;
     for (status, total) in [("400 Bad Request", 200), ("410 Gone", 300)] {
@@ -182,10 +142,7 @@ async fn flapping_and_failing_receivers_need_no_operator() {
         append(&app, "order", 100, 50).await;
         let reason = format!("circuit breaker is open (127.0.0.1 responded with {status})");
         eventually(&reason, async || {
-            app.described().first()?["reasons"]
-                .to_string()
-                .contains(&reason)
-                .then_some(())
+            app.described().first()?["reasons"].to_string().contains(&reason).then_some(())
         })
         .await;
         receiver.answer(|_, _| "200 OK");
@@ -211,13 +168,7 @@ async fn applies_the_rate_limit_and_basic_authentication_of_the_profile() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_after_pauses_every_key() {
     let (app, receiver) = subscribed("concurrency = 1").await;
-    receiver.answer(|_, number| {
-        if number == 0 {
-            "429 Slow\r\nretry-after: 4"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|_, number| if number == 0 { "429 Slow\r\nretry-after: 4" } else { "200 OK" });
     append(&app, "order", 20, 20).await;
     let _relay = app.serve();
     receiver.accepts(20).await;
@@ -256,16 +207,11 @@ async fn retry_schedule_survives_a_restart_and_ends_in_a_dead_letter() {
         [1, 1, 1, 2]
     );
     let letters = consumer(&app.brokers, &topic, 1);
-    let letter = eventually("a dead letter", async || {
-        Some(letters.poll(Duration::ZERO)?.ok()?.detach())
-    })
-    .await;
-    let headers: BTreeMap<_, _> = letter
-        .headers()
-        .unwrap()
-        .iter()
-        .map(|header| (header.key, header.value))
-        .collect();
+    let letter =
+        eventually("a dead letter", async || Some(letters.poll(Duration::ZERO)?.ok()?.detach()))
+            .await;
+    let headers: BTreeMap<_, _> =
+        letter.headers().unwrap().iter().map(|header| (header.key, header.value)).collect();
     assert!(headers["dead-letter-first-failure-ms"] < headers["dead-letter-last-failure-ms"]);
 }
 
@@ -289,11 +235,8 @@ async fn sends_credentials_and_headers_without_showing_them() {
     ] {
         assert!(head.contains(header), "{head}");
     }
-    for shown in [
-        app.run(&["config", "show"]),
-        app.run(&["config", "show", "--json"]),
-        relay.log(),
-    ] {
+    for shown in [app.run(&["config", "show"]), app.run(&["config", "show", "--json"]), relay.log()]
+    {
         assert!(!shown.contains("hunter"), "{shown}");
     }
 }

@@ -28,22 +28,14 @@ fn corrected_flags_update_a_version_until_it_is_locked() {
     assert!(!add("").contains("Updated"));
 
     let output = add("--to shop-events --aggregate order");
-    assert_mentions(
-        &output,
-        &["destination is now shop-events, aggregate is now order"],
-    );
-    let corrected = edited
-        .replace("'shop-event'", "\"shop-events\"")
-        .replace("ordr", "order");
+    assert_mentions(&output, &["destination is now shop-events, aggregate is now order"]);
+    let corrected = edited.replace("'shop-event'", "\"shop-events\"").replace("ordr", "order");
     assert_eq!(fs::read_to_string(&file).unwrap(), corrected);
 
     assert_succeeds(folder, "cs contracts lock");
     assert!(!add("--to shop-events").contains("is locked"));
     let output = add("--to billing --aggregate bill");
-    assert_mentions(
-        &output,
-        &["destination stays shop-events", "aggregate stays order"],
-    );
+    assert_mentions(&output, &["destination stays shop-events", "aggregate stays order"]);
     assert_eq!(fs::read_to_string(&file).unwrap(), corrected);
     assert_mentions(
         &add("--version 2 --aggregate bill"),
@@ -59,54 +51,30 @@ fn a_corrected_attribute_updates_its_contract_and_overrides_a_flag() {
             "#[event(\"shop.order.paid\", to = \"shop-events\", aggregate = {aggregate:?})] struct Paid {{ note: String }}"
         );
         fs::write(project.path().join("events.rs"), source).unwrap();
-        assert_succeeds(
-            project.path(),
-            &format!("cs contracts add events.rs Paid {flags}"),
-        )
+        assert_succeeds(project.path(), &format!("cs contracts add events.rs Paid {flags}"))
     };
     add("ordr", "");
-    assert_mentions(
-        &add("order", "--to billing"),
-        &["aggregate is now order", "--to is ignored"],
-    );
+    assert_mentions(&add("order", "--to billing"), &["aggregate is now order", "--to is ignored"]);
 }
 
 #[test]
 fn an_invalid_name_writes_nothing_and_an_undefined_destination_warns() {
     let project = project();
     let folder = project.path();
-    fs::write(
-        folder.join("paid.avsc"),
-        r#"{"type":"record","name":"Paid","fields":[]}"#,
-    )
-    .unwrap();
+    fs::write(folder.join("paid.avsc"), r#"{"type":"record","name":"Paid","fields":[]}"#).unwrap();
     for source in ["--sample order.json", "--no-schema", "--avro paid.avsc"] {
         let line = format!("{ADD} {source} --to shop.events --aggregate order");
-        assert_fails(
-            folder,
-            &line,
-            "not a topic (countersign.toml defines shop-events)",
-        );
+        assert_fails(folder, &line, "not a topic (countersign.toml defines shop-events)");
     }
     let line = format!("{ADD} --no-schema --to shop-events --aggregate 'Order Line'");
     assert_fails(folder, &line, "`aggregate` names a type of entity");
-    assert_eq!(
-        fs::read_dir(folder.join("messaging/contracts"))
-            .unwrap()
-            .count(),
-        2
-    );
+    assert_eq!(fs::read_dir(folder.join("messaging/contracts")).unwrap().count(), 2);
 
-    let output = assert_succeeds(
-        folder,
-        &format!("{ADD} --no-schema --to orders --aggregate order"),
-    );
+    let output =
+        assert_succeeds(folder, &format!("{ADD} --no-schema --to orders --aggregate order"));
     assert_mentions(
         &output,
-        &[
-            "warning: the destination orders is undefined",
-            "defines shop-events",
-        ],
+        &["warning: the destination orders is undefined", "defines shop-events"],
     );
     assert!(folder.join(SETTINGS).exists());
 }
@@ -123,10 +91,8 @@ fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
             &format!("{ADD} --to shop-events --aggregate order --schema schema.json"),
         )
     };
-    for (sample, code) in [
-        (json!({"total": "19.90"}), 0),
-        (json!({"type": "paid", "total": 1}), 1),
-    ] {
+    for (sample, code) in [(json!({"total": "19.90"}), 0), (json!({"type": "paid", "total": 1}), 1)]
+    {
         let (actual, output) = add(sample);
         assert_eq!(actual, Some(code), "{output}");
         assert_mentions(&output, &["pass it with --sample"]);
@@ -135,14 +101,8 @@ fn a_sample_or_a_misspelled_keyword_in_a_schema_is_named() {
     let (code, output) =
         add(json!({"type": "object", "properties": {"a": field}, "requried": ["a"]}));
     assert_eq!(code, Some(0), "{output}");
-    assert_mentions(
-        &output,
-        &["did you mean `required`?", "did you mean `maxLength`?"],
-    );
-    assert!(
-        !output.contains("--sample") && !output.contains("`examples`"),
-        "{output}"
-    );
+    assert_mentions(&output, &["did you mean `required`?", "did you mean `maxLength`?"]);
+    assert!(!output.contains("--sample") && !output.contains("`examples`"), "{output}");
 }
 
 #[test]
@@ -186,19 +146,14 @@ fn rust_types_have_a_nesting_limit() {
     let nested = |open: &str, close: &str, levels| {
         format!("a: {}u8{}", open.repeat(levels), close.repeat(levels))
     };
-    let chain: String = (0..5_000)
-        .map(|one| format!("struct T{one}(T{});", one + 1))
-        .collect();
+    let chain: String = (0..5_000).map(|one| format!("struct T{one}(T{});", one + 1)).collect();
     for (field, rest) in [
         (nested("Vec<", ">", 5_000), ""),
         (nested("HashMap<String, ", ">", 5_000), ""),
         (nested("[", "]", 5_000), ""),
         (nested("&'static ", "", 5_000), ""),
         ("a: T0".to_owned(), &chain),
-        (
-            "#[serde(flatten)] a: Deep, #[serde(flatten)] b: Deep".to_owned(),
-            "",
-        ),
+        ("#[serde(flatten)] a: Deep, #[serde(flatten)] b: Deep".to_owned(), ""),
     ] {
         write(&field, rest);
         assert_fails(
@@ -216,20 +171,10 @@ fn rust_types_have_a_nesting_limit() {
 fn misplaced_arguments_are_named() {
     let project = project();
     let add = |arguments: &str| {
-        run(
-            project.path(),
-            &format!("{ADD}{arguments} --to shop-events --aggregate order"),
-        )
-        .1
+        run(project.path(), &format!("{ADD}{arguments} --to shop-events --aggregate order")).1
     };
-    assert_mentions(
-        &add(".v2 --no-schema"),
-        &["--name shop.order.paid --version 2?"],
-    );
+    assert_mentions(&add(".v2 --no-schema"), &["--name shop.order.paid --version 2?"]);
     let schema = "messaging/contracts/shop.order.placed.v1.schema.json";
-    assert_mentions(
-        &add(&format!(" --sample {schema}")),
-        &["pass it with --schema"],
-    );
+    assert_mentions(&add(&format!(" --sample {schema}")), &["pass it with --schema"]);
     assert_mentions(&add(" order.json"), &["--sample <FILE>"]);
 }

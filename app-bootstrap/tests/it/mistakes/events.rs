@@ -22,30 +22,16 @@ async fn an_append_before_publishing_fails_with_a_hint() {
         "append('shop.order.placed', 'order-1', '{}')",
         r#"append_many('[{"contract": "shop.order.placed", "aggregate_id": "order-1", "payload": {}}]')"#,
     ] {
-        let error = execute(&app, &format!("SELECT countersign.{call}"))
-            .await
-            .unwrap_err();
-        let error = error
-            .as_database_error()
-            .unwrap()
-            .downcast_ref::<PgDatabaseError>();
-        assert_eq!(
-            error.detail(),
-            Some("contract: not published in this database")
-        );
+        let error = execute(&app, &format!("SELECT countersign.{call}")).await.unwrap_err();
+        let error = error.as_database_error().unwrap().downcast_ref::<PgDatabaseError>();
+        assert_eq!(error.detail(), Some("contract: not published in this database"));
         assert_mentions(error.hint().unwrap(), &["`countersign contracts publish`"]);
     }
 
     let instructions = app.run(&["init", "other"]);
-    let psql = instructions
-        .lines()
-        .find(|line| line.contains("psql"))
-        .unwrap();
+    let psql = instructions.lines().find(|line| line.contains("psql")).unwrap();
     let mut shell = Command::new("sh");
-    shell
-        .args(["-c", psql])
-        .current_dir(app.path())
-        .env("DATABASE_URL", &app.url);
+    shell.args(["-c", psql]).current_dir(app.path()).env("DATABASE_URL", &app.url);
     let output = shell.output().unwrap();
     // psql exits with 3 when a statement of its script fails.
     assert_eq!(output.status.code(), Some(3), "{output:?}");
@@ -77,10 +63,7 @@ async fn the_documented_casts_append_and_show_says_that_no_relay_runs() {
     let sample = fs::read_to_string(app.path().join("append.sql")).unwrap();
     let guide = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/clients.md");
     for text in [sample, fs::read_to_string(guide).unwrap()] {
-        let line = text
-            .lines()
-            .find(|line| line.contains("json_build_object"))
-            .unwrap();
+        let line = text.lines().find(|line| line.contains("json_build_object")).unwrap();
         execute(&app, line.trim_start_matches("-- ")).await.unwrap();
     }
     assert_eq!(count(&app, "countersign.outbox_event").await, 2);
@@ -88,10 +71,7 @@ async fn the_documented_casts_append_and_show_says_that_no_relay_runs() {
     let id = sqlx::query_scalar("SELECT min(event_id) FROM countersign.outbox_event");
     let id: String = id.fetch_one(&mut app.connect().await).await.unwrap();
     let output = app.run(&["events", "show", &id]);
-    assert_mentions(
-        &output,
-        &["READY", "no relay is running", "`countersign serve`"],
-    );
+    assert_mentions(&output, &["READY", "no relay is running", "`countersign serve`"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,13 +85,8 @@ async fn serve_names_unused_partitions_and_accepts_spaces_after_a_signing_secret
     let relay = app.serve_fast();
     receiver::append(&app, "order", 1, 1).await;
     receiver.accepts(1).await;
-    relay
-        .logged(&format!("only 1 of the {PARTITIONS} partitions"))
-        .await;
-    assert_mentions(
-        &relay.log(),
-        &["to use them all, run `countersign contracts publish`"],
-    );
+    relay.logged(&format!("only 1 of the {PARTITIONS} partitions")).await;
+    assert_mentions(&relay.log(), &["to use them all, run `countersign contracts publish`"]);
 }
 
 /// A receipts-only database has just the client libraries' inbox, and no outbox.

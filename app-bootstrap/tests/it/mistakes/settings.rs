@@ -10,33 +10,17 @@ fn a_wrong_setting_names_its_unit_or_its_key() {
     let file = project.path().join("countersign.toml");
     let profile = fs::read_to_string(&file).unwrap();
     for (line, expected) in [
-        (
-            "consumer-memory = 512",
-            "kafka.consumer-memory: must be a number of bytes",
-        ),
+        ("consumer-memory = 512", "kafka.consumer-memory: must be a number of bytes"),
         ("consumer-memory = \"512MB\"", "must be a number of bytes"),
         ("bootstrap.servers = \"a:1\"", "did you mean kafka.brokers?"),
-        (
-            "\"bootstrap.servers\" = \"a:1\"",
-            "did you mean kafka.brokers?",
-        ),
+        ("\"bootstrap.servers\" = \"a:1\"", "did you mean kafka.brokers?"),
         ("bootstrap_servers = \"a:1\"", "did you mean kafka.brokers?"),
         ("ssl.ca.location = \"ca.pem\"", "did you mean kafka.ca?"),
-        (
-            "[destinations.shop.events]\ntopic = \"a\"",
-            "a destination's name has no dots",
-        ),
+        ("[destinations.shop.events]\ntopic = \"a\"", "a destination's name has no dots"),
         ("request-ids = \"strict\"", "did you mean request-ids?"),
-        (
-            "linger.ms = 5",
-            "unknown key; see docs/reference/configuration.md",
-        ),
+        ("linger.ms = 5", "unknown key; see docs/reference/configuration.md"),
     ] {
-        fs::write(
-            &file,
-            profile.replace("[kafka]", &format!("[kafka]\n{line}")),
-        )
-        .unwrap();
+        fs::write(&file, profile.replace("[kafka]", &format!("[kafka]\n{line}"))).unwrap();
         assert_fails(project.path(), "cs config check", expected);
     }
 }
@@ -45,37 +29,20 @@ fn a_wrong_setting_names_its_unit_or_its_key() {
 fn an_unusable_secret_names_its_cause() {
     const URL: &str = "postgres://127.0.0.1:1/none";
     let project = project();
-    assert_fails(
-        project.path(),
-        "cs status --database 'secret://env/$URL'",
-        "without `$`",
-    );
+    assert_fails(project.path(), "cs status --database 'secret://env/$URL'", "without `$`");
     let utf16: Vec<u8> = URL.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (content, expected) in [
-        (
-            [&[0xFF, 0xFE], &utf16[..]].concat(),
-            "save a UTF-16 file as UTF-8",
-        ),
+        ([&[0xFF, 0xFE], &utf16[..]].concat(), "save a UTF-16 file as UTF-8"),
         (utf16, "save a UTF-16 file as UTF-8"),
         (vec![0x30, 0x82, 0x01, 0x0A], "openssl x509 -inform der"),
         (format!("\"{URL}\"").into(), "the URL is in quotes"),
         (format!("'{URL}'").into(), "the URL is in quotes"),
-        (
-            format!("DATABASE_URL={URL}").into(),
-            "must start with postgres://",
-        ),
-        (
-            "host=127.0.0.1 port=1".into(),
-            "must start with postgres://",
-        ),
+        (format!("DATABASE_URL={URL}").into(), "must start with postgres://"),
+        ("host=127.0.0.1 port=1".into(), "must start with postgres://"),
         ("sqlite:///db.sqlite3".into(), "must start with postgres://"),
         ("${DATABASE_URL}".into(), "variables are not expanded"),
     ] {
         fs::write(project.path().join("url"), content).unwrap();
-        assert_fails(
-            project.path(),
-            "cs status --database \"secret://file$PWD/url\"",
-            expected,
-        );
+        assert_fails(project.path(), "cs status --database \"secret://file$PWD/url\"", expected);
     }
 }

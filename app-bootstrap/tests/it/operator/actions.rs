@@ -11,10 +11,7 @@ use std::net::TcpStream;
 /// A test application with the operator API enabled.
 pub(crate) async fn app() -> TestApp {
     let app = TestApp::ready().await;
-    app.edit(
-        "[kafka]",
-        "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]",
-    );
+    app.edit("[kafka]", "[operators]\nlisten = \"127.0.0.1:0\"\n\n[kafka]");
     app
 }
 
@@ -22,25 +19,16 @@ pub(crate) async fn app() -> TestApp {
 pub(crate) async fn operator_api(relay: &Serving) -> [(String, String); 2] {
     let line = eventually("it prints a token", async || {
         let log = relay.log();
-        log.lines()
-            .find(|line| line.starts_with("COUNTERSIGN_SERVER="))
-            .map(str::to_owned)
+        log.lines().find(|line| line.starts_with("COUNTERSIGN_SERVER=")).map(str::to_owned)
     });
     let line = line.await;
-    let pairs: Vec<_> = line
-        .split(' ')
-        .map(|pair| pair.split_once('=').unwrap())
-        .collect();
+    let pairs: Vec<_> = line.split(' ').map(|pair| pair.split_once('=').unwrap()).collect();
     [pairs[0], pairs[1]].map(|(name, value)| (name.to_owned(), value.to_owned()))
 }
 
 /// Runs a command through the operator API, and returns its output.
 fn run_remote(app: &TestApp, api: &[(String, String)], arguments: &[&str]) -> String {
-    let output = app
-        .command(arguments)
-        .envs(api.iter().cloned())
-        .output()
-        .unwrap();
+    let output = app.command(arguments).envs(api.iter().cloned()).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {printed}");
     String::from_utf8(output.stdout).unwrap()
@@ -68,8 +56,7 @@ async fn append(app: &TestApp, aggregate: &str, long: bool) -> String {
 async fn diagnoses_and_resolves_oversized_events() {
     let app = app().await;
     // A second destination raises the client's size limit, so that the rejection comes from the broker.
-    app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
-        .await;
+    app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
     let limited = format!("topic = \"{}\"", app.topic);
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
@@ -85,16 +72,10 @@ async fn diagnoses_and_resolves_oversized_events() {
     }
     let (first, second) = (event_ids[1].clone(), event_ids[3].clone());
     app.append(2..10).await;
-    assert_eq!(
-        app.records(9).await.len(),
-        9,
-        "other aggregates are delivered"
-    );
+    assert_eq!(app.records(9).await.len(), 9, "other aggregates are delivered");
 
     // The log, `describe` and the lists report the failed event and those parked behind it.
-    relay
-        .logged(&format!("event {first} failed (EXHAUSTED)"))
-        .await;
+    relay.logged(&format!("event {first} failed (EXHAUSTED)")).await;
     eventually("the process reports the failed event", async || {
         let described = &app.described()[0];
         let reported = described["reasons"].to_string().contains("TROUBLE");
@@ -106,70 +87,38 @@ async fn diagnoses_and_resolves_oversized_events() {
         listed.contains("  3 parked").then_some(listed)
     });
     let listed = listed.await;
-    assert!(
-        listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"),
-        "{listed}"
-    );
+    assert!(listed.starts_with(&first) && listed.contains("RECORD_TOO_LARGE"), "{listed}");
     let scopes = run_remote(&app, &api, &["scopes", "list"]);
     assert!(
         scopes.starts_with("order order-1  blocked behind a failed event (EXHAUSTED)  3 parked"),
         "{scopes}"
     );
     let details = run_remote(&app, &api, &["events", "show", &first]);
-    assert!(
-        details.contains(&format!("countersign events requeue {first}")),
-        "{details}"
-    );
+    assert!(details.contains(&format!("countersign events requeue {first}")), "{details}");
     assert!(details.contains("Message size too large"), "{details}");
     let behind = run_remote(&app, &api, &["events", "show", &event_ids[2]]);
-    assert!(
-        behind.ends_with(&format!("countersign events show {first}\n")),
-        "{behind}"
-    );
+    assert!(behind.ends_with(&format!("countersign events show {first}\n")), "{behind}");
     let audit_flags = ["--reference", "INC-1", "--reason", "who is it about"];
-    let payload = run_remote(
-        &app,
-        &api,
-        &[&["events", "payload", &first][..], &audit_flags].concat(),
-    );
+    let payload =
+        run_remote(&app, &api, &[&["events", "payload", &first][..], &audit_flags].concat());
     assert!(payload.starts_with("{\"customer\""), "{payload}");
     let details = run_remote(&app, &api, &["events", "show", &first]);
-    assert!(
-        details.contains("read_payload by developer: who is it about (INC-1)"),
-        "{details}"
-    );
+    assert!(details.contains("read_payload by developer: who is it about (INC-1)"), "{details}");
 
     // Skip the first with an approval, and requeue the second after raising the topic's limit.
     let skip_flags = ["--reference", "INC-1", "--reason", "nobody needs it"];
-    let skip = [
-        &["events", "skip", &first, "--approval", "CHG-1"][..],
-        &skip_flags,
-    ]
-    .concat();
+    let skip = [&["events", "skip", &first, "--approval", "CHG-1"][..], &skip_flags].concat();
     let refused = app.output(&[&["events", "skip", &first][..], &skip_flags].concat());
     assert_eq!(refused.status.code(), Some(EXIT_REJECTED));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("NO_APPROVAL"));
     run_remote(&app, &api, &skip);
-    relay
-        .logged(&format!("event {second} failed (EXHAUSTED)"))
-        .await;
+    relay.logged(&format!("event {second} failed (EXHAUSTED)")).await;
     set_size_limit(&app, 1_048_588).await;
-    run_remote(
-        &app,
-        &api,
-        &[&["events", "requeue", &second][..], &skip_flags].concat(),
-    );
+    run_remote(&app, &api, &[&["events", "requeue", &second][..], &skip_flags].concat());
     let records = app.records(12).await;
-    let sent = records
-        .iter()
-        .filter(|record| record["aggregate"]["id"] == "order-1");
-    let sent: Vec<_> = sent
-        .map(|record| record["eventId"].as_str().unwrap())
-        .collect();
-    assert_eq!(
-        sent,
-        [&event_ids[0], &event_ids[2], &event_ids[3], &event_ids[4]]
-    );
+    let sent = records.iter().filter(|record| record["aggregate"]["id"] == "order-1");
+    let sent: Vec<_> = sent.map(|record| record["eventId"].as_str().unwrap()).collect();
+    assert_eq!(sent, [&event_ids[0], &event_ids[2], &event_ids[3], &event_ids[4]]);
 
     let history = eventually("the event is delivered", async || {
         let details = app.run(&["events", "show", &second]);
@@ -206,11 +155,7 @@ async fn pauses_and_resumes_an_aggregate() {
         serde_json::from_str(&app.run(&["--json", "events", "show", &event])).unwrap();
     let key = details["recordKey"].as_str().unwrap();
     let audit_flags = ["--reference", "INC-1", "--reason", "wrong prices"];
-    run_remote(
-        &app,
-        &api,
-        &[&["scopes", "hold", key][..], &audit_flags].concat(),
-    );
+    run_remote(&app, &api, &[&["scopes", "hold", key][..], &audit_flags].concat());
     let mut event_ids = vec![event];
     for _ in 0..2 {
         event_ids.push(append(&app, "order-1", false).await);
@@ -222,26 +167,12 @@ async fn pauses_and_resumes_an_aggregate() {
         held.contains("  2 pending").then_some(held)
     });
     let held = held.await;
-    assert!(
-        held.starts_with("order order-1  paused by an operator"),
-        "{held}"
-    );
-    assert!(
-        held.contains(&format!("countersign aggregates unpause {key}")),
-        "{held}"
-    );
-    run_remote(
-        &app,
-        &api,
-        &[&["scopes", "release", key][..], &audit_flags].concat(),
-    );
+    assert!(held.starts_with("order order-1  paused by an operator"), "{held}");
+    assert!(held.contains(&format!("countersign aggregates unpause {key}")), "{held}");
+    run_remote(&app, &api, &[&["scopes", "release", key][..], &audit_flags].concat());
     let records = app.records(4).await;
-    let sent = records
-        .iter()
-        .filter(|record| record["aggregate"]["id"] == "order-1");
-    let sent: Vec<_> = sent
-        .map(|record| record["eventId"].as_str().unwrap())
-        .collect();
+    let sent = records.iter().filter(|record| record["aggregate"]["id"] == "order-1");
+    let sent: Vec<_> = sent.map(|record| record["eventId"].as_str().unwrap()).collect();
     assert_eq!(sent, event_ids);
     assert!(run_remote(&app, &api, &["scopes", "list"]).is_empty());
 }
@@ -256,13 +187,7 @@ async fn every_interface_writes_the_same_audit_row() {
     for number in 0..4 {
         let invalid = "SELECT countersign.append('shop.order.placed', $1, '{\"nonsense\": \"x\"}')";
         let invalid = sqlx::query(invalid).bind(format!("order-{number}"));
-        events.push(
-            invalid
-                .fetch_one(&mut app.connect().await)
-                .await
-                .unwrap()
-                .get(0),
-        );
+        events.push(invalid.fetch_one(&mut app.connect().await).await.unwrap().get(0));
     }
     eventually("all four events have failed", async || {
         (app.run(&["events", "list"]).lines().count() == 4).then_some(())
@@ -278,11 +203,7 @@ async fn every_interface_writes_the_same_audit_row() {
         "--approval",
         "CHG-1",
     ];
-    run_remote(
-        &app,
-        &api,
-        &[&["events", "skip", &events[0]][..], &audit_flags].concat(),
-    );
+    run_remote(&app, &api, &[&["events", "skip", &events[0]][..], &audit_flags].concat());
     app.run(&[&["events", "skip", &events[1]][..], &audit_flags].concat());
     let body = json!({
         "disposition": "SKIP_WITH_GAP", "deliveryGeneration": 1, "rowVersion": 1,
@@ -301,34 +222,21 @@ async fn every_interface_writes_the_same_audit_row() {
     assert!(listed.starts_with("many  PREVIEWED"), "{listed}");
     let early = app.output(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
     let printed = String::from_utf8_lossy(&early.stderr);
-    assert!(
-        printed.contains("countersign bulk approve many --reference"),
-        "{printed}"
-    );
-    let approved = run_remote(
-        &app,
-        &api,
-        &[&["bulk", "approve", "many"][..], &audit_flags].concat(),
-    );
+    assert!(printed.contains("countersign bulk approve many --reference"), "{printed}");
+    let approved =
+        run_remote(&app, &api, &[&["bulk", "approve", "many"][..], &audit_flags].concat());
     assert!(
         approved.contains("approved by developer; a different operator must start it"),
         "{approved}"
     );
     let applied = app.run(&[&["bulk", "apply", "many"][..], &audit_flags].concat());
-    assert!(
-        applied.contains("1 skipped, 0 changed since the preview, 0 rejected"),
-        "{applied}"
-    );
+    assert!(applied.contains("1 skipped, 0 changed since the preview, 0 rejected"), "{applied}");
 
     // Compare the four audit rows without the columns and ids that must differ.
     let rows = "SELECT subject, (to_jsonb(a) - '{number,acted_at,seal,command_id,subject,operator}'::text[])::text, \
                        (SELECT partition_key_text FROM countersign.outbox_event WHERE event_id = subject) \
                   FROM countersign.outbox_audit a WHERE subject = ANY ($1) ORDER BY number";
-    let rows = sqlx::query(rows)
-        .bind(&events)
-        .fetch_all(&mut app.connect().await)
-        .await
-        .unwrap();
+    let rows = sqlx::query(rows).bind(&events).fetch_all(&mut app.connect().await).await.unwrap();
     let rows: Vec<String> = rows
         .iter()
         .map(|row| {
@@ -346,8 +254,7 @@ async fn every_interface_writes_the_same_audit_row() {
 async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     let app = app().await;
     let limited = format!("topic = \"{}\"", app.topic);
-    app.create_topic(&format!("{}-large", app.topic), PARTITIONS)
-        .await;
+    app.create_topic(&format!("{}-large", app.topic), PARTITIONS).await;
     let large = format!(
         "{limited}\nrecord-bytes = 8192\n[destinations.large]\ntopic = \"{}-large\"",
         app.topic
@@ -363,50 +270,22 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     }
     eventually("one cause is named for all", async || {
         let causes = run_remote(&app, &api, &["events", "causes"]);
-        causes
-            .starts_with("RECORD_TOO_LARGE  20 failed  20 parked")
-            .then_some(())
+        causes.starts_with("RECORD_TOO_LARGE  20 failed  20 parked").then_some(())
     })
     .await;
     set_size_limit(&app, 1_048_588).await;
-    let audit_flags = [
-        "--reference",
-        "INC-1",
-        "--reason",
-        "the topic takes them now",
-    ];
-    let all = [
-        "events",
-        "requeue",
-        "--all",
-        "--failure",
-        "RECORD_TOO_LARGE",
-    ];
-    let shown = run_remote(
-        &app,
-        &api,
-        &[&all[..], &["--dry-run"], &audit_flags].concat(),
-    );
+    let audit_flags = ["--reference", "INC-1", "--reason", "the topic takes them now"];
+    let all = ["events", "requeue", "--all", "--failure", "RECORD_TOO_LARGE"];
+    let shown = run_remote(&app, &api, &[&all[..], &["--dry-run"], &audit_flags].concat());
     assert!(
         shown.contains("PREVIEWED")
             && shown.contains("20 events of 20 aggregates, with 20 more parked"),
         "{shown}"
     );
     let unconfirmed = app.output(&[&all[..], &audit_flags].concat());
-    assert_eq!(
-        unconfirmed.status.code(),
-        Some(EXIT_REJECTED),
-        "confirmation needs a terminal"
-    );
-    let done = run_remote(
-        &app,
-        &api,
-        &[&all[..], &["--no-input"], &audit_flags].concat(),
-    );
-    assert!(
-        done.contains("20 requeued, 0 changed since the preview, 0 rejected"),
-        "{done}"
-    );
+    assert_eq!(unconfirmed.status.code(), Some(EXIT_REJECTED), "confirmation needs a terminal");
+    let done = run_remote(&app, &api, &[&all[..], &["--no-input"], &audit_flags].concat());
+    assert!(done.contains("20 requeued, 0 changed since the preview, 0 rejected"), "{done}");
     app.records(40).await;
 
     let export = |name: &str| {
@@ -414,11 +293,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
         std::fs::write(&file, app.run(&["audit", "export"])).unwrap();
     };
     export("old.jsonl");
-    run_remote(
-        &app,
-        &api,
-        &[&["outbox", "fence", "--everything"][..], &audit_flags].concat(),
-    );
+    run_remote(&app, &api, &[&["outbox", "fence", "--everything"][..], &audit_flags].concat());
     export("new.jsonl");
     // A failed export leaves an empty file, which must not verify.
     std::fs::write(app.path().join("none.jsonl"), "").unwrap();
@@ -434,10 +309,7 @@ async fn bulk_requeue_is_audited_and_tampering_is_detected() {
     assert!(String::from_utf8_lossy(&first.stderr).contains("there may be more"));
     let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                   DELETE FROM countersign.outbox_audit WHERE number = 7";
-    sqlx::raw_sql(delete)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::raw_sql(delete).execute(&mut app.connect().await).await.unwrap();
     export("new.jsonl");
     let broken = app.output(&verify);
     assert_eq!(broken.status.code(), Some(1));
@@ -473,23 +345,14 @@ async fn status_lists_outages_first() {
     assert!(status.contains("runbooks/CONSUMER_WAITS.md"), "{status}");
 
     let audit_flags = ["--reference", "INC-1", "--reason", "a test"];
-    let frozen = run_remote(
-        &app,
-        &api,
-        &[&["outbox", "freeze"][..], &audit_flags].concat(),
-    );
+    let frozen = run_remote(&app, &api, &[&["outbox", "freeze"][..], &audit_flags].concat());
     assert!(frozen.starts_with("appends are rejected"), "{frozen}");
     // Shutting down must not log the topic's warning as cleared.
     let log = relay.log.clone();
     assert_eq!(relay.stop().await, Some(0));
     let log = std::fs::read_to_string(log).unwrap();
-    let (_, end) = log
-        .split_once("stopping; ")
-        .expect("the shutdown is logged");
-    assert!(
-        end.contains("stopped") && !end.contains("cleared after"),
-        "{log}"
-    );
+    let (_, end) = log.split_once("stopping; ").expect("the shutdown is logged");
+    assert!(end.contains("stopped") && !end.contains("cleared after"), "{log}");
 }
 
 /// Posts a disposition as raw HTTP, and returns the response.

@@ -18,19 +18,10 @@ async fn a_failure_and_its_skip_name_the_event_but_not_its_aggregate() {
     let hashes = "SELECT unnest(ARRAY[schema_sha256, partition_key_text]) \
                     FROM countersign.outbox_contract, countersign.outbox_event";
     let hashes = query_column(&app, hashes).await;
-    let action = query_column(
-        &app,
-        "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'",
-    )
-    .await;
+    let action =
+        query_column(&app, "SELECT act FROM countersign.outbox_audit WHERE subject = 'e-1'").await;
     let details = audit_details(&app, &action[0]).await.remove(0);
-    let fields = [
-        "contract",
-        "version",
-        "destination",
-        "schemaSha256",
-        "recordKey",
-    ];
+    let fields = ["contract", "version", "destination", "schemaSha256", "recordKey"];
     assert_eq!(
         json!(fields.map(|field| &details[field])),
         json!(["shop.order.placed", 1, "shop-events", hashes[0], hashes[1]])

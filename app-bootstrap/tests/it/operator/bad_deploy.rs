@@ -47,11 +47,7 @@ impl Shell<'_> {
             let output = self.output(line);
             let text = String::from_utf8(output.stdout.clone()).unwrap();
             println!("$ {line}\n{text}");
-            let expected = if line.contains("skip --all") {
-                EXIT_REJECTED
-            } else {
-                0
-            };
+            let expected = if line.contains("skip --all") { EXIT_REJECTED } else { 0 };
             assert_eq!(output.status.code(), Some(expected), "{line}: {output:?}");
             if let Some((id, _)) = text.split_once("  PREVIEWED") {
                 self.variables.insert("BULK", id.to_owned());
@@ -63,10 +59,7 @@ impl Shell<'_> {
 
     async fn verify_recovery(&self) {
         for line in commands("Verify recovery") {
-            eventually(line, async || {
-                self.output(line).status.success().then_some(())
-            })
-            .await;
+            eventually(line, async || self.output(line).status.success().then_some(())).await;
         }
         assert_eq!(self.app.run(&["events", "list"]), "");
     }
@@ -111,11 +104,8 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     use_least_privilege(&app).await;
     let billing = Billing::subscribe(&app, "").await;
     let relay = app.serve_fast();
-    let mut shell = Shell {
-        app: &app,
-        second: operator_api(&relay).await,
-        variables: BTreeMap::new(),
-    };
+    let mut shell =
+        Shell { app: &app, second: operator_api(&relay).await, variables: BTreeMap::new() };
     // During the rollout, old and new instances take turns.
     for (sequence, payload) in (1..).zip([VALID, INVALID, VALID, INVALID, VALID]) {
         append(&app, sequence, payload).await;
@@ -135,10 +125,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let contract = words.find(|word| word.starts_with("shop.")).unwrap();
     let requeue = shell.output("countersign events requeue e-2-1 --reference INC-1 --reason hope");
     let refusal = String::from_utf8(requeue.stderr).unwrap();
-    assert!(
-        !requeue.status.success() && refusal.contains("cannot help"),
-        "{refusal}"
-    );
+    assert!(!requeue.status.success() && refusal.contains("cannot help"), "{refusal}");
 
     // The owning team's part: a schema with the field that the cause names.
     let file = format!("messaging/contracts/{contract}.v1.schema.json");
@@ -146,14 +133,8 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let mut schema: Value = serde_json::from_slice(&schema).unwrap();
     schema["properties"]["coupon"] = json!({ "type": "string" });
     std::fs::write(app.path().join("v2.json"), schema.to_string()).unwrap();
-    let known = [
-        ("SCHEMA", "v2.json"),
-        ("CONTRACT", contract),
-        ("VERSION", "2"),
-    ];
-    shell
-        .variables
-        .extend(known.map(|(name, value)| (name, value.to_owned())));
+    let known = [("SCHEMA", "v2.json"), ("CONTRACT", contract), ("VERSION", "2")];
+    shell.variables.extend(known.map(|(name, value)| (name, value.to_owned())));
     let printed = shell.follow("CONTRACT_FAILING");
     assert!(printed.contains("50 compensated, 0 changed since the preview, 0 rejected"));
     assert!(!(printed + &problem.to_string() + &relay.log()).contains("SECRET"));
@@ -167,13 +148,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     let mut records = app.records(130).await;
     records.retain(|record| record["aggregate"]["id"] == "order-1");
     let sent: Vec<_> = records.iter().map(summary).collect();
-    let once = [
-        "1.0 v1",
-        "2.1 v2 e-2-1 SECRET",
-        "3.0 v1",
-        "4.1 v2 e-4-1 SECRET",
-        "5.0 v1",
-    ];
+    let once = ["1.0 v1", "2.1 v2 e-2-1 SECRET", "3.0 v1", "4.1 v2 e-4-1 SECRET", "5.0 v1"];
     assert_eq!(sent, [once, once].concat());
     let verified = shell.output("countersign outbox verify --destination shop-events");
     assert!(verified.status.success(), "{verified:?}");
@@ -184,13 +159,7 @@ async fn resolves_a_bad_deploy_from_status_and_the_runbook() {
     await_contract_failing(&app, 25).await;
     shell.follow("Discard invalid events");
     let exported = std::fs::read_to_string(app.path().join("events.jsonl")).unwrap();
-    assert_eq!(
-        exported
-            .lines()
-            .filter(|line| line.contains(r#"\"eventId\":\"e-6-"#))
-            .count(),
-        25
-    );
+    assert_eq!(exported.lines().filter(|line| line.contains(r#"\"eventId\":\"e-6-"#)).count(), 25);
     billing.receives(150).await;
     shell.verify_recovery().await;
 }
@@ -217,18 +186,14 @@ async fn re_appends_expired_events_unless_a_relay_began_to_send_them() {
     for sequence in 1..=2 {
         append(&app, sequence, VALID).await;
     }
-    sql(
-        &app,
-        "UPDATE countersign.outbox_event SET created_at = created_at - interval '9 days'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_event SET created_at = created_at - interval '9 days'")
+        .await;
     append(&app, 3, VALID).await;
     let relay = app.serve_fast();
     eventually("every event is failed or parked", async || {
         let pending = "SELECT count(*) FROM countersign.outbox_waiting";
-        let pending = sqlx::query_scalar::<_, i64>(pending)
-            .fetch_one(&mut app.connect().await)
-            .await;
+        let pending =
+            sqlx::query_scalar::<_, i64>(pending).fetch_one(&mut app.connect().await).await;
         (pending.unwrap() == 0).then_some(())
     })
     .await;

@@ -5,12 +5,8 @@ use app_bootstrap::cli::Cli;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-const FOLDERS: [&str; 4] = [
-    "../runbooks",
-    "../docs/guides",
-    "../docs/reference",
-    "../docs/upgrades",
-];
+const FOLDERS: [&str; 4] =
+    ["../runbooks", "../docs/guides", "../docs/reference", "../docs/upgrades"];
 
 /// The text of each page in a folder, with its continued lines joined.
 fn pages(folder: &str) -> Vec<String> {
@@ -42,12 +38,7 @@ fn words(line: &str) -> Vec<String> {
 /// The commands in the code blocks of a folder's pages.
 fn commands(folder: &str) -> Vec<Vec<String>> {
     let is_command = |line: &&str| line.starts_with("countersign ") && !line.contains(" = ");
-    pages(folder)
-        .concat()
-        .lines()
-        .filter(is_command)
-        .map(words)
-        .collect()
+    pages(folder).concat().lines().filter(is_command).map(words).collect()
 }
 
 /// Parses a command, with values for its placeholders.
@@ -88,15 +79,13 @@ fn commands_in_sentences_are_complete() {
             checked += 1;
             let is_name =
                 !code.contains(" --") && !before.trim_end().to_lowercase().ends_with("run");
-            let error = parse(&words(code))
-                .err()
-                .filter(|error| match error.kind() {
-                    ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => false,
-                    ErrorKind::MissingRequiredArgument
-                    | ErrorKind::MissingSubcommand
-                    | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !is_name,
-                    _ => true,
-                });
+            let error = parse(&words(code)).err().filter(|error| match error.kind() {
+                ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => false,
+                ErrorKind::MissingRequiredArgument
+                | ErrorKind::MissingSubcommand
+                | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !is_name,
+                _ => true,
+            });
             errors.extend(error.map(|error| format!("{code}: {error}")));
         }
     }

@@ -30,10 +30,7 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     let key = SigningKey::generate();
     app.edit("[kafka]", PROFILE);
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
-    assert!(
-        preflight.contains("! operators.keys: cannot load"),
-        "{preflight}"
-    );
+    assert!(preflight.contains("! operators.keys: cannot load"), "{preflight}");
     std::fs::write(app.path().join("jwks.json"), key.jwks().to_string()).unwrap();
     let relay = app.serve();
     let server = server_url(&relay).await;
@@ -60,31 +57,16 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         let mut command = app.command(&["events", "requeue", "e-1", "--server", &server]);
         command.args(["--reference", "INC-1", "--reason", "a test"]);
         let output = command.env("COUNTERSIGN_TOKEN", token).output().unwrap();
-        (
-            output.status.success(),
-            String::from_utf8(output.stderr).unwrap(),
-        )
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
 
     let rejected = [
         ("expired", token_with(json!({ "exp": now - 1 }))),
         ("not yet valid", token_with(json!({ "nbf": now + 1_800 }))),
-        (
-            "other issuer",
-            token_with(json!({ "iss": "https://other.test/" })),
-        ),
-        (
-            "default audience",
-            token_with(json!({ "aud": "countersign" })),
-        ),
-        (
-            "reserved subject",
-            token_with(json!({ "sub": "local:root" })),
-        ),
-        (
-            "unknown role",
-            token_with(json!({ "realm_access": { "roles": ["baker"] } })),
-        ),
+        ("other issuer", token_with(json!({ "iss": "https://other.test/" }))),
+        ("default audience", token_with(json!({ "aud": "countersign" }))),
+        ("reserved subject", token_with(json!({ "sub": "local:root" }))),
+        ("unknown role", token_with(json!({ "realm_access": { "roles": ["baker"] } }))),
         ("other key", SigningKey::generate().sign(&claims)),
         ("unsigned", signing_input("none", &claims) + "."),
     ];
@@ -95,26 +77,14 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
     let viewer =
         token_with(json!({ "sub": "grace@example.com", "realm_access": { "roles": ["viewer"] } }));
     let (succeeded, error) = requeue(&viewer);
-    assert!(
-        !succeeded && error.contains("outbox:disposition"),
-        "{error}"
-    );
+    assert!(!succeeded && error.contains("outbox:disposition"), "{error}");
     let valid = key.sign(&claims);
     let (succeeded, error) = requeue(&valid);
     assert!(succeeded, "{error}");
 
     let audit = "SELECT operator || ' ' || act FROM countersign.outbox_audit WHERE subject = 'e-1' ORDER BY number";
-    let audit: Vec<String> = sqlx::query_scalar(audit)
-        .fetch_all(&mut connection)
-        .await
-        .unwrap();
-    assert_eq!(
-        audit,
-        [
-            "grace@example.com denied",
-            "ada@example.com remediate_and_requeue"
-        ]
-    );
+    let audit: Vec<String> = sqlx::query_scalar(audit).fetch_all(&mut connection).await.unwrap();
+    assert_eq!(audit, ["grace@example.com denied", "ada@example.com remediate_and_requeue"]);
     for reason in [
         "expired",
         "not_yet_valid",
@@ -128,15 +98,8 @@ async fn accepts_only_valid_jwts_and_audits_their_subject() {
         relay.logged(&format!("reason=\"{reason}\"")).await;
     }
     let log = relay.log();
-    assert!(
-        !log.contains("COUNTERSIGN_TOKEN="),
-        "a development token was printed"
-    );
-    for token in rejected
-        .iter()
-        .map(|(_, token)| token)
-        .chain([&viewer, &valid])
-    {
+    assert!(!log.contains("COUNTERSIGN_TOKEN="), "a development token was printed");
+    for token in rejected.iter().map(|(_, token)| token).chain([&viewer, &valid]) {
         assert!(!log.contains(token), "a token was logged");
     }
 }

@@ -18,39 +18,23 @@ async fn missing_arguments(
 ) -> Vec<String> {
     let append = "SELECT countersign.append($1, 'a', $2, $3, schema_sha256 => \
                   (SELECT schema_sha256 FROM countersign.outbox_contract WHERE contract_id = $1 AND $4))";
-    let append = sqlx::query(append)
-        .bind(contract)
-        .bind(PAYLOAD)
-        .bind(sequence)
-        .bind(is_validated);
+    let append = sqlx::query(append).bind(contract).bind(PAYLOAD).bind(sequence).bind(is_validated);
     let mut connection = app.connect().await;
     let mut tx = connection.begin().await.unwrap();
     let Err(error) = append.execute(&mut *tx).await else {
         return Vec::new();
     };
-    let error = error
-        .into_database_error()
-        .unwrap()
-        .downcast::<PgDatabaseError>();
+    let error = error.into_database_error().unwrap().downcast::<PgDatabaseError>();
     assert_eq!(error.code(), "CS001", "{error}");
     let findings = error.detail().unwrap().lines();
-    findings
-        .map(|line| line.split_once(": missing;").unwrap().0.to_owned())
-        .collect()
+    findings.map(|line| line.split_once(": missing;").unwrap().0.to_owned()).collect()
 }
 
 /// Runs a command with only the privileges of a role.
 pub(crate) fn run_as(app: &TestApp, role: &str, arguments: &[&str]) -> (bool, String) {
     let url = format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
-    let output = app
-        .command(arguments)
-        .env("DATABASE_URL", url)
-        .output()
-        .unwrap();
-    (
-        output.status.success(),
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-    )
+    let output = app.command(arguments).env("DATABASE_URL", url).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,18 +44,13 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         let (succeeded, output) = run_as(&app, "operator", &["contracts", "publish"]);
         assert!(succeeded, "{output}");
     };
-    let file = app
-        .path()
-        .join(format!("messaging/contracts/{PLACED}.v1.toml"));
+    let file = app.path().join(format!("messaging/contracts/{PLACED}.v1.toml"));
     let terms = std::fs::read_to_string(&file).unwrap();
     let set_sequence =
         |value: &str| std::fs::write(&file, format!("{terms}\nsequence = \"{value}\"\n")).unwrap();
     set_sequence("yes");
     let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
-    assert!(
-        output.contains("`sequence`: must be `required`"),
-        "{output}"
-    );
+    assert!(output.contains("`sequence`: must be `required`"), "{output}");
 
     set_sequence("required");
     configure(&app, "unvalidated-payloads = \"refuse\"");
@@ -85,11 +64,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     add_contract(&app, "clinic.booked", "");
     publish();
     for admission in ["FROZEN", "OPEN"] {
-        sql(
-            &app,
-            &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'"),
-        )
-        .await;
+        sql(&app, &format!("UPDATE countersign.outbox_gate SET admission = '{admission}'")).await;
     }
     let (succeeded, output) = run_as(&app, "relay", &["preflight"]);
     assert!(succeeded, "{output}");
@@ -108,10 +83,7 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
         );
     }
 
-    let adopted = format!(
-        "{}orders",
-        application_core::debezium::adopt::CONTRACT_PREFIX
-    );
+    let adopted = format!("{}orders", application_core::debezium::adopt::CONTRACT_PREFIX);
     add_contract(&app, &adopted, "");
     let (_, output) = run_as(&app, "operator", &["contracts", "publish"]);
     assert!(output.contains("belongs to an adopted table"), "{output}");
@@ -121,13 +93,9 @@ async fn rejects_appends_without_a_sequence_or_schema_hash_once_published() {
     publish();
     assert_eq!(missing_arguments(&app, PLACED, None, false).await, [""; 0]);
     let audited = "SELECT string_agg(act, ' ' ORDER BY number) FROM countersign.outbox_audit WHERE act LIKE 'require%'";
-    let audited = sqlx::query_scalar::<_, String>(audited)
-        .fetch_one(&mut app.connect().await)
-        .await;
-    assert_eq!(
-        audited.unwrap(),
-        ["require_validation require_sequence"; 2].join(" ")
-    );
+    let audited =
+        sqlx::query_scalar::<_, String>(audited).fetch_one(&mut app.connect().await).await;
+    assert_eq!(audited.unwrap(), ["require_validation require_sequence"; 2].join(" "));
 }
 
 /// `init` writes `request-ids = "normalize"`. Each case is an invalid id and the sanitized prefix of its replacement,

@@ -52,10 +52,7 @@ async fn delivers_only_if_the_signed_evidence_matches_the_cluster() {
     assert_eq!(app.records(3).await.len(), 3);
     eventually("the relay is ready", async || {
         let described = app.described();
-        described
-            .iter()
-            .any(|one| one["ready"] == true)
-            .then_some(())
+        described.iter().any(|one| one["ready"] == true).then_some(())
     })
     .await;
     assert_eq!(relay.stop().await, Some(0));

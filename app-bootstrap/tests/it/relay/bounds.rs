@@ -40,14 +40,9 @@ async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered()
     let delivered = |id: &str| records.iter().any(|record| record["aggregate"]["id"] == id);
     assert!(delivered("valid") && !delivered("invalid"));
     assert!((0..20).all(|number| delivered(&format!("order-{number}"))));
-    relay
-        .logged(&format!("event {invalid} failed (HOLD)"))
-        .await;
+    relay.logged(&format!("event {invalid} failed (HOLD)")).await;
     let event = app.run(&["events", "show", &invalid]);
-    for expected in [
-        "INVALID_PAYLOAD",
-        "/filter: value is not valid under any of the schemas",
-    ] {
+    for expected in ["INVALID_PAYLOAD", "/filter: value is not valid under any of the schemas"] {
         assert!(event.contains(expected), "{event}");
     }
     assert_eq!(relay.stop().await, Some(0));
@@ -56,9 +51,7 @@ async fn an_invalid_recursive_union_is_held_and_other_aggregates_are_delivered()
 /// Delivers events that each take long to validate, under the shortest lease.
 async fn deliver_slow_events(events: usize) {
     let app = TestApp::migrated().await;
-    let codes: Vec<_> = (0..900)
-        .map(|code| json!({"const": format!("c{code}")}))
-        .collect();
+    let codes: Vec<_> = (0..900).map(|code| json!({"const": format!("c{code}")})).collect();
     let schema = json!({"type": "object", "additionalProperties": false,
         "properties": {"codes": {"type": "array", "items": {"oneOf": codes}}}});
     std::fs::write(app.path().join("codes.json"), schema.to_string()).unwrap();

@@ -33,21 +33,12 @@ impl Cluster {
         let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
         receiver.subscribe(&app, "billing", "");
         let gateway = Gateway::to(&app.brokers).await;
-        let (listed, leader) = (
-            TcpProxy::to(gateway.address).await,
-            TcpProxy::to(gateway.address).await,
-        );
+        let (listed, leader) =
+            (TcpProxy::to(gateway.address).await, TcpProxy::to(gateway.address).await);
         gateway.advertise(leader.address);
         app.edit(&app.brokers, &listed.address.to_string());
         let serving = app.serve_fast();
-        let mut cluster = Self {
-            app,
-            gateway,
-            listed,
-            leader,
-            receiver,
-            delivered: 0,
-        };
+        let mut cluster = Self { app, gateway, listed, leader, receiver, delivered: 0 };
         cluster.assert_delivers().await;
         (cluster, serving)
     }
@@ -117,9 +108,7 @@ async fn ignores_another_cluster_at_the_advertised_address() {
     let mut other = Server::other_kafka();
     let (mut cluster, _serving) = Cluster::serve().await;
     let other = other.url().await;
-    Topic::new(&other, &cluster.app.topic)
-        .create(PARTITIONS, &[])
-        .await;
+    Topic::new(&other, &cluster.app.topic).create(PARTITIONS, &[]).await;
     let impostor = Gateway::to(&other).await;
     impostor.advertise(cluster.leader.address);
 
@@ -176,10 +165,7 @@ async fn backs_off_from_brokers_that_close_every_connection() {
     let clients = names.filter(|name| name == b"rdk:main\n").count();
     println!("{rate:.1} connections a second from {clients} clients");
     // A client has two addresses, and makes its first few attempts at each in quick succession. Without backoff, it makes 20.
-    assert!(
-        rate > 0.0 && rate < 6.0 * clients as f64,
-        "{rate}, {clients}"
-    );
+    assert!(rate > 0.0 && rate < 6.0 * clients as f64, "{rate}, {clients}");
 
     for proxy in [&cluster.listed, &cluster.leader] {
         proxy.redirect(cluster.gateway.address);
@@ -190,10 +176,7 @@ async fn backs_off_from_brokers_that_close_every_connection() {
 /// A server that closes each connection at once, and the number of those.
 async fn start_closing_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let (address, count) = (
-        listener.local_addr().unwrap(),
-        Arc::<AtomicUsize>::default(),
-    );
+    let (address, count) = (listener.local_addr().unwrap(), Arc::<AtomicUsize>::default());
     let counted = Arc::clone(&count);
     tokio::spawn(async move {
         while listener.accept().await.is_ok() {

@@ -16,11 +16,7 @@ async fn takes_over_a_lease_that_was_renewed_in_the_future() {
     await_row_count(&app, "outbox_lane WHERE owner IS NOT NULL", 6).await;
     killed.kill();
     // A renewal that was committing at the kill must not overwrite the shifted lease.
-    execute(
-        &app,
-        &format!("LOCK countersign.outbox_worker; {LEASES_FROM_A_FAST_CLOCK}"),
-    )
-    .await;
+    execute(&app, &format!("LOCK countersign.outbox_worker; {LEASES_FROM_A_FAST_CLOCK}")).await;
 
     let replacement = app.serve();
     app.append(0..60).await;
@@ -52,8 +48,5 @@ async fn moves_other_deadlines_back_once_by_the_same_step() {
             OR command_id = 'c' AND due_at = 'infinity'
          UNION ALL SELECT report_id FROM countersign.outbox_verification WHERE lease_until < now() + interval '3 minutes'
          ORDER BY 1";
-    assert_eq!(
-        query_column(&app, corrected).await,
-        ["a", "b", "c", "report"]
-    );
+    assert_eq!(query_column(&app, corrected).await, ["a", "b", "c", "report"]);
 }

@@ -57,17 +57,11 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     assert_eq!(app.records(120).await.len(), 120);
     let reasons = await_readiness(&app, OTHER, false, &["CLUSTER_CHANGED"]).await;
     let accept = format!("outbox accept-cluster shop-events --cluster-id={OTHER_CLUSTER}");
-    assert!(
-        reasons[0]["text"].as_str().unwrap().contains(&accept),
-        "{reasons:?}"
-    );
+    assert!(reasons[0]["text"].as_str().unwrap().contains(&accept), "{reasons:?}");
     await_readiness(&app, MAIN, true, &[]).await;
     let preflight = app.output(&["--profile", OTHER, "preflight"]);
     let report = String::from_utf8(preflight.stdout).unwrap();
-    assert!(
-        !preflight.status.success() && report.contains("! cluster of shop-events"),
-        "{report}"
-    );
+    assert!(!preflight.status.success() && report.contains("! cluster of shop-events"), "{report}");
 
     // The refusal outlasts the first relay.
     assert_eq!(relay.stop().await, Some(0));
@@ -77,26 +71,15 @@ async fn refuses_a_second_cluster_until_an_operator_accepts_it() {
     await_row_count(&app, "outbox_waiting", 10).await;
     await_row_count(&app, "outbox_topic", 1).await;
 
-    let typo = [
-        "outbox",
-        "accept-cluster",
-        "shop-events",
-        "--cluster-id=typo",
-    ];
+    let typo = ["outbox", "accept-cluster", "shop-events", "--cluster-id=typo"];
     let typo = app.output(&[typo, REASON].concat());
     let error = String::from_utf8(typo.stderr).unwrap();
-    assert!(
-        !typo.status.success() && error.contains("has not been refused"),
-        "{error}"
-    );
+    assert!(!typo.status.success() && error.contains("has not been refused"), "{error}");
     run_audited(&app, &accept);
     app.brokers = brokers;
     assert_eq!(app.records(10).await.len(), 10);
     await_readiness(&app, OTHER, true, &[]).await;
-    assert_eq!(
-        audit_details(&app, "accept_cluster").await[0]["clusterId"],
-        OTHER_CLUSTER
-    );
+    assert_eq!(audit_details(&app, "accept_cluster").await[0]["clusterId"], OTHER_CLUSTER);
     assert_eq!(audit_details(&app, "refuse_cluster").await.len(), 1);
 }
 
@@ -131,19 +114,10 @@ async fn audits_and_reports_a_change_of_cluster_after_the_old_relay_is_killed() 
     }
     expire_lease(&app, "worker-1").await;
     let (active, previous) = ("b".to_owned(), "a".to_owned());
-    assert_eq!(
-        new.renew().await,
-        (
-            6,
-            vec![RouteProblemKind::ClusterChanged { active, previous }]
-        )
-    );
+    assert_eq!(new.renew().await, (6, vec![RouteProblemKind::ClusterChanged { active, previous }]));
     let changes = audit_details(&app, "change_cluster").await;
     assert_eq!(changes.len(), 1);
-    assert_eq!(
-        [&changes[0]["recordedClusterId"], &changes[0]["clusterId"]],
-        ["a", "b"]
-    );
+    assert_eq!([&changes[0]["recordedClusterId"], &changes[0]["clusterId"]], ["a", "b"]);
 
     run_audited(&app, "outbox accept-cluster shop-events --cluster-id=b");
     assert_eq!(new.renew().await, (6, vec![]));
@@ -188,10 +162,7 @@ async fn counts_a_released_relay_as_serving_the_recorded_cluster() {
                                 VALUES ('shop-events', 2, 'shop', 'c')";
     execute(&app, sees_another_cluster).await;
     let (active, other) = ("a".to_owned(), "c".to_owned());
-    assert_eq!(
-        upgraded.renew().await,
-        (3, vec![RouteProblemKind::ClusterSplit { active, other }])
-    );
+    assert_eq!(upgraded.renew().await, (3, vec![RouteProblemKind::ClusterSplit { active, other }]));
     expire_lease(&app, "released").await;
     assert_eq!(upgraded.renew().await, (6, vec![]));
 }

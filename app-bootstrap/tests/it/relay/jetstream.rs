@@ -15,11 +15,7 @@ const VERIFY: &str = "outbox verify --destination shop-events";
 #[tokio::test(flavor = "multi_thread")]
 async fn delivers_verifies_and_republishes() {
     let shop = JetStreamApp::ready(1).await;
-    assert!(
-        shop.app
-            .run(&["preflight"])
-            .contains("stream SHOP/shop.events")
-    );
+    assert!(shop.app.run(&["preflight"]).contains("stream SHOP/shop.events"));
     shop.append(1..=300, 7).await;
     let relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
@@ -39,17 +35,11 @@ async fn delivers_verifies_and_republishes() {
     // duplicates.
     shop.stream().call("PURGE", json!({"seq": 101}));
     let report = shop.query(VERIFY);
-    assert_eq!(
-        [&report["found"], &report["missing"]],
-        [200, 100],
-        "{report}"
-    );
+    assert_eq!([&report["found"], &report["missing"]], [200, 100], "{report}");
     let id = report["reportId"].as_str().unwrap();
     shop.run_audited(&format!("events republish --report {id} --no-input"));
-    eventually("the events are back", async || {
-        (shop.query(VERIFY)["found"] == 300).then_some(())
-    })
-    .await;
+    eventually("the events are back", async || (shop.query(VERIFY)["found"] == 300).then_some(()))
+        .await;
     assert_eq!(relay.stop().await, Some(0));
 }
 
@@ -58,19 +48,16 @@ async fn delivers_verifies_and_republishes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_size_limit_explains_lost_messages_only_in_a_full_stream() {
     let shop = JetStreamApp::ready(1).await;
-    shop.stream()
-        .update(json!({"max_bytes": 1_u64 << 31, "max_msgs": 40}));
+    shop.stream().update(json!({"max_bytes": 1_u64 << 31, "max_msgs": 40}));
     shop.append(1..=50, 7).await;
     let _relay = shop.app.serve_fast();
     shop.wait_until_delivered().await;
     // Wait until the relay has recorded the stream's size limit.
-    shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')")
-        .await;
+    shop.wait_for("EXISTS (SELECT FROM countersign.outbox_cleanup_rule WHERE kind = 'SIZE')").await;
     assert_eq!(shop.query(VERIFY)["expired"], 10);
 
     shop.stream().call("PURGE", json!({}));
-    shop.wait_for("(SELECT count(*) = 40 FROM countersign.outbox_discrepancy)")
-        .await;
+    shop.wait_for("(SELECT count(*) = 40 FROM countersign.outbox_discrepancy)").await;
     shop.stream().update(json!({"max_msgs": -1}));
     let report = shop.query(VERIFY);
     assert_eq!(report["missing"], 40);
@@ -112,10 +99,7 @@ async fn reports_a_missing_stream_and_resumes() {
     let fails_with = |command: &str, expected: &str| {
         let output = shop.app.output(&Vec::from_iter(command.split(' ')));
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(
-            !output.status.success() && text.contains(expected),
-            "{command}: {text}"
-        );
+        assert!(!output.status.success() && text.contains(expected), "{command}: {text}");
     };
     fails_with("contracts publish", "stream SHOP does not exist");
     fails_with("adopt status", "adoption needs Kafka");
@@ -152,10 +136,7 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
         Some(shop.query("status")["problems"].to_string()).filter(|text| text.contains(denied))
     })
     .await;
-    assert!(
-        !problems.contains("Kafka") && !problems.contains("partition"),
-        "{problems}"
-    );
+    assert!(!problems.contains("Kafka") && !problems.contains("partition"), "{problems}");
     assert_eq!(relay.log().matches("Permissions Violation").count(), 1);
     shop.nats.restart("");
     shop.wait_until_delivered().await;
@@ -166,20 +147,15 @@ async fn names_a_missing_publish_permission_and_logs_it_once() {
 async fn expired_events_are_not_missing_after_the_creation_time_changes() {
     let mut shop = JetStreamApp::new(1).await;
     let nats = Nats::start(
-        (
-            "2.14.5",
-            "56bc40754c3f0c8ff2cde75d0742ee2a2fc765ec19242993b8f6166b9e47b1fa",
-        ),
+        ("2.14.5", "56bc40754c3f0c8ff2cde75d0742ee2a2fc765ec19242993b8f6166b9e47b1fa"),
         1,
     );
     shop.app.edit(&shop.nats.url(), &nats.url());
     shop.nats = nats;
-    shop.stream()
-        .create("shop.events", json!({"max_age": 1_000_000_000}));
+    shop.stream().create("shop.events", json!({"max_age": 1_000_000_000}));
     shop.app.run(&["contracts", "publish"]);
     let relay = shop.app.serve_fast();
-    shop.wait_for("EXISTS (SELECT FROM countersign.outbox_topic)")
-        .await;
+    shop.wait_for("EXISTS (SELECT FROM countersign.outbox_topic)").await;
     shop.append(1..=5, 5).await;
     shop.wait_until_delivered().await;
     relay.stop().await;
@@ -193,8 +169,7 @@ async fn expired_events_are_not_missing_after_the_creation_time_changes() {
 
     let _relay = shop.app.serve_fast();
     // The creation time is the topic id, so the relay records a second topic.
-    shop.wait_for("(SELECT count(*) = 2 FROM countersign.outbox_topic)")
-        .await;
+    shop.wait_for("(SELECT count(*) = 2 FROM countersign.outbox_topic)").await;
     let report = shop.query(VERIFY);
     assert_eq!([&report["expired"], &report["missing"]], [5, 0], "{report}");
     assert!(!shop.query("status").to_string().contains("EVENTS_MISSING"));
@@ -208,15 +183,7 @@ async fn the_guides_five_commands_deliver_an_event() {
     let (mut relay, mut received) = (None, None);
     for line in commands.lines() {
         match Vec::from_iter(line.split(' '))[..] {
-            [
-                "nats",
-                "stream",
-                "add",
-                name,
-                "--subjects",
-                subject,
-                "--defaults",
-            ] => {
+            ["nats", "stream", "add", name, "--subjects", subject, "--defaults"] => {
                 Stream(&shop.nats, name).create(subject, json!({}));
             }
             ["nats", "subscribe", subject, "--all", "--count", "1"] => {
@@ -253,10 +220,7 @@ mod soak {
         shop.append(1..=EVENTS, 20).await;
         let relay = shop.app.serve_fast();
         let stored = |shop: &JetStreamApp| shop.stream().info()["state"]["messages"].as_u64();
-        eventually("delivery has begun", async || {
-            stored(&shop).filter(|count| *count > 500)
-        })
-        .await;
+        eventually("delivery has begun", async || stored(&shop).filter(|count| *count > 500)).await;
         shop.nats.kill_leader("STREAM.INFO.SHOP");
         // The fault hit a batch in flight.
         shop.wait_for(
@@ -268,8 +232,7 @@ mod soak {
         assert_eq!(shop.assert_ordered(), EVENTS as usize + 500);
         assert_eq!(shop.query(VERIFY)["found"], EVENTS + 500);
         // A new leader is not a new stream.
-        shop.wait_for("(SELECT count(*) = 1 FROM countersign.outbox_topic)")
-            .await;
+        shop.wait_for("(SELECT count(*) = 1 FROM countersign.outbox_topic)").await;
         assert_eq!(relay.stop().await, Some(0));
     }
 }

@@ -36,10 +36,7 @@ async fn one_profile_prepares_relays_and_monitors_every_database() {
     let (ada, bob) = (TestApp::migrated().await, TestApp::migrated().await);
     let write = |name: &str, text: &str| std::fs::write(ada.path().join(name), text).unwrap();
     let profile = blocks("toml\n")[0].replace("localhost:9092", &ada.brokers);
-    write(
-        "countersign.toml",
-        &profile.replace("shop.events", &ada.topic),
-    );
+    write("countersign.toml", &profile.replace("shop.events", &ada.topic));
     let [prepare, serve, monitor] = blocks("sh\n")[..] else {
         panic!("the guide has three loops");
     };

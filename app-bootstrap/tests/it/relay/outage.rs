@@ -43,10 +43,7 @@ async fn reports_an_unresponsive_database_and_recovers() {
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
     // A transaction times out after ten seconds.
     let delay = silent.elapsed();
-    assert!(
-        delay < Duration::from_secs(25),
-        "reported only after {delay:?}"
-    );
+    assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
     proxy.silence(false);
     assert_eq!(app.records(15).await.len(), 15);
     await_state(&app, "ACTIVE_READY").await;
@@ -68,10 +65,7 @@ async fn reports_an_unavailable_database_and_recovers() {
     proxy.cut().await;
     let described = await_state(&app, "ACTIVE_NOT_READY").await;
     assert_eq!(described["reasons"][0]["code"], "STORE_AWAY");
-    assert_eq!(
-        app.output(&["describe"]).status.code(),
-        Some(EXIT_UNHEALTHY)
-    );
+    assert_eq!(app.output(&["describe"]).status.code(), Some(EXIT_UNHEALTHY));
     eventually("the second outage is logged", async || {
         (relay.warnings().lines().count() > logged).then_some(())
     })
@@ -136,10 +130,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     relay.logged("BROKER_UNAVAILABLE").await;
     let delay = killed_at.elapsed();
     // Earlier than a batch's 30-second timeout.
-    assert!(
-        delay < Duration::from_secs(25),
-        "reported only after {delay:?}"
-    );
+    assert!(delay < Duration::from_secs(25), "reported only after {delay:?}");
     let described = &app.described()[0];
     assert_eq!(described["reasons"][0]["about"], "brokers");
     assert_eq!(described["roles"]["append"], true);
@@ -153,10 +144,8 @@ async fn reports_an_unavailable_broker_and_recovers() {
     assert!(log.matches("WARN").count() <= 2, "{log}");
     broker.server.start_again().await;
     assert!(app.records(60).await.len() >= 60);
-    eventually("the relay is ready", async || {
-        (app.described()[0]["ready"] == true).then_some(())
-    })
-    .await;
+    eventually("the relay is ready", async || (app.described()[0]["ready"] == true).then_some(()))
+        .await;
     relay.logged("brokers: warning cleared after").await;
     assert_eq!(relay.warnings(), "");
     assert!(killed_at.elapsed() < LIMIT * 2);
@@ -170,12 +159,7 @@ async fn reports_an_unavailable_broker_and_recovers() {
     // A request for all topics creates none.
     let metadata =
         tokio::task::block_in_place(|| admin.inner().fetch_metadata(None, LIMIT)).unwrap();
-    assert!(
-        metadata
-            .topics()
-            .iter()
-            .all(|topic| topic.name() != app.topic)
-    );
+    assert!(metadata.topics().iter().all(|topic| topic.name() != app.topic));
 }
 
 /// A lowered size limit or a deleted topic must make the relay not ready, and must not fail any event.
@@ -239,10 +223,7 @@ async fn delivers_old_and_future_events_despite_timestamp_limits() {
                           '{"customer": "Ada", "total": "1", "lines": []}',
                           occurred_at => now() + (n % 3 - 1) * interval '20 years')
                      FROM generate_series(1, 60) AS n"#;
-    sqlx::query(dated)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(dated).execute(&mut app.connect().await).await.unwrap();
     let relay = app.serve();
     let records = app.records(60).await;
     let dates: HashSet<_> = records.iter().map(|one| &one["occurredAt"]).collect();

@@ -14,10 +14,8 @@ const APPEND: &str =
     "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'late')";
 
 fn assert_prints(app: &TestApp, command: &str, expected: &str) {
-    let arguments: Vec<_> = command
-        .split(' ')
-        .chain(["--reference", "CHG-1", "--reason", "use v2"])
-        .collect();
+    let arguments: Vec<_> =
+        command.split(' ').chain(["--reference", "CHG-1", "--reason", "use v2"]).collect();
     let (_, output) = run_as(app, "operator", &arguments);
     assert!(output.contains(expected), "{output}");
 }
@@ -27,11 +25,7 @@ fn assert_prints(app: &TestApp, command: &str, expected: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretired() {
     let app = TestApp::ready().await;
-    assert_prints(
-        &app,
-        "contracts retire shop.order.placed",
-        "Give its name and version",
-    );
+    assert_prints(&app, "contracts retire shop.order.placed", "Give its name and version");
     sql(
         &app,
         "SELECT countersign.schedule(now(), 'shop.order.placed', 'a', '{}', event_id => 's')",
@@ -40,11 +34,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     assert_prints(&app, RETIRE, "Scheduled events use");
     sql(&app, "SELECT countersign.cancel_scheduled('s')").await;
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
-    sql(
-        &app,
-        "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_contract_use SET used_at = '2019-01-01Z'").await;
 
     // An append that commits while the action waits for it.
     let mut writer = app.connect().await;
@@ -64,11 +54,7 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     run_audited(&app, "events hold open");
     run_audited(&app, "events skip open --approval CHG-2");
     assert_prints(&app, RETIRE, "was last appended or scheduled at 2");
-    sql(
-        &app,
-        "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_event SET created_at = '2020-01-01Z'").await;
     assert_prints(
         &app,
         RETIRE,
@@ -90,16 +76,8 @@ async fn a_version_is_retired_only_when_unused_and_stays_so_until_it_is_unretire
     ] {
         assert_rejected(&app, statement, "version: retired by an operator: use v2").await;
     }
-    assert_prints(
-        &app,
-        "bulk compensate shop.order.placed --to-version 1",
-        "is retired",
-    );
-    assert_prints(
-        &app,
-        "contracts unretire shop.order.placed.v1",
-        "accepted again",
-    );
+    assert_prints(&app, "bulk compensate shop.order.placed --to-version 1", "is retired");
+    assert_prints(&app, "contracts unretire shop.order.placed.v1", "accepted again");
     sql(&app, APPEND).await;
 }
 
@@ -109,10 +87,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     let app = TestApp::ready().await;
     let kept = format!("{}.kept", app.topic);
     app.create_topic(&kept, 1).await;
-    app.edit(
-        "[kafka]",
-        &format!("[destinations.kept]\ntopic = '{kept}'\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("[destinations.kept]\ntopic = '{kept}'\n[kafka]"));
     app.run(&["contracts", "publish"]);
     let billing = Billing::subscribe(&app, "").await;
     let serving = app.serve_fast();
@@ -123,11 +98,7 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     append(&app, "shop.order.placed", "e-1", "a", PAYLOAD).await;
     wait_until_delivered(&app).await;
     run_audited(&app, &format!("{RETIRE} --force"));
-    let is_listed = || {
-        status(&app)["destinations"]
-            .to_string()
-            .contains("shop-events")
-    };
+    let is_listed = || status(&app)["destinations"].to_string().contains("shop-events");
     // Wait until reconciliation knows that `billing` has yet to apply the event.
     wait_for(
         &app,
@@ -138,23 +109,15 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     assert_eq!(serving.stop().await, Some(0));
     let serving = app.serve_fast();
     billing.receives(1).await;
-    eventually("the destination has left", async || {
-        (!is_listed()).then_some(())
-    })
-    .await;
+    eventually("the destination has left", async || (!is_listed()).then_some(())).await;
     assert_eq!(serving.stop().await, Some(0));
 
-    std::fs::rename(
-        app.path().join("relay.toml"),
-        app.path().join("countersign.toml"),
-    )
-    .unwrap();
+    std::fs::rename(app.path().join("relay.toml"), app.path().join("countersign.toml")).unwrap();
     app.edit("[destinations.shop-events]", "");
     app.edit(&format!("topic = \"{}\"", app.topic), "");
     for ending in ["toml", "schema.json"] {
         std::fs::remove_file(
-            app.path()
-                .join(format!("messaging/contracts/shop.order.placed.v1.{ending}")),
+            app.path().join(format!("messaging/contracts/shop.order.placed.v1.{ending}")),
         )
         .unwrap();
     }
@@ -180,19 +143,12 @@ async fn a_destination_leaves_once_its_subscriber_has_finished_and_its_topic_can
     let _serving = app.serve_fast();
     let healthy = await_status_problems(&app, &[]).await;
     assert!(
-        !is_listed()
-            && !healthy["reconciliation"]
-                .to_string()
-                .contains("shop-events"),
+        !is_listed() && !healthy["reconciliation"].to_string().contains("shop-events"),
         "{healthy}"
     );
     app.run(&["preflight"]);
 
-    sql(
-        &app,
-        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
-    )
-    .await;
+    sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     assert!(is_listed());
     run_audited(&app, "contracts unretire shop.order.placed.v1");
     assert!(

@@ -23,21 +23,11 @@ async fn running_relays_pick_up_a_new_destination() {
         format!("[destinations.stock-events]\ntopic = \"{topic}\"\n\n[destinations.shop-events]");
     app.edit("[destinations.shop-events]", &binding);
     std::fs::write(app.path().join("sample.json"), "{\"sku\":\"tea\"}").unwrap();
-    let add = [
-        "contracts",
-        "add",
-        "--sample",
-        "sample.json",
-        "--name",
-        "shop.stock.changed",
-    ];
+    let add = ["contracts", "add", "--sample", "sample.json", "--name", "shop.stock.changed"];
     app.run(&[&add[..], &["--to", "stock-events", "--aggregate", "item"]].concat());
     app.run(&["contracts", "publish"]);
     let append = "SELECT countersign.append('shop.stock.changed', 'tea', '{\"sku\":\"tea\"}')";
-    sqlx::query(append)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(append).execute(&mut app.connect().await).await.unwrap();
     eventually("it is sent", async || {
         let status = app.run(&["outbox", "status"]);
         status.contains("\nunresolved events: 0\n").then_some(())
@@ -74,10 +64,7 @@ async fn batches_a_busy_aggregate_like_many_and_serves_other_partitions() {
     };
     let (many, busy) = (deliver(0, EVENTS).await, deliver(EVENTS, OTHERS).await);
     println!("{many} batches for many aggregates, {busy} for a busy one");
-    assert!(
-        (1..=3 * many).contains(&busy),
-        "{busy} batches against {many}"
-    );
+    assert!((1..=3 * many).contains(&busy), "{busy} batches against {many}");
     assert!(busy <= i64::from(EVENTS / 100), "{busy} batches");
 
     // The other partitions' events were appended last, and do not wait for the busy aggregate's backlog.
@@ -158,11 +145,8 @@ async fn a_topic_grows_under_load() {
             serde_json::from_slice(record.payload().unwrap()).unwrap();
         let aggregate = document["aggregate"]["id"].as_str().unwrap().to_owned();
         let sequence = document["aggregate"]["sequence"].as_u64().unwrap();
-        let location = (
-            record.timestamp().to_millis().unwrap(),
-            record.partition(),
-            record.offset(),
-        );
+        let location =
+            (record.timestamp().to_millis().unwrap(), record.partition(), record.offset());
         sent.insert((aggregate, sequence), location);
     }
     let mut moved = 0;
@@ -176,10 +160,7 @@ async fn a_topic_grows_under_load() {
             moved += i32::from(earlier.1 != later.1);
         }
     }
-    assert!(
-        (1..=30).contains(&moved),
-        "{moved} aggregates went to another partition, once each"
-    );
+    assert!((1..=30).contains(&moved), "{moved} aggregates went to another partition, once each");
 }
 
 /// With `COUNTERSIGN_TEST_LARGE` set, 100,000 events fail, with ten parked behind each.
@@ -203,15 +184,11 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     append.execute(&mut connection).await.unwrap();
     let appended = Instant::now();
     app.append(0..200).await;
-    within(
-        limit,
-        "the failed events and their successors are parked",
-        async || {
-            let parked = "SELECT count(*) FROM countersign.outbox_parked";
-            let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
-            (parked == i64::from(aggregates * (1 + behind))).then_some(())
-        },
-    )
+    within(limit, "the failed events and their successors are parked", async || {
+        let parked = "SELECT count(*) FROM countersign.outbox_parked";
+        let parked: i64 = connection.fetch_one(parked).await.unwrap().get(0);
+        (parked == i64::from(aggregates * (1 + behind))).then_some(())
+    })
     .await;
     println!("parked after {:?}", appended.elapsed());
     let late = Instant::now();
@@ -219,11 +196,7 @@ async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     let records = app.records(220).await;
     println!("twenty more are read after {:?}", late.elapsed());
     let is_valid = |id: &str| id.starts_with("order-");
-    assert!(
-        records
-            .iter()
-            .all(|record| is_valid(record["aggregate"]["id"].as_str().unwrap()))
-    );
+    assert!(records.iter().all(|record| is_valid(record["aggregate"]["id"].as_str().unwrap())));
     eventually("the descriptor counts the failed events", async || {
         let reported = app.described()[0]["inTrouble"].as_i64()?;
         (reported == i64::from(aggregates.min(10_000))).then_some(())
@@ -325,10 +298,7 @@ async fn operator_pages_stay_fast_with_many_failed_events() {
         let (_, body) = response.split_once("\r\n\r\n").unwrap();
         let page: serde_json::Value = serde_json::from_str(body).unwrap();
         for event in page["events"].as_array().unwrap() {
-            assert_eq!(
-                event["eventId"],
-                format!("copy-{}", expected.next().unwrap())
-            );
+            assert_eq!(event["eventId"], format!("copy-{}", expected.next().unwrap()));
         }
         cursor = page["next_cursor"].as_str().map(str::to_owned);
     }

@@ -30,19 +30,12 @@ async fn schedule(app: &TestApp, time: &str, ids: &[&str]) {
 }
 
 async fn outbox_event_ids(app: &TestApp) -> Vec<String> {
-    query_column(
-        app,
-        "SELECT event_id FROM countersign.outbox_event ORDER BY position",
-    )
-    .await
+    query_column(app, "SELECT event_id FROM countersign.outbox_event ORDER BY position").await
 }
 
 pub(super) async fn assert_rejected(app: &TestApp, statement: &str, expected: &str) {
     let result = app.connect().await.execute(AssertSqlSafe(statement)).await;
-    assert!(
-        result.is_err() && format!("{result:?}").contains(expected),
-        "{statement}: {result:?}"
-    );
+    assert!(result.is_err() && format!("{result:?}").contains(expected), "{statement}: {result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,33 +80,17 @@ async fn rejects_a_time_without_a_zone_a_duplicate_and_a_required_sequence() {
         "'2100-13-01T09:00Z'",
         "'infinity'::timestamptz",
     ] {
-        assert_rejected(
-            &app,
-            &schedule_sql(time, "a1"),
-            "deliver_at: must be a time with a zone",
-        )
-        .await;
+        assert_rejected(&app, &schedule_sql(time, "a1"), "deliver_at: must be a time with a zone")
+            .await;
     }
     schedule(&app, "'2100-01-01T09:00:00+02:00'", &["a1"]).await;
     append(&app, "shop.order.placed", "a2", "a", PAYLOAD).await;
     // SQLSTATE 23505 is a unique violation.
-    for (id, expected) in [
-        ("a1", "23505"),
-        ("a2", "23505"),
-        ("a b", "event_id: must be"),
-    ] {
+    for (id, expected) in [("a1", "23505"), ("a2", "23505"), ("a b", "event_id: must be")] {
         assert_rejected(&app, &schedule_sql("now()", id), expected).await;
     }
-    sql(
-        &app,
-        &schedule_sql("now()", "a3").replace("}'", "}'::jsonb"),
-    )
-    .await;
-    sql(
-        &app,
-        "SELECT countersign.require_sequence('shop.order.placed', 1, true)",
-    )
-    .await;
+    sql(&app, &schedule_sql("now()", "a3").replace("}'", "}'::jsonb")).await;
+    sql(&app, "SELECT countersign.require_sequence('shop.order.placed', 1, true)").await;
     assert_rejected(&app, &schedule_sql("now()", "a4"), "cannot be scheduled").await;
     sql(&app, RELEASE).await;
     assert_eq!(outbox_event_ids(&app).await, ["a2", "a3"]);
@@ -142,14 +119,8 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate_until_it_is_ca
     );
     assert_eq!(app.run(&["scheduled", "count", "--event", "a2"]), "1\n");
 
-    let cancel = || {
-        run_as(
-            &app,
-            "operator",
-            &[&["scheduled", "cancel", "a1"][..], &REASON].concat(),
-        )
-        .1
-    };
+    let cancel =
+        || run_as(&app, "operator", &[&["scheduled", "cancel", "a1"][..], &REASON].concat()).1;
     assert!(cancel().contains("a1: cancelled"));
     assert!(cancel().contains("No scheduled event"));
     assert_eq!(
@@ -204,10 +175,7 @@ async fn a_restore_sends_the_same_record_again() {
     sql(&app, "SELECT nextval('countersign.outbox_position')").await;
     let _relay = app.serve_fast();
     let records = read(&app, &app.topic, 2);
-    assert_eq!(
-        (&records[0].key, &records[0].value),
-        (&records[1].key, &records[1].value)
-    );
+    assert_eq!((&records[0].key, &records[0].value), (&records[1].key, &records[1].value));
     await_status_problems(&app, &[]).await;
 }
 
@@ -222,10 +190,7 @@ async fn an_erasure_deletes_scheduled_events() {
         assert!(dump_contains(&app, "Adä") && dump_contains(&app, "Grace"));
         let result = erase(&app, subject).await;
         assert_eq!(
-            [
-                &result["preview"]["undelivered"],
-                &result["erased"]["events"]
-            ],
+            [&result["preview"]["undelivered"], &result["erased"]["events"]],
             [events; 2],
             "{result}"
         );
@@ -238,11 +203,7 @@ async fn publishing_names_the_scheduled_event_that_a_new_rule_would_reject() {
     let app = TestApp::ready().await;
     schedule(&app, "now()", &["a1"]).await;
     for (place, rule, expected) in [
-        (
-            "environment =",
-            "tenants = 'required'\nenvironment =",
-            "have no tenant",
-        ),
+        ("environment =", "tenants = 'required'\nenvironment =", "have no tenant"),
         (
             "[destinations.shop-events]\n",
             "[destinations.shop-events]\nunvalidated-payloads = 'refuse'\n",

@@ -12,10 +12,7 @@ async fn delivers_an_event_appended_with_plain_sql() {
     // The file that `init` wrote, as psql would run it.
     let example = std::fs::read_to_string(app.path().join("append.sql")).unwrap();
     let mut connection = app.connect().await;
-    sqlx::raw_sql(AssertSqlSafe(example))
-        .execute(&mut connection)
-        .await
-        .unwrap();
+    sqlx::raw_sql(AssertSqlSafe(example)).execute(&mut connection).await.unwrap();
 
     let records = app.records(1).await;
     assert_eq!(records[0]["contractId"], "shop.order.placed");
@@ -23,27 +20,18 @@ async fn delivers_an_event_appended_with_plain_sql() {
     assert_eq!(records[0]["payload"]["lines"][0]["sku"], "tea");
 
     let described = eventually("the relay is ready", async || {
-        app.described()
-            .into_iter()
-            .find(|one| one["recorded"] == 1 && one["ready"] == true)
+        app.described().into_iter().find(|one| one["recorded"] == 1 && one["ready"] == true)
     });
     let described = described.await;
     assert_eq!(described["runtimeState"], "ACTIVE_READY");
-    assert_eq!(
-        described["lanes"].as_array().map(Vec::len),
-        usize::try_from(PARTITIONS).ok()
-    );
+    assert_eq!(described["lanes"].as_array().map(Vec::len), usize::try_from(PARTITIONS).ok());
     let event = app.run(&["events", "show", records[0]["eventId"].as_str().unwrap()]);
     assert!(event.contains("DELIVERY_RECORDED"), "{event}");
 
     assert_eq!(relay.warnings(), "");
     assert_eq!(relay.stop().await, Some(0));
     let owned = "SELECT count(*) FROM countersign.outbox_lane WHERE owner IS NOT NULL";
-    let owned: i64 = sqlx::query(owned)
-        .fetch_one(&mut connection)
-        .await
-        .unwrap()
-        .get(0);
+    let owned: i64 = sqlx::query(owned).fetch_one(&mut connection).await.unwrap().get(0);
     assert_eq!(owned, 0, "the leases were released");
 }
 
@@ -53,9 +41,7 @@ async fn a_killed_relay_is_replaced_within_seconds() {
     let (mut one, _other) = (app.serve(), app.serve());
     eventually("both hold partitions", async || {
         let described = app.described();
-        let held = described
-            .iter()
-            .map(|one| one["lanes"].as_array().map_or(0, Vec::len));
+        let held = described.iter().map(|one| one["lanes"].as_array().map_or(0, Vec::len));
         (held.collect::<Vec<_>>() == [3, 3]).then_some(())
     })
     .await;
@@ -64,11 +50,7 @@ async fn a_killed_relay_is_replaced_within_seconds() {
     app.append(0..60).await;
     let records = app.records(60).await;
     assert_eq!(records.len(), 60);
-    assert!(
-        killed.elapsed() < Duration::from_secs(30),
-        "{:?}",
-        killed.elapsed()
-    );
+    assert!(killed.elapsed() < Duration::from_secs(30), "{:?}", killed.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,9 +68,7 @@ async fn a_disabled_profile_opens_nothing() {
         .filter(|target| {
             // The runtime has a pair of unnamed sockets for signals; no table of the network lists them.
             let name = target.to_string_lossy();
-            let inode = name
-                .strip_prefix("socket:[")
-                .and_then(|name| name.strip_suffix(']'));
+            let inode = name.strip_prefix("socket:[").and_then(|name| name.strip_suffix(']'));
             inode.is_some_and(|inode| {
                 ["tcp", "tcp6", "udp", "udp6"].iter().any(|table| {
                     let table =
@@ -112,18 +92,10 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
     let mut connection = app.connect().await;
     let invalid =
         "SELECT countersign.append('shop.order.placed', 'order-1', '{\"nonsense\": \"x\"}')";
-    let id: String = sqlx::query(invalid)
-        .fetch_one(&mut connection)
-        .await
-        .unwrap()
-        .get(0);
+    let id: String = sqlx::query(invalid).fetch_one(&mut connection).await.unwrap().get(0);
     app.append(1..21).await;
     let records = app.records(19).await;
-    assert!(
-        records
-            .iter()
-            .all(|record| record["aggregate"]["id"] != "order-1")
-    );
+    assert!(records.iter().all(|record| record["aggregate"]["id"] != "order-1"));
 
     relay.logged(&format!("event {id} failed (HOLD)")).await;
     let log = relay.log();
@@ -133,10 +105,7 @@ async fn a_failed_event_is_reported_and_blocks_only_its_aggregate() {
         "{log}"
     );
     let event = app.run(&["events", "show", &id]);
-    assert!(
-        event.contains("HOLD") && event.contains("INVALID_PAYLOAD"),
-        "{event}"
-    );
+    assert!(event.contains("HOLD") && event.contains("INVALID_PAYLOAD"), "{event}");
     assert!(app.run(&["events", "list"]).starts_with(&id));
     // A relay that starts later reports the failed event too.
     drop(relay);
@@ -174,21 +143,14 @@ async fn runs_with_only_the_relay_role_and_reloads_its_password() {
 
     // A wrong password is rejected on reload, and the old one stays in use.
     let correct = std::fs::read_to_string(app.path().join("url")).unwrap();
-    testkit::replace_file(
-        app.path().join("url"),
-        correct.replace(":first@", ":wrong@"),
-    );
+    testkit::replace_file(app.path().join("url"), correct.replace(":first@", ":wrong@"));
     relay.logged("SECRETS_REFUSED").await;
     assert!(!relay.log().contains("secrets reloaded"));
     assert!(!relay.log().contains(":wrong@"));
     set_password(&mut owner, "ALTER", "second").await;
     relay.logged("secrets reloaded").await;
     let end = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1";
-    sqlx::query(end)
-        .bind(&user)
-        .execute(&mut owner)
-        .await
-        .unwrap();
+    sqlx::query(end).bind(&user).execute(&mut owner).await.unwrap();
     app.append(5..10).await;
     app.records(10).await;
     let log = relay.log();
@@ -237,25 +199,15 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
     assert_eq!(first["evidenceStatus"], "PASS");
     assert_eq!(first["stamped"], false);
     assert_eq!(first["readinessLevel"], "R1");
-    assert_eq!(
-        first["clientVersions"]["librdkafka"],
-        rdkafka::util::get_rdkafka_version().1
-    );
-    assert!(
-        first["runbookIds"]
-            .as_array()
-            .unwrap()
-            .contains(&"STORE_AWAY".into())
-    );
+    assert_eq!(first["clientVersions"]["librdkafka"], rdkafka::util::get_rdkafka_version().1);
+    assert!(first["runbookIds"].as_array().unwrap().contains(&"STORE_AWAY".into()));
     assert!(!first.to_string().contains("postgres://"), "{first}");
     let text = String::from_utf8(app.output(&["describe"]).stdout).unwrap();
     assert!(text.contains("build: not stamped"), "{text}");
 
     let advance = "UPDATE countersign.outbox_gate SET epoch = 2 RETURNING left(store_id::text, 8)";
-    let store_id: String = sqlx::query_scalar(advance)
-        .fetch_one(&mut app.connect().await)
-        .await
-        .unwrap();
+    let store_id: String =
+        sqlx::query_scalar(advance).fetch_one(&mut app.connect().await).await.unwrap();
     relay.signal("-HUP");
     eventually("the descriptor shows the new producer", async || {
         let generation = app.described().pop()?["producerGeneration"].as_u64();
@@ -264,11 +216,7 @@ async fn descriptor_reports_the_build_and_follows_the_database() {
     .await;
     let second = at_epoch(2).await;
     assert_eq!(second["transactionResourceId"], store_id);
-    for hash in [
-        "contractCatalogHash",
-        "schemaSetHash",
-        "evidenceFingerprint",
-    ] {
+    for hash in ["contractCatalogHash", "schemaSetHash", "evidenceFingerprint"] {
         assert!(first[hash].as_str().unwrap().starts_with("sha256:"));
         assert_eq!(first[hash], second[hash]);
     }

@@ -14,11 +14,7 @@ async fn add_billing_service(app: &TestApp) -> String {
     app.create_topic(&topic, 6).await;
     let destination = ("shop-events", "billing-events");
     let topics = [&app.topic, &topic].map(|topic| format!("topic = \"{topic}\""));
-    let profile = [
-        destination,
-        ("messaging/contracts", "billing"),
-        (&topics[0], &topics[1]),
-    ];
+    let profile = [destination, ("messaging/contracts", "billing"), (&topics[0], &topics[1])];
     copy_with(app, SHOP, BILLING, &profile);
     std::fs::create_dir(app.path().join("billing")).unwrap();
     for (suffix, replacements) in [("toml", &[destination][..]), ("schema.json", &[])] {
@@ -54,18 +50,10 @@ async fn each_service_delivers_all_events_of_its_own_destination() {
         await_readiness(&app, profile, true, &[]).await;
     }
     let orders = app.records(120).await;
-    assert!(
-        orders
-            .iter()
-            .all(|one| one["contractId"] == "shop.order.placed")
-    );
+    assert!(orders.iter().all(|one| one["contractId"] == "shop.order.placed"));
     app.topic.clone_from(&billing_topic);
     let invoices = app.records(120).await;
-    assert!(
-        invoices
-            .iter()
-            .all(|one| one["contractId"] == "billing.invoice.issued")
-    );
+    assert!(invoices.iter().all(|one| one["contractId"] == "billing.invoice.issued"));
     await_row_count(&app, "outbox_waiting", 0).await;
 
     // Only its own relay has to stop for a service to move to another topic.
@@ -86,10 +74,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
     let billing_topic = add_billing_service(&app).await;
     append_invoices(&app, 5).await;
     // The older request would be claimed first.
-    for (destination, topic) in [
-        ("billing-events", &billing_topic),
-        ("shop-events", &app.topic),
-    ] {
+    for (destination, topic) in [("billing-events", &billing_topic), ("shop-events", &app.topic)] {
         let request = format!(
             "INSERT INTO countersign.outbox_verification (report_id, destination, topic, last_position, requested_by)
              VALUES ('{destination}', '{destination}', '{topic}', 0, 'ada')"
@@ -105,12 +90,7 @@ async fn reports_a_destination_without_a_relay_and_leaves_its_work_to_its_servic
         1,
     )
     .await;
-    await_row_count(
-        &app,
-        "outbox_verification WHERE state = 'PENDING' AND attempts = 0",
-        1,
-    )
-    .await;
+    await_row_count(&app, "outbox_verification WHERE state = 'PENDING' AND attempts = 0", 1).await;
 
     let _billing = app.serve_with(BILLING, &[TestApp::SHORT_INTERVALS]);
     await_row_count(&app, "outbox_waiting", 0).await;

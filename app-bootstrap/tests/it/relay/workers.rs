@@ -37,15 +37,8 @@ impl Worker {
 
     /// Returns the number of its lanes, and the problems that it would report.
     pub(super) async fn renew(&self) -> (usize, Vec<RouteProblemKind>) {
-        let (lanes, problems) = self
-            .store
-            .lease_routes(&self.lease, &self.routes)
-            .await
-            .unwrap();
-        (
-            lanes.len(),
-            problems.into_iter().map(|one| one.kind).collect(),
-        )
+        let (lanes, problems) = self.store.lease_routes(&self.lease, &self.routes).await.unwrap();
+        (lanes.len(), problems.into_iter().map(|one| one.kind).collect())
     }
 }
 
@@ -62,10 +55,7 @@ pub(super) async fn use_documented_roles(app: &TestApp) {
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
     execute(app, &users).await;
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &format!("postgres://{name}_relay:test@{server}"),
-    );
+    app.edit("secret://env/DATABASE_URL", &format!("postgres://{name}_relay:test@{server}"));
     let operators =
         format!("[operators]\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]");
     app.edit("[kafka]", &operators);
@@ -93,10 +83,8 @@ pub(super) async fn await_readiness(
         let output = app.output(&["--profile", profile, "describe", "--json"]);
         let description: Value = serde_json::from_slice(&output.stdout).ok()?;
         let reasons = description["reasons"].as_array()?;
-        let has_codes = reasons
-            .iter()
-            .map(|one| one["code"].as_str().unwrap())
-            .eq(codes.iter().copied());
+        let has_codes =
+            reasons.iter().map(|one| one["code"].as_str().unwrap()).eq(codes.iter().copied());
         (has_codes && output.status.success() == ready).then(|| reasons.clone())
     })
     .await

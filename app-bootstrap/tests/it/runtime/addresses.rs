@@ -22,10 +22,8 @@ fn loopback(port: u16) -> SocketAddr {
 async fn follows_the_brokers_to_a_new_address_but_not_to_another_cluster() {
     // One broker, with two more listeners that can be cut off.
     let [port, first, second, controller, unused] = testkit::ports::reserve();
-    let (mut old, new) = (
-        TcpProxy::to(loopback(first)).await,
-        TcpProxy::to(loopback(second)).await,
-    );
+    let (mut old, new) =
+        (TcpProxy::to(loopback(first)).await, TcpProxy::to(loopback(second)).await);
     let settings = format!(
         "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
          listeners=ADMIN://127.0.0.1:{port},OLD://127.0.0.1:{first},NEW://127.0.0.1:{second},\
@@ -107,10 +105,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     other.subscribe(&app, "archive", &format!("headers = '{headers}'"));
     old.subscribe(&app, "billing", "");
     app.edit(&old.address.to_string(), &address.address.to_string());
-    app.edit(
-        SIGNING_SECRET,
-        &write_secret(&app, "signing", SIGNING_SECRET),
-    );
+    app.edit(SIGNING_SECRET, &write_secret(&app, "signing", SIGNING_SECRET));
     let relay = app.serve_fast();
     app.append(0..10).await;
     old.accepts(10).await;
@@ -139,11 +134,7 @@ async fn follows_a_receiver_while_another_subscription_and_the_profile_are_broke
     eventually("the new header is sent", async || {
         app.append(numbers.by_ref().take(1)).await;
         let requests = other.requests();
-        requests
-            .last()?
-            .head
-            .contains("x-team: storage")
-            .then_some(())
+        requests.last()?.head.contains("x-team: storage").then_some(())
     })
     .await;
 }
@@ -158,12 +149,8 @@ async fn follows_kafka_connect_and_the_operators_database() {
          VALUES ('shadow', 'shadow', '{{}}', false, false)"
     );
     execute(&app, &setup).await.unwrap();
-    let url = |password| {
-        format!(
-            "postgres://{user}:{password}@{}",
-            app.url.split_once('@').unwrap().1
-        )
-    };
+    let url =
+        |password| format!("postgres://{user}:{password}@{}", app.url.split_once('@').unwrap().1);
     let old = TcpListener::bind(loopback(0)).await.unwrap();
     let old_address = old.local_addr().unwrap().to_string();
     let tables = format!(

@@ -13,10 +13,7 @@ const DEFAULT_COUNTS: [u32; 7] = [12, 12, 1, 0, 0, 12, 0];
 
 fn demo(folder: &Path, input: Option<&Path>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_countersign"));
-    command
-        .args(["demo", "--json", "--data-dir"])
-        .arg(folder)
-        .env_remove("COUNTERSIGN_PROFILE");
+    command.args(["demo", "--json", "--data-dir"]).arg(folder).env_remove("COUNTERSIGN_PROFILE");
     if let Some(input) = input {
         command.arg("--input").arg(input);
     }
@@ -32,35 +29,21 @@ fn run_for_summary(command: &mut Command) -> Value {
 /// The events that were committed, recorded as delivered, sent more than once, exhausted, held and applied, and then
 /// the rejected input lines.
 fn counts(summary: &Value) -> Value {
-    let names = [
-        "committed",
-        "recorded",
-        "retried",
-        "exhausted",
-        "held",
-        "applied",
-        "refused",
-    ];
+    let names = ["committed", "recorded", "retried", "exhausted", "held", "applied", "refused"];
     json!(names.map(|name| &summary[name]))
 }
 
 #[test]
 fn delivers_twelve_events_and_stores_no_rejected_input() {
     let folder = tempfile::tempdir().unwrap();
-    assert_eq!(
-        counts(&run_for_summary(&mut demo(folder.path(), None))),
-        json!(DEFAULT_COUNTS)
-    );
+    assert_eq!(counts(&run_for_summary(&mut demo(folder.path(), None))), json!(DEFAULT_COUNTS));
     let refusals = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../examples/portfolio/data/portfolio-with-refusals.ndjson");
     let summary = run_for_summary(&mut demo(folder.path(), Some(&refusals)));
     // The file adds three events to the first run's twelve, and 15 of its lines are rejected.
     assert_eq!(counts(&summary), json!([15, 15, 2, 0, 0, 15, 15]));
     let refusal = summary["refusals"][0].as_str().unwrap();
-    assert!(
-        refusal.starts_with("line 2: /title: ") && refusal.contains("80"),
-        "{refusal}"
-    );
+    assert!(refusal.starts_with("line 2: /title: ") && refusal.contains("80"), "{refusal}");
 }
 
 #[test]
@@ -74,19 +57,13 @@ fn resumes_in_the_same_folder_after_a_kill() {
         let line = format!(
             r#"{{"kind":"reserve-work-log","workLogId":"w-{id}","title":"Part {number}","minutes":5,"#
         );
-        writeln!(
-            lines,
-            r#"{line}"occurredAt":"2026-07-28T05:10:30Z","correlationId":"c-1"}}"#
-        )
-        .unwrap();
+        writeln!(lines, r#"{line}"occurredAt":"2026-07-28T05:10:30Z","correlationId":"c-1"}}"#)
+            .unwrap();
     }
     std::fs::write(&input, lines).unwrap();
     // Kill it twice: while the writer commits and SQLite's log grows, and once the relay has begun the journal.
     for (file, bytes) in [("countersign.db-wal", 500_000), ("events.journal", 1)] {
-        let mut killed = demo(folder.path(), Some(&input))
-            .stdout(Stdio::null())
-            .spawn()
-            .unwrap();
+        let mut killed = demo(folder.path(), Some(&input)).stdout(Stdio::null()).spawn().unwrap();
         let since = Instant::now();
         while std::fs::metadata(folder.path().join(file)).map_or(0, |file| file.len()) < bytes {
             assert!(
@@ -144,20 +121,14 @@ fn leaves_a_journal_with_a_corrupt_last_record_untouched() {
     let output = demo(folder.path(), None).output().unwrap();
     let message = String::from_utf8_lossy(&output.stderr);
     let expected = format!("at byte {last} is invalid: record field length");
-    assert!(
-        !output.status.success() && message.contains(&expected),
-        "{message}"
-    );
+    assert!(!output.status.success() && message.contains(&expected), "{message}");
     assert_eq!(std::fs::read(&journal).unwrap(), bytes);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn runs_on_postgresql_and_kafka() {
     let app = TestApp::new().await;
-    app.edit(
-        "[destinations.shop-events]",
-        "[destinations.portfolio-events]",
-    );
+    app.edit("[destinations.shop-events]", "[destinations.portfolio-events]");
     let output = app.output(&["demo", "--json", "--profile", "countersign.toml"]);
     assert!(output.status.success(), "{output:?}");
     let summary: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -167,11 +138,8 @@ async fn runs_on_postgresql_and_kafka() {
 #[test]
 fn a_failed_event_blocks_only_its_aggregate_until_it_is_requeued() {
     let mut demo = Command::new(env!("CARGO_BIN_EXE_countersign"));
-    let output = demo
-        .args(["demo", "--failure"])
-        .env_remove("COUNTERSIGN_PROFILE")
-        .output()
-        .unwrap();
+    let output =
+        demo.args(["demo", "--failure"]).env_remove("COUNTERSIGN_PROFILE").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     for expected in [

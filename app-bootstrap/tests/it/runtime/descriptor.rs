@@ -10,9 +10,7 @@ use testkit::replace_file;
 
 async fn await_descriptor(app: &TestApp) -> Value {
     eventually("the relay starts", async || {
-        app.described()
-            .pop()
-            .filter(|it| it["runtimeState"] != "STARTING")
+        app.described().pop().filter(|it| it["runtimeState"] != "STARTING")
     })
     .await
 }
@@ -22,10 +20,7 @@ fn subscribe(app: &TestApp, settings: &str) -> (String, String) {
     let (receiver, [port]) = (Receiver::start(Duration::ZERO), testkit::ports::reserve());
     receiver.subscribe(app, "billing", settings);
     let metrics = format!("127.0.0.1:{port}");
-    app.edit(
-        "[kafka]",
-        &format!("[metrics]\nlisten = '{metrics}'\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("[metrics]\nlisten = '{metrics}'\n[kafka]"));
     (format!("http://{}", receiver.address), metrics)
 }
 
@@ -58,10 +53,7 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     let issue = |year, key: &KeyPair| {
         let mut parameters = CertificateParams::default();
         parameters.not_after = date_time_ymd(year, 1, 1);
-        replace_file(
-            app.path().join("certificate"),
-            parameters.self_signed(key).unwrap().pem(),
-        );
+        replace_file(app.path().join("certificate"), parameters.self_signed(key).unwrap().pem());
     };
     issue(2100, &key);
     replace_file(app.path().join("key"), key.serialize_pem());
@@ -71,10 +63,8 @@ async fn shows_the_expiry_of_the_client_certificate_in_use() {
     let serving = app.serve_fast();
     let expiry = async || await_descriptor(&app).await["clientCertificates"].take();
     let until = |year| json!({ "subscriptions.billing.certificate": { "expiresAt": format!("{year}-01-01T00:00:00Z") } });
-    eventually("the certificate is listed", async || {
-        (expiry().await == until(2100)).then_some(())
-    })
-    .await;
+    eventually("the certificate is listed", async || (expiry().await == until(2100)).then_some(()))
+        .await;
     let gauge = r#"certificate_expiry_timestamp_seconds{name="subscriptions.billing.certificate"} 4102444800"#;
     assert!(get(&metrics, "/metrics").unwrap().contains(gauge));
 

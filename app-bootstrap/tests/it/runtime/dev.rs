@@ -25,10 +25,7 @@ impl Dev {
     pub(crate) async fn spawn(mut command: Command, directory: &Path) -> Self {
         command.stdout(File::create(directory.join("dev.out")).unwrap());
         command.stderr(File::create(directory.join("dev.err")).unwrap());
-        let dev = Self {
-            child: command.spawn().unwrap(),
-            directory: directory.to_owned(),
-        };
+        let dev = Self { child: command.spawn().unwrap(), directory: directory.to_owned() };
         dev.await_log("waiting for events", 1).await;
         dev
     }
@@ -54,42 +51,22 @@ impl Dev {
 
     /// Follows the first printed event's link as a signed-in browser, until the page shows the delivery.
     pub(crate) async fn console_page(&self) -> String {
-        let (output, log) = (
-            self.await_output("/console/events/").await,
-            self.read("dev.err"),
-        );
-        let link = output
-            .lines()
-            .find_map(|line| line.strip_prefix("  http://"));
+        let (output, log) = (self.await_output("/console/events/").await, self.read("dev.err"));
+        let link = output.lines().find_map(|line| line.strip_prefix("  http://"));
         let (address, page) = link.unwrap().split_once('/').unwrap();
         assert!(address.starts_with("127.0.0.1:"), "{address}");
-        let token = log
-            .split_once("sign-in?token=")
-            .unwrap()
-            .1
-            .lines()
-            .next()
-            .unwrap();
+        let token = log.split_once("sign-in?token=").unwrap().1.lines().next().unwrap();
         let get = |page: &str, cookie: &str| {
             let mut stream = TcpStream::connect(address).unwrap();
-            write!(
-                stream,
-                "GET /{page} HTTP/1.0\r\nHost: {address}\r\nCookie: {cookie}\r\n\r\n"
-            )
-            .unwrap();
+            write!(stream, "GET /{page} HTTP/1.0\r\nHost: {address}\r\nCookie: {cookie}\r\n\r\n")
+                .unwrap();
             let mut response = String::new();
             stream.read_to_string(&mut response).unwrap();
             response
         };
         assert!(!get(page, "").contains("shop.order.placed"));
         let signed_in = get(&format!("console/sign-in?token={token}"), "");
-        let cookie = signed_in
-            .split_once("set-cookie: ")
-            .unwrap()
-            .1
-            .split(';')
-            .next()
-            .unwrap();
+        let cookie = signed_in.split_once("set-cookie: ").unwrap().1.split(';').next().unwrap();
         let delivered =
             || Some(get(page, cookie)).filter(|page| page.contains("DELIVERY_RECORDED"));
         eventually("the console shows the delivery", async || delivered()).await
@@ -139,11 +116,7 @@ fn edit_schema(app: &TestApp, edit: impl FnOnce(&mut Value)) {
 }
 
 pub(crate) async fn execute(app: &TestApp, sql: &str) -> sqlx::Result<()> {
-    app.connect()
-        .await
-        .execute(AssertSqlSafe(sql))
-        .await
-        .map(drop)
+    app.connect().await.execute(AssertSqlSafe(sql)).await.map(drop)
 }
 
 pub(crate) async fn count(app: &TestApp, rows: &str) -> i64 {
@@ -160,35 +133,22 @@ fn failure(app: &TestApp, arguments: &[&str]) -> String {
 
 pub(crate) fn assert_migrate_changes_nothing(app: &TestApp) {
     let output = app.run(&["migrate"]);
-    assert!(
-        output.starts_with("Schema `countersign` is up to date"),
-        "{output}"
-    );
+    assert!(output.starts_with("Schema `countersign` is up to date"), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
     let app = TestApp::new().await;
     let directory = tempfile::tempdir().unwrap();
-    let (binary, project) = (
-        directory.path().join("countersign"),
-        directory.path().join("shop"),
-    );
+    let (binary, project) = (directory.path().join("countersign"), directory.path().join("shop"));
     // Copy with `cp`, because a file cannot be executed while it is open for writing. If this process wrote it, another
     // test's child process could inherit the open descriptor.
-    let copied = Command::new("cp")
-        .arg(env!("CARGO_BIN_EXE_countersign"))
-        .arg(&binary)
-        .status();
+    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_countersign")).arg(&binary).status();
     assert!(copied.unwrap().success());
     fs::create_dir(&project).unwrap();
     let command = |arguments: &[&str]| {
         let mut command = Command::new(&binary);
-        command
-            .args(arguments)
-            .current_dir(&project)
-            .env_clear()
-            .env("DATABASE_URL", &app.url);
+        command.args(arguments).current_dir(&project).env_clear().env("DATABASE_URL", &app.url);
         command
     };
     for step in ["init", "migrate"] {
@@ -196,12 +156,7 @@ async fn a_copied_binary_shows_an_event_without_kafka_or_the_checkout() {
         assert!(output.status.success(), "{output:?}");
     }
     let dev = Dev::spawn(command(&["dev", "--port", "0"]), &project).await;
-    execute(
-        &app,
-        &fs::read_to_string(project.join("append.sql")).unwrap(),
-    )
-    .await
-    .unwrap();
+    execute(&app, &fs::read_to_string(project.join("append.sql")).unwrap()).await.unwrap();
     assert!(dev.console_page().await.contains("order-1"));
     dev.stop().await;
 }
@@ -225,40 +180,27 @@ async fn reloads_an_edited_version_and_locks_nothing() {
     dev.await_log("loaded contracts", 2).await;
     append(&app, "outdated", &order("Ada")).await;
     append(&app, "edited", "{\n\"note\": \"a\u{9b}2J\u{202e}\\u001b\"}").await;
-    dev.await_output(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#)
-        .await;
+    dev.await_output(r#"v1 edited { "note": "a\u009b2J\u202e\u001b"}"#).await;
     dev.await_log("/note", 1).await;
     assert!(!dev.read("dev.out").contains("outdated"));
     let schema = fs::read_to_string(app.path().join(SCHEMA)).unwrap();
     let prevalidated = "SELECT countersign.append('shop.order.placed', 'client', '{\"note\": \"\"}', \
                         schema_sha256 => countersign.json_sha256($1::jsonb))";
-    sqlx::query(prevalidated)
-        .bind(&schema)
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::query(prevalidated).bind(&schema).execute(&mut app.connect().await).await.unwrap();
 
     testkit::replace_file(app.path().join(SCHEMA), "{");
     dev.await_log("cannot load the contracts", 1).await;
     append(&app, "meanwhile", r#"{"note": ""}"#).await;
     dev.await_output("v1 meanwhile").await;
     testkit::replace_file(app.path().join(SCHEMA), schema);
-    app.edit(
-        "[kafka]",
-        "[destinations.billing]\ntopic = \"billing\"\n[kafka]",
-    );
+    app.edit("[kafka]", "[destinations.billing]\ntopic = \"billing\"\n[kafka]");
     let add =
         "contracts add --sample order.json --name shop.bill.sent --to billing --aggregate bill";
     app.run(&add.split(' ').collect::<Vec<_>>());
-    dev.await_log("loaded contracts: shop.bill.sent.v1", 1)
-        .await;
+    dev.await_log("loaded contracts: shop.bill.sent.v1", 1).await;
     dev.stop().await;
 
-    assert!(
-        !app.path()
-            .join("messaging/contracts/contracts.lock")
-            .exists()
-    );
+    assert!(!app.path().join("messaging/contracts/contracts.lock").exists());
     assert!(kafka.accept().is_err());
     // Published contracts are still protected from deletion. SQLSTATE 23001 is a restrict violation.
     let immutable = execute(&app, "DELETE FROM countersign.outbox_contract").await;
@@ -271,17 +213,10 @@ async fn prints_parked_events_with_commands_that_free_them() {
     let app = TestApp::migrated().await;
     let dev = Dev::start(&app).await;
     let block = async |aggregate: &str| {
-        append(
-            &app,
-            aggregate,
-            r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#,
-        )
-        .await;
-        dev.await_log(&format!("order {aggregate} is blocked"), 1)
-            .await;
+        append(&app, aggregate, r#"{"customer": "Wrong", "total": 19.90, "lines": []}"#).await;
+        dev.await_log(&format!("order {aggregate} is blocked"), 1).await;
         append(&app, aggregate, &order("Ada")).await;
-        dev.await_log(&format!("shop.order.placed {aggregate} (event"), 1)
-            .await;
+        dev.await_log(&format!("shop.order.placed {aggregate} (event"), 1).await;
     };
     let printed = |verb: &str| -> Vec<String> {
         let (log, start) = (dev.read("dev.err"), format!("  countersign events {verb}"));
@@ -297,34 +232,19 @@ async fn prints_parked_events_with_commands_that_free_them() {
     block("requeued").await;
     let requeue = printed("requeue");
     let shown = app.run(&["events", "show", &requeue[2]]);
-    assert!(
-        shown.contains("events requeue") && !shown.contains("compensate"),
-        "{shown}"
-    );
+    assert!(shown.contains("events requeue") && !shown.contains("compensate"), "{shown}");
     dev.await_log("edit the schema while", 2).await;
     edit_schema(&app, |schema| schema["properties"]["total"] = json!(true));
     dev.await_log("loaded contracts", 2).await;
 
     // Only a development database allows the requeue of an invalid payload.
-    execute(&app, "DELETE FROM countersign.outbox_development")
-        .await
-        .unwrap();
+    execute(&app, "DELETE FROM countersign.outbox_development").await.unwrap();
     let refusal = String::from_utf8(run(&requeue).stderr).unwrap();
     assert!(refusal.contains("would fail again"), "{refusal}");
-    execute(
-        &app,
-        "INSERT INTO countersign.outbox_development DEFAULT VALUES",
-    )
-    .await
-    .unwrap();
+    execute(&app, "INSERT INTO countersign.outbox_development DEFAULT VALUES").await.unwrap();
     assert!(run(&requeue).status.success());
-    let output = dev
-        .await_output(&format!("v1 requeued {}", order("Ada")))
-        .await;
-    assert!(
-        output.contains(r#"v1 requeued {"customer": "Wrong""#),
-        "{output}"
-    );
+    let output = dev.await_output(&format!("v1 requeued {}", order("Ada"))).await;
+    assert!(output.contains(r#"v1 requeued {"customer": "Wrong""#), "{output}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,9 +252,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     let app = TestApp::new().await;
     let receiver = Receiver::start(Duration::ZERO);
     receiver.subscribe(&app, "billing", "");
-    edit_schema(&app, |schema| {
-        schema["properties"]["customer"] = json!({"type": "string"})
-    });
+    edit_schema(&app, |schema| schema["properties"]["customer"] = json!({"type": "string"}));
     let dev = Dev::start(&app).await;
     receiver::append(&app, "small", 30, 3).await;
     let large = "é".repeat(50_000);
@@ -348,11 +266,7 @@ async fn delivers_webhooks_of_any_size_across_restarts() {
     recorded(31).await;
     let ids = sqlx::query_scalar::<_, String>("SELECT event_id FROM countersign.inbox_consumption");
     for id in ids.fetch_all(&mut app.connect().await).await.unwrap() {
-        dev.await_log(
-            &format!("billing: delivered shop.order.placed v1, event {id}"),
-            1,
-        )
-        .await;
+        dev.await_log(&format!("billing: delivered shop.order.placed v1, event {id}"), 1).await;
     }
 
     receiver.answer(|_, _| "503 Service Unavailable");
@@ -400,9 +314,7 @@ async fn leaves_an_unmarked_outbox_in_use_alone() {
     assert!(failure(&app, &["dev", "--port", "0"]).contains("has a running relay"));
     relay.stop().await;
     app.append(0..1).await;
-    execute(&app, "DELETE FROM countersign.installation")
-        .await
-        .unwrap();
+    execute(&app, "DELETE FROM countersign.installation").await.unwrap();
     assert!(failure(&app, &["dev", "--port", "0"]).contains("already has events"));
     for table in ["outbox_development", "installation"] {
         assert_eq!(count(&app, &format!("countersign.{table}")).await, 0);
@@ -418,11 +330,9 @@ async fn production_rejects_the_mark_until_it_is_removed() {
     app.run(&["contracts", "lock"]);
     let authority = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let mut login = "[kafka]".to_owned();
-    for (key, value) in [
-        ("username", "relay"),
-        ("password", "secret"),
-        ("ca", &authority.cert.pem()),
-    ] {
+    for (key, value) in
+        [("username", "relay"), ("password", "secret"), ("ca", &authority.cert.pem())]
+    {
         let file = app.path().join(key);
         fs::write(&file, value).unwrap();
         login += &format!("\n{key} = \"secret://file{}\"", file.display());
@@ -456,20 +366,14 @@ async fn events_appended_after_an_offline_publish_reach_their_kafka_partitions()
 
     testkit::replace_file(app.path().join("countersign.toml"), profile);
     for command in [&offline[..2], &offline] {
-        assert!(
-            app.run(command)
-                .contains(&format!("with {PARTITIONS} partitions"))
-        );
+        assert!(app.run(command).contains(&format!("with {PARTITIONS} partitions")));
     }
     receiver::append(&app, "order", 60, 20).await;
     let _relay = app.serve();
     // Only the order within a partition is defined, so this fails if an aggregate is spread over two.
     let mut last = std::collections::BTreeMap::new();
     for record in app.records(120).await {
-        let (id, sequence) = (
-            &record["aggregate"]["id"],
-            record["aggregate"]["sequence"].as_u64(),
-        );
+        let (id, sequence) = (&record["aggregate"]["id"], record["aggregate"]["sequence"].as_u64());
         assert!(last.insert(id.to_string(), sequence).flatten() < sequence);
     }
     // No batch was sent on the single lane that the offline publish assumed.
@@ -512,24 +416,9 @@ async fn the_migration_script_installs_upgrades_and_repeats() {
     for sql in [later_release, &script] {
         execute(&app, sql).await.unwrap();
     }
-    assert_eq!(
-        count(
-            &app,
-            "countersign.installation WHERE source_digest = 'later'"
-        )
-        .await,
-        1
-    );
-    execute(&app, "UPDATE countersign.migration SET checksum = ''")
-        .await
-        .unwrap();
-    assert!(
-        execute(&app, &script)
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("different content")
-    );
+    assert_eq!(count(&app, "countersign.installation WHERE source_digest = 'later'").await, 1);
+    execute(&app, "UPDATE countersign.migration SET checksum = ''").await.unwrap();
+    assert!(execute(&app, &script).await.unwrap_err().to_string().contains("different content"));
     assert!(failure(&app, &["migrate", "--sql", "django", "--after", "0001"]).contains("APP.NAME"));
     let java = ["migrate", "--sql", "flyway-java", "--after"];
     assert!(failure(&app, &[&java[..], &["7 {"]].concat()).contains("a Flyway version"));

@@ -10,10 +10,7 @@ use std::sync::LazyLock;
 const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frameworks");
 
 fn checkout() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .parent()
-        .unwrap()
-        .to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
 /// The `bin` directory of a virtual environment with Django and Alembic.
@@ -21,10 +18,7 @@ static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
     let environment = checkout().join("target/frameworks");
     let _installing = testkit::lock(&environment.with_extension("lock"));
     let install = r#"[ -x "$0/bin/python" ] || python3 -m venv "$0"; "$0/bin/python" -m pip install --quiet -r requirements.txt"#;
-    run(Command::new("sh")
-        .args(["-ec", install])
-        .arg(&environment)
-        .current_dir(TOOLS));
+    run(Command::new("sh").args(["-ec", install]).arg(&environment).current_dir(TOOLS));
     environment.join("bin")
 });
 
@@ -40,15 +34,9 @@ fn run(command: &mut Command) {
 fn shell(app: &TestApp, script: &str) -> Command {
     let project = app.path().join("project");
     fs::create_dir_all(&project).unwrap();
-    let binary = Path::new(env!("CARGO_BIN_EXE_countersign"))
-        .parent()
-        .unwrap();
-    let path = format!(
-        "{}:{}:{}",
-        binary.display(),
-        PYTHON.display(),
-        std::env::var("PATH").unwrap()
-    );
+    let binary = Path::new(env!("CARGO_BIN_EXE_countersign")).parent().unwrap();
+    let path =
+        format!("{}:{}:{}", binary.display(), PYTHON.display(), std::env::var("PATH").unwrap());
     let url = url::Url::parse(&app.url).unwrap();
     let mut command = Command::new("sh");
     command.args(["-ec", script]).current_dir(project).envs([
@@ -68,10 +56,7 @@ async fn assert_migrates(tool: &str) {
     run(&mut shell(&app, &format!("'{TOOLS}/migrate.sh' {tool}")));
     assert_migrate_changes_nothing(&app);
     // A later migration of the application sees the default `lock_timeout`, so the script's setting did not leak.
-    assert_eq!(
-        count(&app, "public.after_countersign WHERE lock_timeout = '0'").await,
-        1
-    );
+    assert_eq!(count(&app, "public.after_countersign WHERE lock_timeout = '0'").await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,19 +109,10 @@ python manage.py test shop.tests.Orders.test_appends"#
 async fn assert_guide_shows_an_event(section: &str, existing: &str) {
     let guide = fs::read_to_string(checkout().join("docs/guides/development.md")).unwrap();
     let section = guide.split_once(&format!("\n### {section}\n")).unwrap().1;
-    let block = section
-        .split_once("```sh\n")
-        .unwrap()
-        .1
-        .split_once("\n```")
-        .unwrap()
-        .0;
+    let block = section.split_once("```sh\n").unwrap().1.split_once("\n```").unwrap().0;
     let mut commands: Vec<String> = Vec::new();
     for line in block.lines() {
-        match commands
-            .last_mut()
-            .filter(|last| last.matches('\'').count() % 2 == 1)
-        {
+        match commands.last_mut().filter(|last| last.matches('\'').count() % 2 == 1) {
             Some(unterminated) => unterminated.extend(["\n", line]),
             None => commands.push(line.to_owned()),
         }

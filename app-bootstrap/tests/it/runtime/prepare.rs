@@ -18,11 +18,7 @@ fn prepare(app: &TestApp, owner: &str) -> Output {
 async fn refuses_the_owner_url_of_another_deployment() {
     let (app, other) = (TestApp::migrated().await, TestApp::ready().await);
     // Make a migration pending, so that a wrongful `migrate` would show.
-    sql(
-        &other,
-        "DELETE FROM countersign.migration WHERE version = 43",
-    )
-    .await;
+    sql(&other, "DELETE FROM countersign.migration WHERE version = 43").await;
     let state = "SELECT topic || (SELECT count(*) FROM countersign.migration) FROM countersign.outbox_destination";
     let before = query_column(&other, state).await;
     let output = prepare(&app, &other.url);
@@ -36,23 +32,13 @@ async fn refuses_the_owner_url_of_another_deployment() {
 async fn grants_to_a_noinherit_user_and_prints_only_json() {
     let mut app = TestApp::migrated().await;
     let (owner, user) = (app.url.clone(), &app.topic);
-    sql(
-        &app,
-        &format!("CREATE ROLE {user} LOGIN NOINHERIT PASSWORD 'test'"),
-    )
-    .await;
-    app.url = format!(
-        "postgres://{user}:test@{}",
-        owner.split_once('@').unwrap().1
-    );
+    sql(&app, &format!("CREATE ROLE {user} LOGIN NOINHERIT PASSWORD 'test'")).await;
+    app.url = format!("postgres://{user}:test@{}", owner.split_once('@').unwrap().1);
     let output = prepare(&app, &owner);
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8(output.stdout).unwrap();
     let is_json = |line| serde_json::from_str::<Value>(line).is_ok();
-    assert!(
-        !printed.is_empty() && printed.lines().all(is_json),
-        "{printed}"
-    );
+    assert!(!printed.is_empty() && printed.lines().all(is_json), "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,10 +48,7 @@ async fn config_check_rejects_token_keys_at_a_plain_http_url() {
     app.edit("[kafka]", operators);
     let output = app.output(&["config", "check"]);
     let message = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        !output.status.success() && message.contains("operators.keys: must be"),
-        "{message}"
-    );
+    assert!(!output.status.success() && message.contains("operators.keys: must be"), "{message}");
     // Only `config check` rejects the URL. The profile still loads, so an existing relay still starts after an upgrade.
     app.run(&["config", "show"]);
     app.edit("http://id.invalid", "https://id.invalid");
@@ -80,10 +63,6 @@ async fn reports_when_it_starts_using_added_partitions() {
         let output = prepare(&app, &app.url);
         assert!(output.status.success(), "{output:?}");
         let message = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(
-            message.contains("now uses 8 partitions instead of 6"),
-            is_change,
-            "{message}"
-        );
+        assert_eq!(message.contains("now uses 8 partitions instead of 6"), is_change, "{message}");
     }
 }

@@ -24,19 +24,14 @@ async fn create_user(app: &TestApp) -> Url {
     execute(app, &create).await.unwrap();
     url.set_username(&user).unwrap();
     url.set_password(Some("first")).unwrap();
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &write_secret(app, "url", url.as_str()),
-    );
+    app.edit("secret://env/DATABASE_URL", &write_secret(app, "url", url.as_str()));
     url
 }
 
 /// Follows runbooks/revoke.md up to the replacement of the secret file, and returns the new URL.
 async fn revoke(app: &TestApp, mut url: Url) -> Url {
     let user = url.username();
-    execute(app, &format!("ALTER ROLE {user} PASSWORD 'second'"))
-        .await
-        .unwrap();
+    execute(app, &format!("ALTER ROLE {user} PASSWORD 'second'")).await.unwrap();
     let terminate =
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{user}'");
     execute(app, &terminate).await.unwrap();
@@ -83,10 +78,7 @@ async fn recovers_after_the_database_address_is_gone() {
     let mut url = Url::parse(&app.url).unwrap();
     let mut proxy = TcpProxy::to(url.socket_addrs(|| None).unwrap()[0]).await;
     url.set_port(Some(proxy.address.port())).unwrap();
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &write_secret(&app, "url", url.as_str()),
-    );
+    app.edit("secret://env/DATABASE_URL", &write_secret(&app, "url", url.as_str()));
     let relay = app.serve_fast();
     app.append(0..5).await;
     app.records(5).await;
@@ -105,10 +97,7 @@ async fn reloads_the_database_password_while_other_secrets_are_broken() {
     let headers = write_secret(&app, "headers", "X-Team: billing");
     receiver.subscribe(&app, "billing", &format!("headers = '{headers}'"));
     let operators = write_secret(&app, "operators", &app.url);
-    app.edit(
-        "[kafka]",
-        &format!("[operators]\ndatabase = '{operators}'\n[kafka]"),
-    );
+    app.edit("[kafka]", &format!("[operators]\ndatabase = '{operators}'\n[kafka]"));
     let url = create_user(&app).await;
     let relay = app.serve_fast();
     app.append(0..5).await;

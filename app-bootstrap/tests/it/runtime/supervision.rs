@@ -37,10 +37,7 @@ impl Process {
         command
             .env("DATABASE_URL", url)
             .env("COUNTERSIGN_TEST_MAX_INTERVAL_MS", "1000")
-            .env(
-                "COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS",
-                limit.as_millis().to_string(),
-            );
+            .env("COUNTERSIGN_TEST_WATCHDOG_LIMIT_MS", limit.as_millis().to_string());
         Self::spawn(app, command).await
     }
 
@@ -102,11 +99,7 @@ async fn assert_exits_for_each_fault(arguments: &[&str]) {
     for (fault, task, cause) in [
         ("panic:background jobs", "background jobs", panicked),
         ("thread:relay", "thread detached", panicked),
-        (
-            "return:subscription billing",
-            "subscription billing",
-            "returned before shutdown",
-        ),
+        ("return:subscription billing", "subscription billing", "returned before shutdown"),
     ] {
         let process = Process::start(&app, arguments).await;
         let log = process.inject_and_assert_exit(fault, task, cause).await;
@@ -149,9 +142,7 @@ async fn assert_exits_when_stuck(task: &str) {
     let process = Process::watched(&app, &app.url, Duration::from_secs(15)).await;
 
     let cause = format!("failed: {task} is stuck");
-    process
-        .inject_and_assert_exit(&format!("hang:{task}"), "watchdog", &cause)
-        .await;
+    process.inject_and_assert_exit(&format!("hang:{task}"), "watchdog", &cause).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,27 +167,15 @@ async fn the_watchdog_ignores_an_outage_a_lock_wait_a_pause_and_a_suspension() {
     url.set_port(Some(proxy.address.port())).unwrap();
     let mut process = Process::watched(&app, url.as_str(), LIMIT).await;
 
-    let set_pause = |verb| {
-        app.run(&[
-            "outbox",
-            verb,
-            "--all",
-            "--reason",
-            "a test",
-            "--reference",
-            "t-1",
-        ])
-    };
+    let set_pause =
+        |verb| app.run(&["outbox", verb, "--all", "--reason", "a test", "--reference", "t-1"]);
     set_pause("pause");
     app.append(0..3).await;
     pass(DISTURBANCE).await;
     set_pause("unpause");
 
     let mut blocker = app.connect().await;
-    blocker
-        .execute("BEGIN; LOCK countersign.outbox_lane")
-        .await
-        .unwrap();
+    blocker.execute("BEGIN; LOCK countersign.outbox_lane").await.unwrap();
     pass(DISTURBANCE).await;
     drop(blocker);
 

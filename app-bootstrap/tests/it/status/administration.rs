@@ -26,10 +26,7 @@ async fn a_starting_relay_is_a_notice() {
     assert_eq!(starting["notices"][0]["severity"], "notice");
     assert_eq!(starting["relays"][0]["state"], "STARTING");
     drop(blocker);
-    assert_eq!(
-        await_status_problems(&app, &[]).await["relays"][0]["state"],
-        "ACTIVE"
-    );
+    assert_eq!(await_status_problems(&app, &[]).await["relays"][0]["state"], "ACTIVE");
 }
 
 mod release_tier {

@@ -21,11 +21,7 @@ pub(crate) fn status(app: &TestApp) -> Value {
     let output = app.output(&["status", "--json"]);
     let status: Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
-    let exit = if codes(&status).is_empty() {
-        0
-    } else {
-        EXIT_UNHEALTHY
-    };
+    let exit = if codes(&status).is_empty() { 0 } else { EXIT_UNHEALTHY };
     assert_eq!(output.status.code(), Some(exit), "{status}");
     assert_eq!(status["healthy"], exit == 0);
     status
@@ -102,14 +98,8 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     }
     for path in ["/console", "/console/deployment"] {
         let page = http_get(&api, path);
-        assert!(
-            page.contains("<strong>Failed events need an operator.</strong>"),
-            "{page}"
-        );
-        assert!(
-            page.contains("href=\"/console/events\">Show the failed events"),
-            "{page}"
-        );
+        assert!(page.contains("<strong>Failed events need an operator.</strong>"), "{page}");
+        assert!(page.contains("href=\"/console/events\">Show the failed events"), "{page}");
         assert!(!page.contains("countersign events list"), "{page}");
     }
     let page = http_get(&api, "/console/deployment");
@@ -118,20 +108,10 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
     }
 
     // `release` is the released name of `remove-legal-hold`, which does not resolve an event.
-    let release = app.output(&[
-        "events",
-        "release",
-        "bad",
-        "--reference",
-        "#4711",
-        "--reason",
-        "a test",
-    ]);
+    let release =
+        app.output(&["events", "release", "bad", "--reference", "#4711", "--reason", "a test"]);
     let message = String::from_utf8(release.stderr).unwrap();
-    assert!(
-        message.contains("use `countersign events requeue`"),
-        "{message}"
-    );
+    assert!(message.contains("use `countersign events requeue`"), "{message}");
     let url = "https://tickets.example.com/browse/CHG-12?focus=7#comment";
     app.run(&[
         "events",
@@ -145,20 +125,14 @@ async fn follows_a_relay_and_a_failed_event_in_cli_and_console() {
         url,
     ]);
     let audit = app.run(&["audit", "list", "--reference", "#4711"]);
-    assert!(
-        audit.contains("a test (#4711)") && audit.contains(url),
-        "{audit}"
-    );
+    assert!(audit.contains("a test (#4711)") && audit.contains(url), "{audit}");
     await_status_problems(&app, &[]).await;
 
     run_audited(&app, "outbox freeze");
     await_status_problems(&app, &["FROZEN"]).await;
     run_audited(&app, "outbox unfreeze");
     serving.kill();
-    assert_eq!(
-        await_status_problems(&app, &["DOWN"]).await["relays"],
-        json!([])
-    );
+    assert_eq!(await_status_problems(&app, &["DOWN"]).await["relays"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,16 +144,11 @@ async fn shows_a_relay_that_cannot_start_without_its_brokers() {
     let _serving = app.serve_fast();
     let status = eventually("the outage is shown", async || {
         let status = status(&app);
-        codes(&status)
-            .contains(&"BROKER_UNAVAILABLE")
-            .then_some(status)
+        codes(&status).contains(&"BROKER_UNAVAILABLE").then_some(status)
     })
     .await;
     assert!(!codes(&status).contains(&"DOWN"), "{status}");
-    assert_eq!(
-        status["problems"][0]["relays"][0],
-        status["relays"][0]["name"]
-    );
+    assert_eq!(status["problems"][0]["relays"][0], status["relays"][0]["name"]);
 }
 
 /// With the relay's database user, `status` lacks the operator's privileges, and reports that as `STORE_REFUSED`. If
@@ -200,9 +169,7 @@ async fn is_not_healthy_about_parts_that_it_cannot_read() {
 
 #[test]
 fn help_groups_every_command_and_starts_with_the_first_four() {
-    let help = Command::new(testkit::built("countersign"))
-        .arg("--help")
-        .output();
+    let help = Command::new(testkit::built("countersign")).arg("--help").output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
     println!("{help}");
     let (commands, _) = help.split_once("\nOptions:").unwrap();

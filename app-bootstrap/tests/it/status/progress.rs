@@ -26,15 +26,9 @@ const PRIVILEGES: [(&str, &str); 15] = [
     ("partition handovers", "SELECT ON outbox_handover"),
     ("reconciliation", "EXECUTE ON FUNCTION reconcile"),
     ("topic verification", "SELECT ON outbox_verification"),
-    (
-        "database copy check",
-        "EXECUTE ON FUNCTION unserved_subscriptions",
-    ),
+    ("database copy check", "EXECUTE ON FUNCTION unserved_subscriptions"),
     ("schema watch", "EXECUTE ON FUNCTION to_regnamespace"),
-    (
-        "reading the catalog",
-        "EXECUTE ON FUNCTION pg_total_relation_size",
-    ),
+    ("reading the catalog", "EXECUTE ON FUNCTION pg_total_relation_size"),
 ];
 
 fn serve_with_stall_limit(app: &TestApp, interval_ms: &str, stall_limit_ms: &str) -> Serving {
@@ -51,9 +45,7 @@ async fn await_problem(app: &TestApp, code: &str, parts: &[&str]) {
         let status = status(app);
         let mut problems = status["problems"].as_array()?.iter();
         let has_parts = |text: String| parts.iter().all(|part| text.contains(part));
-        problems
-            .find(|one| one["code"] == code && has_parts(one.to_string()))
-            .map(drop)
+        problems.find(|one| one["code"] == code && has_parts(one.to_string())).map(drop)
     })
     .await;
 }
@@ -103,14 +95,8 @@ async fn names_each_stalled_job_until_it_recovers() {
     // These two are idle without their privileges, so their requests hang instead.
     let mut session = app.connect().await;
     for (job, lock) in [
-        (
-            "bulk actions",
-            "BEGIN; LOCK countersign.outbox_bulk IN EXCLUSIVE MODE",
-        ),
-        (
-            "erasure",
-            "BEGIN; LOCK countersign.outbox_erasure IN EXCLUSIVE MODE",
-        ),
+        ("bulk actions", "BEGIN; LOCK countersign.outbox_bulk IN EXCLUSIVE MODE"),
+        ("erasure", "BEGIN; LOCK countersign.outbox_erasure IN EXCLUSIVE MODE"),
     ] {
         session.execute(lock).await.unwrap();
         await_problem(&app, "JOB_STALLED", &[&format!("stalled: {job}.")]).await;
@@ -172,9 +158,7 @@ async fn logs_a_retention_timeout_once_and_takes_smaller_steps() {
             .contains("countersign_reason_seconds{code=\"JOB_STALLED\"}")
     );
     eventually("the relay is ready", async || {
-        get(&address, "/readyz")?
-            .starts_with("HTTP/1.0 200")
-            .then_some(())
+        get(&address, "/readyz")?.starts_with("HTTP/1.0 200").then_some(())
     })
     .await;
     assert_eq!(serving.log().matches(line).count(), 1);
@@ -196,11 +180,8 @@ async fn names_a_lane_whose_owner_sends_nothing_unless_it_is_paused() {
     run_audited(&app, "outbox pause --all");
     await_status_problems(&app, &["FENCED"]).await;
     run_audited(&app, "outbox unpause --all");
-    sql(
-        &app,
-        "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = 'stuck'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_worker SET lease_until = now() WHERE worker = 'stuck'")
+        .await;
     wait_until_delivered(&app).await;
     await_status_problems(&app, &[]).await;
 }
@@ -220,9 +201,7 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
         .unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
-    producer
-        .send(BaseRecord::to(&app.topic).key("other").payload("{}"))
-        .unwrap();
+    producer.send(BaseRecord::to(&app.topic).key("other").payload("{}")).unwrap();
     producer.flush(LIMIT).unwrap();
     app.append(0..3).await;
     let _serving = serve_with_stall_limit(&app, "300", "2000");
@@ -234,11 +213,7 @@ async fn names_a_subscription_behind_an_open_kafka_transaction() {
     .await;
     producer.abort_transaction(LIMIT).unwrap();
     billing.receives(3).await;
-    wait_for(
-        &app,
-        "(SELECT next_offset = end_offset FROM countersign.inbox_partition)",
-    )
-    .await;
+    wait_for(&app, "(SELECT next_offset = end_offset FROM countersign.inbox_partition)").await;
     await_status_problems(&app, &[]).await;
 }
 
@@ -286,11 +261,8 @@ async fn does_not_page_for_partitions_that_wait_for_a_slow_receiver() {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() {
     let mut server = Server::start("postgres", &["-c", "max_prepared_transactions=1"]);
-    let app = TestApp::on(
-        server.url().await,
-        environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP"),
-    )
-    .await;
+    let app =
+        TestApp::on(server.url().await, environment("COUNTERSIGN_TEST_KAFKA_BOOTSTRAP")).await;
     app.prepare();
     let mut writer = app.connect().await;
     let open = "SET application_name = 'importer'; BEGIN; SELECT countersign.append('shop.order.placed', 'open', '{}')";
@@ -301,11 +273,7 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     // Lose three events. Reconciliation cannot report them while the earlier transaction is open.
     sql(&app, "DELETE FROM countersign.outbox_waiting").await;
     let _serving = serve_with_stall_limit(&app, "300", "600000");
-    wait_for(
-        &app,
-        "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
-    )
-    .await;
+    wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;
     await_status_problems(&app, &[]).await;
 
     let later = "UPDATE countersign.outbox_event SET created_at = created_at - interval '2 hours'; \
@@ -313,12 +281,7 @@ async fn names_the_open_or_prepared_transaction_that_reconciliation_waits_for() 
     sql(&app, later).await;
     await_problem(&app, "RECONCILIATION_STALLED", &[&backend, "importer"]).await;
     writer.execute("PREPARE TRANSACTION 'xa-7'").await.unwrap();
-    await_problem(
-        &app,
-        "RECONCILIATION_STALLED",
-        &["prepared transaction 'xa-7'"],
-    )
-    .await;
+    await_problem(&app, "RECONCILIATION_STALLED", &["prepared transaction 'xa-7'"]).await;
     sql(&app, "ROLLBACK PREPARED 'xa-7'").await;
     await_status_problems(&app, &["EVENTS_MISSING"]).await;
 }

@@ -22,11 +22,7 @@ struct OnCall<'a> {
 
 impl<'a> OnCall<'a> {
     fn new(app: &'a TestApp) -> Self {
-        Self {
-            app,
-            relay: None,
-            output: String::new(),
-        }
+        Self { app, relay: None, output: String::new() }
     }
 
     /// Runs the steps of the first problem that `status` prints, until it exits with 0. Keeps polling instead if the
@@ -68,14 +64,7 @@ impl<'a> OnCall<'a> {
             .replace("INCIDENT", "#4711")
             .replace("events republish", "events republish --no-input");
         match step.split(' ').collect::<Vec<_>>()[..] {
-            [
-                "kafka-topics.sh",
-                ..,
-                "--topic",
-                topic,
-                "--partitions",
-                count,
-            ] => {
+            ["kafka-topics.sh", .., "--topic", topic, "--partitions", count] => {
                 self.app.create_topic(topic, count.parse().unwrap()).await;
             }
             ["countersign", "serve"] => self.relay = Some(self.app.serve_fast()),
@@ -99,9 +88,7 @@ impl<'a> OnCall<'a> {
 }
 
 fn command(line: &str) -> Option<String> {
-    let step = line
-        .strip_prefix("  next: ")
-        .or(line.strip_prefix("  then: "))?;
+    let step = line.strip_prefix("  next: ").or(line.strip_prefix("  then: "))?;
     Some(step.split_once("  # ")?.0.to_owned())
 }
 

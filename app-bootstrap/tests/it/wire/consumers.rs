@@ -12,13 +12,8 @@ use rdkafka::producer::{FutureProducer, FutureRecord};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
-const FORMATS: [&str; 5] = [
-    "envelope",
-    "payload",
-    "cloudevents",
-    "cloudevents-structured",
-    "envelope",
-];
+const FORMATS: [&str; 5] =
+    ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
 const SUBSCRIBED: &str = r#"contracts = ["shop.order.placed"]"#;
 
 /// Makes the receiver accept everything, and returns the bodies that it gets from now on.
@@ -34,20 +29,14 @@ pub(crate) fn accept_and_record_bodies(billing: &Billing) -> Arc<Mutex<Vec<Value
 
 async fn subscribed_app(settings: &str) -> (TestApp, Billing) {
     let app = TestApp::migrated().await;
-    configure(
-        &app,
-        "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
-    );
+    configure(&app, "format = \"envelope\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"");
     add_contract(&app, "clinic.booked", "");
     add_contract(&app, "clinic.erased", "tombstone = true");
     app.prepare();
     let dead_letters = format!("{}_dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
     let billing = Billing::subscribe(&app, &settings.replace("DEAD", &dead_letters)).await;
-    app.edit(
-        SUBSCRIBED,
-        r#"contracts = ["clinic.booked", "clinic.erased"]"#,
-    );
+    app.edit(SUBSCRIBED, r#"contracts = ["clinic.booked", "clinic.erased"]"#);
     (app, billing)
 }
 
@@ -61,9 +50,7 @@ async fn append_in_each_format(app: &TestApp) {
 async fn stored_envelopes(app: &TestApp) -> Vec<Value> {
     let query = "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event ORDER BY position";
     let envelopes = query_column(app, query).await.into_iter();
-    envelopes
-        .map(|text| serde_json::from_str(&text).unwrap())
-        .collect()
+    envelopes.map(|text| serde_json::from_str(&text).unwrap()).collect()
 }
 
 /// Waits until the consumers' checkpoints, summed over all partitions, have passed this many records.
@@ -77,49 +64,26 @@ pub(crate) async fn wait_for_offset(app: &TestApp, records: usize) {
 
 /// Retries or skips the one held record that has a failure.
 pub(crate) async fn resolve_held_record(app: &TestApp, action: &str, class: &str) {
-    await_row_count(
-        app,
-        &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"),
-        1,
-    )
-    .await;
+    await_row_count(app, &format!("inbox_hold WHERE trouble = '{class}' AND NOT released"), 1)
+        .await;
     let listed = app.run(&["inbox", "list"]);
-    app.run(
-        &[
-            &["inbox", action, listed.split_once(' ').unwrap().0][..],
-            &REASON,
-        ]
-        .concat(),
-    );
+    app.run(&[&["inbox", action, listed.split_once(' ').unwrap().0][..], &REASON].concat());
 }
 
 pub(crate) async fn replay(app: &TestApp, topic: &str, events: usize) {
-    run_audited(
-        app,
-        &format!("replay count billing --topic {topic} --key again"),
-    );
+    run_audited(app, &format!("replay count billing --topic {topic} --key again"));
     await_row_count(app, &format!("inbox_replay WHERE matched = {events}"), 1).await;
     run_audited(app, "replay begin again");
     await_row_count(app, "inbox_replay WHERE state = 'DONE'", 1).await;
 }
 
 async fn produce(app: &TestApp, key: &str, value: Option<&str>, headers: &[(&str, &str)]) {
-    let producer: FutureProducer = ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
-    let headers = headers
-        .iter()
-        .fold(OwnedHeaders::new(), |all, (key, value)| {
-            all.insert(Header {
-                key,
-                value: Some(*value),
-            })
-        });
-    let mut record = FutureRecord::to(&app.topic)
-        .partition(0)
-        .key(key)
-        .headers(headers);
+    let producer: FutureProducer =
+        ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
+    let headers = headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {
+        all.insert(Header { key, value: Some(*value) })
+    });
+    let mut record = FutureRecord::to(&app.topic).partition(0).key(key).headers(headers);
     record.payload = value;
     producer.send(record, LIMIT).await.unwrap();
 }
@@ -148,11 +112,7 @@ async fn holds_retries_and_deduplicates_every_format_as_its_envelope() {
     )
     .await;
 
-    sql(
-        &app,
-        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
-    )
-    .await;
+    sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     for pair in FORMATS.windows(2) {
         append(&app, "clinic.erased", pair[0], "a \"ö\"", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;
@@ -177,15 +137,8 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     let mut letters = read(&app, &dead_letters, 5);
     let originals = read(&app, &app.topic, 5);
     for letter in &mut letters {
-        assert!(
-            letter
-                .header("dead-letter-trouble")
-                .unwrap()
-                .starts_with("HANDLER_FAILED")
-        );
-        letter
-            .headers
-            .retain(|(name, _)| !name.starts_with("dead-letter-"));
+        assert!(letter.header("dead-letter-trouble").unwrap().starts_with("HANDLER_FAILED"));
+        letter.headers.retain(|(name, _)| !name.starts_with("dead-letter-"));
         let same = |one: &Sent| {
             (&one.key, &one.value, &one.headers) == (&letter.key, &letter.value, &letter.headers)
         };
@@ -196,10 +149,7 @@ async fn dead_letters_keep_the_original_record_and_can_be_replayed() {
     let stored = stored_envelopes(&app).await;
     let bodies = bodies.lock().unwrap();
     assert_eq!(bodies[..4], stored);
-    assert_eq!(
-        (&bodies[4]["eventId"], &bodies[4]["payload"]),
-        (&json!("foreign"), &json!({}))
-    );
+    assert_eq!((&bodies[4]["eventId"], &bodies[4]["payload"]), (&json!("foreign"), &json!({})));
 }
 
 /// Three of the seven records are delivered: the first once its type is mapped, the one whose invalid id is replaced by
@@ -230,13 +180,8 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
     let _serving = app.serve();
     resolve_held_record(&app, "retry", "UNKNOWN_CONTRACT").await;
     await_row_count(&app, "inbox_hold", 0).await;
-    produce(
-        &app,
-        "a-1",
-        payload,
-        &[("id", "1"), ("kind", "Booked"), ("traceparent", "other")],
-    )
-    .await;
+    produce(&app, "a-1", payload, &[("id", "1"), ("kind", "Booked"), ("traceparent", "other")])
+        .await;
     produce(&app, "a-1", payload, &[("id", "2"), ("kind", "Unmapped")]).await;
     produce(&app, " odd key", Some("[1]"), &booked("odd id")).await;
     produce(&app, "a-1", None, &booked("3")).await;
@@ -266,15 +211,9 @@ async fn maps_deduplicates_and_detects_collisions_of_records_without_a_contract(
         );
     }
     let timestamp = read(&app, &app.topic, 1)[0].timestamp;
-    let occurred = bodies.lock().unwrap()[0]["occurredAt"]
-        .as_str()
-        .unwrap()
-        .to_owned();
-    wait_for(
-        &app,
-        &format!("extract(epoch FROM timestamptz '{occurred}') * 1000 = {timestamp}"),
-    )
-    .await;
+    let occurred = bodies.lock().unwrap()[0]["occurredAt"].as_str().unwrap().to_owned();
+    wait_for(&app, &format!("extract(epoch FROM timestamptz '{occurred}') * 1000 = {timestamp}"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -284,27 +223,16 @@ async fn holds_malformed_records_with_a_reason_and_rejects_bad_mappings() {
         &app,
         "1",
         Some("{}"),
-        &[
-            ("ce_contractid", "clinic.booked"),
-            ("ce_payloadversion", "1"),
-        ],
+        &[("ce_contractid", "clinic.booked"), ("ce_payloadversion", "1")],
     )
     .await;
-    produce(
-        &app,
-        "2",
-        Some("\0countersign.captured.v1\0E"),
-        &[("contract-id", "clinic.booked")],
-    )
-    .await;
+    produce(&app, "2", Some("\0countersign.captured.v1\0E"), &[("contract-id", "clinic.booked")])
+        .await;
     let _serving = app.serve();
     await_row_count(&app, "inbox_hold WHERE trouble = 'UNREADABLE'", 2).await;
     assert_eq!(
-        query_column(
-            &app,
-            "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset"
-        )
-        .await,
+        query_column(&app, "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset")
+            .await,
         ["the record has no `id`", "the record's value is not JSON"]
     );
 

@@ -27,28 +27,11 @@ async fn an_event_keeps_the_headers_that_it_was_appended_under() {
     );
     add_contract(&app, "clinic.booked", "event-type = \"Booked\"");
     app.run(&PUBLISH);
-    append(
-        &app,
-        "clinic.booked",
-        "old",
-        "a",
-        r#"{"to": {"region": "süd"}}"#,
-    )
-    .await;
-    append(
-        &app,
-        "clinic.booked",
-        "bad",
-        "b",
-        r#"{"to": {"region": []}}"#,
-    )
-    .await;
+    append(&app, "clinic.booked", "old", "a", r#"{"to": {"region": "süd"}}"#).await;
+    append(&app, "clinic.booked", "bad", "b", r#"{"to": {"region": []}}"#).await;
     app.edit("shop: one", "shop: two");
     let (_, preflight) = run_as(&app, "relay", &["preflight"]);
-    assert!(
-        preflight.contains("another value of `headers`"),
-        "{preflight}"
-    );
+    assert!(preflight.contains("another value of `headers`"), "{preflight}");
     let (published, output) = run_as(&app, "operator", &PUBLISH);
     assert!(published, "{output}");
     append(&app, "clinic.booked", "new", "a", "{}").await;
@@ -120,11 +103,7 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
             "SELECT countersign.renew_worker('old', 'old', 1::smallint, '1 hour', false, {destinations}, NULL)"
         )
     };
-    sql(
-        &app,
-        "SELECT countersign.publish_destination('other', 'other', 1, 1000)",
-    )
-    .await;
+    sql(&app, "SELECT countersign.publish_destination('other', 'other', 1, 1000)").await;
     sql(&app, &renew("NULL")).await;
     configure(&app, "headers.source = \"shop\"");
     assert_fails(&app, &PUBLISH, "a relay of an earlier release");
@@ -144,10 +123,7 @@ async fn older_releases_can_neither_serve_nor_change_the_destination() {
         assert_eq!(served.fetch_one(&mut connection).await.unwrap(), ["other"]);
     }
     let (healthy, status) = run_as(&app, "operator", &["status"]);
-    assert!(
-        !healthy && status.contains("No relay serves destination shop-events"),
-        "{status}"
-    );
+    assert!(!healthy && status.contains("No relay serves destination shop-events"), "{status}");
     for (statement, expected) in [
         (
             "INSERT INTO countersign.outbox_worker VALUES ('older', 'older', 1, now() + '1 hour', false)",
@@ -170,10 +146,7 @@ async fn rejects_invalid_headers_and_partitioners() {
         ("headers.id = 'x'", "the name is reserved"),
         ("headers.app.source = 'x'", "is quoted if it has a dot"),
         ("headers.version = 2", "a table of strings"),
-        (
-            "format = 'record'\nheaders.a = 'x'",
-            "takes the headers from the payload",
-        ),
+        ("format = 'record'\nheaders.a = 'x'", "takes the headers from the payload"),
         ("partitioner = 'crc32'", "needs key = \"aggregate-id\""),
     ] {
         configure(&app, settings);

@@ -15,18 +15,12 @@ async fn aggregates_that_share_a_key_share_its_order_but_not_their_sequences() {
     add_contract(&app, "clinic.booked", "");
     app.prepare();
     // The order's payload is invalid. The appointment has the same id and sequence.
-    sql(
-        &app,
-        "SELECT countersign.append('shop.order.placed', '7', '{}', 1, event_id => 'order')",
-    )
-    .await;
+    sql(&app, "SELECT countersign.append('shop.order.placed', '7', '{}', 1, event_id => 'order')")
+        .await;
     let appointment = "SELECT countersign.append('clinic.booked', '7', '{}', 1)";
     sql(&app, appointment).await;
     let duplicate = app.connect().await.execute(appointment).await.unwrap_err();
-    assert_eq!(
-        duplicate.as_database_error().unwrap().constraint(),
-        Some("outbox_event_order")
-    );
+    assert_eq!(duplicate.as_database_error().unwrap().constraint(), Some("outbox_event_order"));
 
     let _relay = app.serve();
     wait_for(&app, "(SELECT count(*) = 2 FROM countersign.outbox_parked)").await;
@@ -50,11 +44,7 @@ async fn rebind_and_resend_follow_the_sent_key_to_added_partitions() {
     sql(&app, "SELECT countersign.rebind('shop-events', 100)").await;
     let _relay = app.serve();
     wait_until_delivered(&app).await;
-    sql(
-        &app,
-        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
-    )
-    .await;
+    sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     for record in read(&app, &app.topic, 80) {
         record.assert_placed_by(record.key.as_ref().unwrap(), 11);
     }

@@ -18,14 +18,8 @@ use std::time::{Duration, Instant};
 
 pub(crate) const PAYLOAD: &str = r#"{"customer": "Adä", "total": "1.50", "lines": []}"#;
 pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
-pub(crate) const REASON: [&str; 6] = [
-    "--reference",
-    "INC-1",
-    "--reason",
-    "a test",
-    "--approval",
-    "CHG-1",
-];
+pub(crate) const REASON: [&str; 6] =
+    ["--reference", "INC-1", "--reason", "a test", "--approval", "CHG-1"];
 const DESTINATION: &str = "[destinations.shop-events]";
 const ANY_OBJECT: &str = r#"{"$schema": "https://json-schema.org/draft/2020-12/schema", "type": "object", "additionalProperties": true}"#;
 
@@ -53,11 +47,7 @@ impl Sent {
     }
 
     fn assert_placed_by(&self, key: &str, partitions: i32) {
-        assert_eq!(
-            self.partition,
-            partition_of(key.as_bytes(), partitions),
-            "{self:?}"
-        );
+        assert_eq!(self.partition, partition_of(key.as_bytes(), partitions), "{self:?}");
     }
 }
 
@@ -74,17 +64,12 @@ pub(crate) fn read(app: &TestApp, topic: &str, count: usize) -> Vec<Sent> {
         else {
             continue;
         };
-        let headers = message
-            .headers()
-            .into_iter()
-            .flat_map(|headers| headers.iter());
+        let headers = message.headers().into_iter().flat_map(|headers| headers.iter());
         records.push(Sent {
             partition: message.partition(),
             key: text(message.key()),
             value: text(message.payload()),
-            headers: headers
-                .map(|header| (header.key.to_owned(), text(header.value)))
-                .collect(),
+            headers: headers.map(|header| (header.key.to_owned(), text(header.value))).collect(),
             timestamp: message.timestamp().to_millis().unwrap(),
         });
     }
@@ -98,10 +83,7 @@ pub(crate) fn configure(app: &TestApp, settings: &str) {
 
 /// Adds and locks version 1 of a contract that accepts any object.
 pub(crate) fn add_contract(app: &TestApp, name: &str, terms: &str) {
-    let file = |ending| {
-        app.path()
-            .join(format!("messaging/contracts/{name}.v1.{ending}"))
-    };
+    let file = |ending| app.path().join(format!("messaging/contracts/{name}.v1.{ending}"));
     let terms = format!("destination = \"shop-events\"\naggregate = \"appointment\"\n{terms}");
     std::fs::write(file("toml"), terms).unwrap();
     std::fs::write(file("schema.json"), ANY_OBJECT).unwrap();
@@ -124,11 +106,7 @@ pub(crate) async fn wait_for(app: &TestApp, condition: &str) {
     eventually(condition, async || {
         let query =
             sqlx::query_scalar::<_, Option<bool>>(AssertSqlSafe(format!("SELECT {condition}")));
-        query
-            .fetch_one(&mut connection)
-            .await
-            .unwrap()
-            .filter(|holds| *holds)
+        query.fetch_one(&mut connection).await.unwrap().filter(|holds| *holds)
     })
     .await;
 }
@@ -169,20 +147,14 @@ pub(crate) async fn append_full(app: &TestApp, id: &str, sequence: u32) {
 /// Switches the profile's format and publishes it once everything is delivered.
 pub(crate) async fn switch_format(app: &TestApp, from: &str, to: &str) {
     wait_until_delivered(app).await;
-    app.edit(
-        &format!("format = \"{from}\""),
-        &format!("format = \"{to}\""),
-    );
+    app.edit(&format!("format = \"{from}\""), &format!("format = \"{to}\""));
     app.run(&["contracts", "publish"]);
 }
 
 pub(crate) fn assert_fails(app: &TestApp, arguments: &[&str], expected: &str) {
     let output = app.output(arguments);
     let message = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        !output.status.success() && message.contains(expected),
-        "{message}"
-    );
+    assert!(!output.status.success() && message.contains(expected), "{message}");
 }
 
 async fn resend(app: &TestApp, id: &str) {

@@ -20,14 +20,9 @@ async fn fill(app: &TestApp, topic: &str, partitioner: &str, keys: u32) -> BTree
         .create()
         .unwrap();
     let send = async |number: u32| {
-        let key = format!(
-            "{}{number}",
-            ["order-", "ä", "주문", "🦀"][number as usize % 4]
-        );
-        let sent = producer
-            .send(FutureRecord::to(topic).key(&key).payload(PAYLOAD), LIMIT)
-            .await
-            .unwrap();
+        let key = format!("{}{number}", ["order-", "ä", "주문", "🦀"][number as usize % 4]);
+        let sent =
+            producer.send(FutureRecord::to(topic).key(&key).payload(PAYLOAD), LIMIT).await.unwrap();
         (key, sent.partition)
     };
     join_all((0..keys).map(send)).await.into_iter().collect()
@@ -59,36 +54,21 @@ async fn assert_takes_over_from(theirs: &str, ours: Partitioner) {
         .unwrap();
     for action in ["hold", "requeue"] {
         app.run(
-            &[
-                &["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..],
-                &REASON[..4],
-            ]
-            .concat(),
+            &[&["events", action, "e-1", "e-2", "e-3", "e-4", "e-5", "e-6"][..], &REASON[..4]]
+                .concat(),
         );
     }
     let _relay = app.serve();
     wait_until_delivered(&app).await;
-    sql(
-        &app,
-        "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event",
-    )
-    .await;
+    sql(&app, "SELECT countersign.resend(array_agg(position)) FROM countersign.outbox_event").await;
     // Each of the 1,000 keys has the other producer's record, the relay's and the resent one.
     for record in read(&app, &topic, 3_000) {
         let key = record.key.unwrap();
         assert_eq!(record.partition, partitions[&key], "{key}");
-        assert_eq!(
-            record.partition,
-            ours.partition_of(key.as_bytes(), 7),
-            "{key}"
-        );
+        assert_eq!(record.partition, ours.partition_of(key.as_bytes(), 7), "{key}");
     }
     app.edit(&setting, "");
-    assert_fails(
-        &app,
-        &["contracts", "publish"],
-        "while the destination has stored events",
-    );
+    assert_fails(&app, &["contracts", "publish"], "while the destination has stored events");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,13 +16,7 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     app.prepare();
     let _relay = app.serve();
-    let formats = [
-        "envelope",
-        "payload",
-        "cloudevents",
-        "cloudevents-structured",
-        "envelope",
-    ];
+    let formats = ["envelope", "payload", "cloudevents", "cloudevents-structured", "envelope"];
     for (pair, number) in formats.windows(2).zip(1..) {
         append_full(&app, &format!("e-{number}"), number).await;
         switch_format(&app, pair[0], pair[1]).await;
@@ -35,13 +29,7 @@ async fn writes_each_format_and_resends_in_the_original_one() {
     for (first, again) in records.iter().zip(&records[4..]) {
         assert_eq!(first.key.as_deref(), Some("a \"ö\""));
         first.assert_placed_by("a \"ö\"", PARTITIONS);
-        assert_eq!(
-            *first,
-            Sent {
-                timestamp: first.timestamp,
-                ..again.clone()
-            }
-        );
+        assert_eq!(*first, Sent { timestamp: first.timestamp, ..again.clone() });
     }
     let trace = format!("traceparent={TRACEPARENT} tracestate=a=b");
     let envelope: Value = serde_json::from_str(records[0].value.as_ref().unwrap()).unwrap();
@@ -120,21 +108,12 @@ async fn record_format_sends_exactly_the_payloads_record() {
     let mut records = read(&app, &app.topic, 3);
     records.sort_by_key(|record| record.key.clone());
     let [nulls, empty, full] = records.try_into().unwrap();
-    assert_eq!(
-        (&nulls.key, &nulls.value, nulls.headers.len()),
-        (&None, &None, 0)
-    );
+    assert_eq!((&nulls.key, &nulls.value, nulls.headers.len()), (&None, &None, 0));
     nulls.assert_placed_by("nulls", PARTITIONS);
-    assert_eq!(
-        (empty.key.as_deref(), empty.value.as_deref()),
-        (Some(""), Some(""))
-    );
+    assert_eq!((empty.key.as_deref(), empty.value.as_deref()), (Some(""), Some("")));
     empty.assert_placed_by("", PARTITIONS);
     assert_eq!(full.key.as_ref(), Some(&long_key));
-    assert_eq!(
-        (full.value.as_deref(), full.timestamp),
-        (Some("[1, 2]"), recent)
-    );
+    assert_eq!((full.value.as_deref(), full.timestamp), (Some("[1, 2]"), recent));
     assert_eq!(full.header_lines(), "id=1 none=NULL empty= id=2");
     full.assert_placed_by(&long_key, PARTITIONS);
 
@@ -147,9 +126,7 @@ async fn record_format_sends_exactly_the_payloads_record() {
     );
     app.run(&[&["events", "skip", "malformed"][..], &REASON].concat());
     let records = read(&app, &app.topic, 4);
-    let behind = records
-        .iter()
-        .find(|record| record.value.as_deref() == Some("behind"));
+    let behind = records.iter().find(|record| record.value.as_deref() == Some("behind"));
     behind.unwrap().assert_placed_by("k", PARTITIONS);
 }
 
@@ -171,22 +148,13 @@ async fn compacted_topics_and_tombstones_need_the_opt_in() {
     app.run(&publish);
 
     let _relay = app.serve();
-    for pair in [
-        "envelope",
-        "payload",
-        "cloudevents-structured",
-        "cloudevents",
-    ]
-    .windows(2)
-    {
+    for pair in ["envelope", "payload", "cloudevents-structured", "cloudevents"].windows(2) {
         append(&app, "clinic.erased", pair[0], "a-1", "{}").await;
         switch_format(&app, pair[0], pair[1]).await;
     }
     let records = read(&app, &topic, 3);
     assert!(
-        records
-            .iter()
-            .all(|record| record.value.is_none() && record.key == records[0].key),
+        records.iter().all(|record| record.value.is_none() && record.key == records[0].key),
         "{records:?}"
     );
     assert_eq!(records[0].header("aggregate-id"), Some("a-1"));
@@ -203,16 +171,9 @@ async fn the_operator_and_relay_roles_suffice() {
     app.run(&["migrate"]);
     let as_role = |role: &str| format!("{}?options=-c%20role%3Dcountersign_{role}", app.url);
     let operate = |arguments: &[&str]| {
-        let output = app
-            .command(arguments)
-            .env("DATABASE_URL", as_role("operator"))
-            .output()
-            .unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let output =
+            app.command(arguments).env("DATABASE_URL", as_role("operator")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     operate(&["contracts", "publish"]);
     sql(
@@ -225,8 +186,5 @@ async fn the_operator_and_relay_roles_suffice() {
     let _relay = app.serve_with("countersign.toml", &[("DATABASE_URL", &as_role("relay"))]);
     wait_for_state(&app, "bad", "HOLD").await;
     operate(&[&["events", "skip", "bad"][..], &REASON].concat());
-    assert_eq!(
-        read(&app, &app.topic, 1)[0].header("ce_type"),
-        Some("AppointmentBooked")
-    );
+    assert_eq!(read(&app, &app.topic, 1)[0].header("ce_type"), Some("AppointmentBooked"));
 }

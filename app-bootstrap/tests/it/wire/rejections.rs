@@ -38,34 +38,15 @@ async fn fails_only_the_invalid_records_of_a_partition() {
     let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
     let mut keys = keys_of_one_partition();
     let (timestamp, refused) = ("message.timestamp.after.max.ms", "RECORD_REFUSED");
-    let wide = format!(
-        r#"{{"l":[{{"{}":1}}{}]}}"#,
-        "n".repeat(1_000),
-        ",{}".repeat(1_100)
-    );
+    let wide = format!(r#"{{"l":[{{"{}":1}}{}]}}"#, "n".repeat(1_000), ",{}".repeat(1_100));
     let expand = json!({"converter": "json", "expand": {"name": "payload", "nulls": false, "emptyArrays": false}});
     let rejected = [
-        (
-            "ahead",
-            json!({"timestamp": now + 2 * HOUR}),
-            refused,
-            timestamp,
-        ),
-        (
-            "old",
-            json!({"timestamp": now - 2 * HOUR}),
-            refused,
-            timestamp,
-        ),
+        ("ahead", json!({"timestamp": now + 2 * HOUR}), refused, timestamp),
+        ("old", json!({"timestamp": now - 2 * HOUR}), refused, timestamp),
         ("last", json!({"timestamp": i64::MAX}), refused, timestamp),
         ("keyless", json!({"key": null}), refused, "compacted topic"),
         // Expansion repeats the long name in each element, after `append` has checked the size.
-        (
-            "expanded",
-            json!({"value": wide, "encoding": expand}),
-            "RECORD_TOO_LARGE",
-            "too large",
-        ),
+        ("expanded", json!({"value": wide, "encoding": expand}), "RECORD_TOO_LARGE", "too large"),
     ];
     for (id, members, ..) in &rejected {
         let (key, mut payload) = (keys.next().unwrap(), members.clone());
@@ -96,10 +77,7 @@ async fn fails_only_the_invalid_records_of_a_partition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fails_only_the_oversized_record_in_each_format() {
     let app = TestApp::migrated().await;
-    let limits = [
-        ("segment.bytes", "1048576"),
-        ("max.message.bytes", "2000000"),
-    ];
+    let limits = [("segment.bytes", "1048576"), ("max.message.bytes", "2000000")];
     alter_topic(&app, &limits).await;
     configure(&app, "key = \"aggregate-id\"\nrecord-bytes = 2000000");
     add_contract(&app, "clinic.booked", "");
@@ -107,12 +85,7 @@ async fn fails_only_the_oversized_record_in_each_format() {
     let _relay = app.serve();
     let large = json!({"text": "x".repeat(1_100_000)}).to_string();
     let mut keys = keys_of_one_partition();
-    for format in [
-        "envelope",
-        "payload",
-        "cloudevents",
-        "cloudevents-structured",
-    ] {
+    for format in ["envelope", "payload", "cloudevents", "cloudevents-structured"] {
         let publish = format!(
             "SELECT countersign.publish_binding(destination, topic, partitions, maximum_payload_bytes, tenants, \
              '{format}', NULL) FROM countersign.outbox_destination"

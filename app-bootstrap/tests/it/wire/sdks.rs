@@ -10,10 +10,7 @@ use std::process::Command;
 /// Runs a program in `tests/cloudevents`, which prints each event's attributes and data as a line of JSON.
 async fn assert_sdk_reads_both_modes(language: &str) {
     let app = TestApp::migrated().await;
-    configure(
-        &app,
-        "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"",
-    );
+    configure(&app, "format = \"cloudevents\"\nkey = \"aggregate-id\"\ncompaction = \"allowed\"");
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     add_contract(&app, "clinic.erased", "tombstone = true");
     app.prepare();
@@ -23,18 +20,11 @@ async fn assert_sdk_reads_both_modes(language: &str) {
     append_full(&app, "e-2", 2).await;
     append(&app, "clinic.erased", "e-3", "a \"ö\"", "{}").await;
 
-    let output = Command::new(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/cloudevents/read.sh"
-    ))
-    .args([language, &app.brokers, &app.topic, "3"])
-    .output()
-    .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cloudevents/read.sh"))
+        .args([language, &app.brokers, &app.topic, "3"])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
     let events: Vec<Value> = events.map(Result::unwrap).collect();
     for (event, number) in events[..2].iter().zip(1..) {
@@ -48,10 +38,7 @@ async fn assert_sdk_reads_both_modes(language: &str) {
         });
         assert_eq!(*event, expected);
     }
-    assert_eq!(
-        (&events[2]["type"], &events[2]["data"]),
-        (&json!("clinic.erased"), &Value::Null)
-    );
+    assert_eq!((&events[2]["type"], &events[2]["data"]), (&json!("clinic.erased"), &Value::Null));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,10 +20,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     configure(&app, "format = \"payload\"");
     assert_fails(&app, &publish, "pending, parked or failed");
     let preflight = String::from_utf8(app.output(&["preflight"]).stdout).unwrap();
-    assert!(
-        preflight.contains("but is published with envelope and hash"),
-        "{preflight}"
-    );
+    assert!(preflight.contains("but is published with envelope and hash"), "{preflight}");
     let relay = app.serve();
     wait_for_state(&app, "bad", "HOLD").await;
     wait_until_delivered(&app).await;
@@ -35,11 +32,7 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
                      VALUES ('old', 'old', 1, now() + interval '1 hour', false)";
     sql(&app, old_relay).await;
     assert_fails(&app, &publish, "a relay of an earlier release");
-    sql(
-        &app,
-        "DELETE FROM countersign.outbox_worker WHERE worker = 'old'",
-    )
-    .await;
+    sql(&app, "DELETE FROM countersign.outbox_worker WHERE worker = 'old'").await;
     app.run(&publish);
     assert_eq!(relay.stop().await, Some(0));
 
@@ -48,11 +41,8 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     let topic = format!("{}_keyed", app.topic);
     app.create_topic(&topic, PARTITIONS).await;
     app.edit(&app.topic, &topic);
-    wait_for(
-        &app,
-        "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())",
-    )
-    .await;
+    wait_for(&app, "NOT EXISTS (SELECT FROM countersign.outbox_worker WHERE lease_until > now())")
+        .await;
     app.run(&publish);
     // Earlier releases publish with `publish_destination`, which must leave the format and key unchanged.
     sql(
@@ -66,17 +56,10 @@ async fn format_changes_need_an_empty_destination_and_key_changes_a_new_topic() 
     resend(&app, "good").await;
     let _relay = app.serve();
     let records = read(&app, &topic, 2).into_iter();
-    let records: BTreeMap<_, _> = records
-        .map(|one| (one.header("id").unwrap().to_owned(), one))
-        .collect();
+    let records: BTreeMap<_, _> =
+        records.map(|one| (one.header("id").unwrap().to_owned(), one)).collect();
     let original = read(&app, &app.topic, 1).remove(0);
-    assert_eq!(
-        original,
-        Sent {
-            timestamp: original.timestamp,
-            ..records["good"].clone()
-        }
-    );
+    assert_eq!(original, Sent { timestamp: original.timestamp, ..records["good"].clone() });
     assert_eq!(records["new"].key.as_deref(), Some("o-1"));
     assert_eq!(records["new"].value.as_deref(), Some(PAYLOAD));
 }
@@ -87,10 +70,7 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
     app.run(&["contracts", "lock"]);
     let lock =
         std::fs::read_to_string(app.path().join("messaging/contracts/contracts.lock")).unwrap();
-    assert!(
-        !lock.contains("event-type") && !lock.contains("tombstone"),
-        "{lock}"
-    );
+    assert!(!lock.contains("event-type") && !lock.contains("tombstone"), "{lock}");
     add_contract(&app, "clinic.booked", "event-type = \"AppointmentBooked\"");
     let file = app.path().join("messaging/contracts/clinic.booked.v1.toml");
     let terms = std::fs::read_to_string(&file).unwrap();
@@ -103,21 +83,12 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
         ("event-type = \" \"", "`event-type`: must be 1 to 255 bytes"),
         ("tombstone = \"yes\"", "`tombstone` must be true or false"),
     ] {
-        std::fs::write(
-            &file,
-            terms.replace("event-type = \"AppointmentBooked\"", replacement),
-        )
-        .unwrap();
+        std::fs::write(&file, terms.replace("event-type = \"AppointmentBooked\"", replacement))
+            .unwrap();
         assert_fails(&app, &["contracts", "check"], expected);
     }
-    let order = app
-        .path()
-        .join("messaging/contracts/shop.order.placed.v1.toml");
-    std::fs::write(
-        &order,
-        std::fs::read_to_string(&order).unwrap() + "tombstone = true",
-    )
-    .unwrap();
+    let order = app.path().join("messaging/contracts/shop.order.placed.v1.toml");
+    std::fs::write(&order, std::fs::read_to_string(&order).unwrap() + "tombstone = true").unwrap();
     assert_fails(&app, &["contracts", "check"], "must accept `{}`");
     configure(&app, "format = \"record\"\nkey = \"hash\"");
     assert_fails(&app, &["config", "check"], "takes the key from the payload");
@@ -126,21 +97,12 @@ async fn wire_settings_of_a_locked_contract_cannot_change() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sqlite_rejects_other_formats() {
     let folder = tempfile::tempdir().unwrap();
-    let store = SqliteStore::open(&folder.path().join("outbox.db"))
-        .await
-        .unwrap();
+    let store = SqliteStore::open(&folder.path().join("outbox.db")).await.unwrap();
     let publish = async |format| {
         let mut formats = Formats::default();
-        let settings = DestinationFormat {
-            format,
-            ..DestinationFormat::default()
-        };
-        formats
-            .destinations
-            .insert("shop-events".to_owned(), settings);
-        store
-            .publish_formatted(&Publication::default(), &formats)
-            .await
+        let settings = DestinationFormat { format, ..DestinationFormat::default() };
+        formats.destinations.insert("shop-events".to_owned(), settings);
+        store.publish_formatted(&Publication::default(), &formats).await
     };
     publish(Format::Envelope).await.unwrap();
     let error = publish(Format::Payload).await.unwrap_err().to_string();

@@ -66,11 +66,7 @@ struct Generation {
 impl FakeBroker {
     /// A client without a producer yet.
     pub fn new(cluster: Arc<Cluster>, bug: Option<BrokerBug>) -> Self {
-        Self {
-            cluster,
-            bug,
-            producers: Arc::default(),
-        }
+        Self { cluster, bug, producers: Arc::default() }
     }
 }
 
@@ -223,27 +219,14 @@ impl Producer {
         deadline: MonotonicInstant,
     ) -> Result<i64, BatchOutcome> {
         let first = lock(&self.state).next.get(&lane).copied().unwrap_or(0);
-        let chunk = RecordBatch {
-            lane,
-            producer: self.number,
-            first,
-            records: records.to_vec(),
-        };
+        let chunk = RecordBatch { lane, producer: self.number, first, records: records.to_vec() };
         loop {
             if lock(&self.state).ended {
-                return Err(failed(
-                    FailureClass::ClientClosed,
-                    "the producer ended",
-                    false,
-                ));
+                return Err(failed(FailureClass::ClientClosed, "the producer ended", false));
             }
             if cluster.time.now() >= deadline {
                 let lane_only = !cluster.faults().away;
-                return Err(failed(
-                    FailureClass::DeadlineExceeded,
-                    "no answer in time",
-                    lane_only,
-                ));
+                return Err(failed(FailureClass::DeadlineExceeded, "no answer in time", lane_only));
             }
             match request(cluster, &chunk).await {
                 Some(Ok(offset)) => {

@@ -76,10 +76,7 @@ pub const UNACCEPTABLE: &str = "unacceptable";
 impl Cluster {
     /// Creates empty partitions. The seed determines losses and latencies.
     pub fn new(time: Arc<dyn Time>, seed: u64) -> Arc<Self> {
-        let state = Mutex::new(State {
-            draws: seed,
-            ..State::default()
-        });
+        let state = Mutex::new(State { draws: seed, ..State::default() });
         Arc::new(Self { time, state })
     }
 
@@ -135,11 +132,7 @@ impl Cluster {
     fn state(&self) -> MutexGuard<'_, State> {
         let now = self.time.now();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(first) = state
-            .wire
-            .first_entry()
-            .filter(|first| first.key().0 <= now)
-        {
+        while let Some(first) = state.wire.first_entry().filter(|first| first.key().0 <= now) {
             let ((_, request), batch) = first.remove_entry();
             let answer = state.append(batch);
             state.answers.insert(request, answer);
@@ -165,10 +158,7 @@ impl State {
         }
         let unacceptable = |event: &OutboxEvent| {
             let marker = UNACCEPTABLE.as_bytes();
-            event
-                .envelope
-                .windows(marker.len())
-                .any(|part| part == marker)
+            event.envelope.windows(marker.len()).any(|part| part == marker)
         };
         if self.faults.changed.contains(&batch.lane) || batch.records.iter().any(unacceptable) {
             return Err(Rejection::Refused);
@@ -186,13 +176,11 @@ impl State {
         let offset = i64::try_from(partition.log.len()).unwrap_or(i64::MAX);
         batches.insert(batch.first, offset);
         *next += u64::try_from(batch.records.len()).unwrap_or(0);
-        partition
-            .log
-            .extend(batch.records.into_iter().map(|event| Arrived {
-                event_id: event.event_id,
-                key: event.key,
-                sha256: event.envelope_sha256,
-            }));
+        partition.log.extend(batch.records.into_iter().map(|event| Arrived {
+            event_id: event.event_id,
+            key: event.key,
+            sha256: event.envelope_sha256,
+        }));
         Ok(offset)
     }
 }

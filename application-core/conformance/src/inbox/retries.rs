@@ -37,9 +37,7 @@ impl RetryStore for FakeInbox {
         let (mut tables, now) = (self.tables.connect()?, self.tables.now());
         let held = self.store(&mut tables, record, retry.is_none().then_some(trouble));
         if let Some(stored) =
-            tables
-                .stored
-                .get_mut(&(self.consumer.clone(), record.partition, record.offset))
+            tables.stored.get_mut(&(self.consumer.clone(), record.partition, record.offset))
         {
             stored.failures = Some(Failures {
                 attempts: retry.map_or(0, |retry| retry.attempts),
@@ -59,33 +57,26 @@ impl RetryStore for FakeInbox {
         limit: usize,
     ) -> Result<Vec<DueRecord>, StoreError> {
         let (tables, now) = (self.tables.connect()?, self.tables.now());
-        let own = tables
-            .stored
-            .iter()
-            .filter(|((consumer, ..), _)| *consumer == self.consumer);
+        let own = tables.stored.iter().filter(|((consumer, ..), _)| *consumer == self.consumer);
         let mut own: Vec<&Stored> = own.map(|(_, stored)| stored).collect();
         own.sort_by_key(|stored| stored.arrival);
         let mut blocked: BTreeSet<_> = except.iter().cloned().collect();
         own.retain(|stored| {
-            let early = stored
-                .failures
-                .is_some_and(|failures| now < failures.retry_at);
+            let early = stored.failures.is_some_and(|failures| now < failures.retry_at);
             if early || stored.is_held() || stored.record.partition != partition {
                 blocked.insert(stored.record.scope());
             }
             !blocked.contains(&stored.record.scope())
         });
-        let due = |stored: &Stored| DueRecord {
-            record: Record {
-                timestamp: None,
-                ..stored.record.clone()
-            },
-            attempts: stored.failures.map(|failures| failures.attempts),
-            failing_for: Duration::from_micros(stored.failures.map_or(0, |failures| {
-                now.epoch_micros().abs_diff(failures.first.epoch_micros())
-            })),
-            released: stored.released,
-        };
+        let due =
+            |stored: &Stored| DueRecord {
+                record: Record { timestamp: None, ..stored.record.clone() },
+                attempts: stored.failures.map(|failures| failures.attempts),
+                failing_for: Duration::from_micros(stored.failures.map_or(0, |failures| {
+                    now.epoch_micros().abs_diff(failures.first.epoch_micros())
+                })),
+                released: stored.released,
+            };
         Ok(own.into_iter().take(limit).map(due).collect())
     }
 
@@ -102,13 +93,10 @@ impl RetryStore for FakeInbox {
     async fn reopen(&self, _: &str, outage: Duration) -> Result<(), StoreError> {
         let now = self.tables.now();
         for ((consumer, ..), stored) in &mut self.tables.connect()?.stored {
-            let recent = stored
-                .failures
-                .is_some_and(|failures| now <= failures.last.plus(outage));
+            let recent = stored.failures.is_some_and(|failures| now <= failures.last.plus(outage));
             if *consumer == self.consumer && recent && !stored.released {
-                let ended = stored
-                    .trouble
-                    .take_if(|trouble| trouble.class == TroubleClass::HandlerFailed);
+                let ended =
+                    stored.trouble.take_if(|trouble| trouble.class == TroubleClass::HandlerFailed);
                 stored.version += i64::from(ended.is_some());
             }
         }

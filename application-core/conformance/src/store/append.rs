@@ -54,10 +54,7 @@ impl FakeTransaction {
             return Err(AppendError::Frozen);
         }
         let position = tables.position + 1;
-        let event_id = append
-            .event_id
-            .clone()
-            .unwrap_or_else(|| format!("e-{position}"));
+        let event_id = append.event_id.clone().unwrap_or_else(|| format!("e-{position}"));
         let sequence = append.sequence.unwrap_or(position);
         let contract =
             check(append, &event_id, sequence, tables.tenants).map_err(AppendError::Refused)?;
@@ -73,10 +70,7 @@ impl FakeTransaction {
             format!("event {event_id}"),
             format!("place {} {sequence} {}", key.as_str(), append.event_index),
         ];
-        if unique_keys
-            .iter()
-            .any(|unique_keys| tables.unique_keys.contains(unique_keys))
-        {
+        if unique_keys.iter().any(|unique_keys| tables.unique_keys.contains(unique_keys)) {
             return Err(AppendError::Duplicate);
         }
         tables.unique_keys.extend(unique_keys.clone());
@@ -101,13 +95,10 @@ impl FakeTransaction {
             payload: &append.payload,
         };
         let envelope = document.write().into_bytes();
-        let lanes_before = DESTINATIONS
-            .iter()
-            .take_while(|(name, _)| *name != contract.destination);
+        let lanes_before =
+            DESTINATIONS.iter().take_while(|(name, _)| *name != contract.destination);
         let first_lane: i32 = lanes_before.map(|(_, partitions)| partitions).sum();
-        let partitions = DESTINATIONS
-            .iter()
-            .find(|(name, _)| *name == contract.destination);
+        let partitions = DESTINATIONS.iter().find(|(name, _)| *name == contract.destination);
         let partition = partition_of(key.as_bytes(), partitions.map_or(1, |(_, count)| *count));
         self.events.push(Event {
             stored: OutboxEvent {
@@ -143,9 +134,7 @@ impl FakeTransaction {
             let position = event.stored.position;
             tables.by_id.insert(event.stored.event_id.clone(), position);
             if tables.epoch().authority == Authority::PollingV2 {
-                tables
-                    .waiting
-                    .insert((event.lane, position), event.created_at);
+                tables.waiting.insert((event.lane, position), event.created_at);
             } else {
                 let delivery = tables.delivery(position);
                 delivery.state = State::LegacyRecordedUnverified;
@@ -175,41 +164,20 @@ fn check(
     sequence: i64,
     tenants: Option<TenantMode>,
 ) -> Result<&'static crate::fixture::Contract, Vec<String>> {
-    let versions = || {
-        CONTRACTS
-            .iter()
-            .filter(|contract| contract.id == append.contract)
-    };
+    let versions = || CONTRACTS.iter().filter(|contract| contract.id == append.contract);
     let contract = versions().find(|contract| contract.version == append.version);
     let tenant = append.tenant_id.as_deref();
     let payload = append.payload.trim();
     let findings = [
         ("contract", versions().next().is_some()),
         ("version", contract.is_some() || versions().next().is_none()),
-        (
-            "aggregate_id",
-            AggregateId::parse(append.aggregate_id.as_str()).is_ok(),
-        ),
-        (
-            "payload",
-            payload.starts_with('{') && payload.ends_with('}'),
-        ),
+        ("aggregate_id", AggregateId::parse(append.aggregate_id.as_str()).is_ok()),
+        ("payload", payload.starts_with('{') && payload.ends_with('}')),
         ("sequence", AggregateSequence::new(sequence).is_ok()),
-        (
-            "event_index",
-            EventIndex::new(append.event_index.into()).is_ok(),
-        ),
+        ("event_index", EventIndex::new(append.event_index.into()).is_ok()),
         ("event_id", EventId::parse(event_id).is_ok()),
-        (
-            "tenant_id",
-            tenant.is_none_or(|tenant| TenantId::parse(tenant).is_ok()),
-        ),
-        (
-            "tenant_id",
-            tenants
-                .and_then(|mode| mode.refusal(tenant.is_some()))
-                .is_none(),
-        ),
+        ("tenant_id", tenant.is_none_or(|tenant| TenantId::parse(tenant).is_ok())),
+        ("tenant_id", tenants.and_then(|mode| mode.refusal(tenant.is_some())).is_none()),
     ];
     let refused = findings.iter().filter(|(_, is_valid)| !is_valid);
     let refused: Vec<_> = refused.map(|(field, _)| (*field).to_owned()).collect();

@@ -123,9 +123,7 @@ impl BulkTransaction for Tx<'_> {
                 canary: bulk.canary,
                 rate: bulk.rate,
                 idle: Duration::from_micros(
-                    self.now
-                        .epoch_micros()
-                        .abs_diff(bulk.paced_to.epoch_micros()),
+                    self.now.epoch_micros().abs_diff(bulk.paced_to.epoch_micros()),
                 ),
             },
             done_to: bulk.done_to,

@@ -26,13 +26,8 @@ impl CommandStore for FakeStore {
         let mut tables = self.tables();
         let receipt = tables.admit(command, now);
         if let Receipt::Accepted(sequence) = receipt {
-            let pending = PendingCommand {
-                command: command.id.clone(),
-                owner: None,
-            };
-            tables
-                .pending
-                .insert((command.session.clone(), sequence), pending);
+            let pending = PendingCommand { command: command.id.clone(), owner: None };
+            tables.pending.insert((command.session.clone(), sequence), pending);
         }
         Ok(receipt)
     }
@@ -87,10 +82,7 @@ impl CommandStore for FakeStore {
     ) -> Result<Reported, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
-        let held = tables
-            .pending
-            .iter()
-            .find(|(_, pending)| pending.command == *command);
+        let held = tables.pending.iter().find(|(_, pending)| pending.command == *command);
         let Some((key, pending)) = held else {
             let ended = tables.outcome(command).cloned();
             return Ok(ended.map_or(Reported::NotYours, Reported::Ended));
@@ -126,10 +118,7 @@ impl CommandStore for FakeStore {
         let Some(history) = tables.sessions.get(session) else {
             return Ok(None);
         };
-        let later = history
-            .updates
-            .iter()
-            .filter(|update| update.sequence > after);
+        let later = history.updates.iter().filter(|update| update.sequence > after);
         let updates = later.take(limit as usize).cloned().collect();
         Ok(Some((updates, history.head())))
     }
@@ -157,13 +146,11 @@ impl SessionLog {
 
 impl Tables {
     fn session(&mut self, session: Session) -> &mut SessionLog {
-        self.sessions
-            .entry(session.id.clone())
-            .or_insert_with(|| SessionLog {
-                session,
-                used: 0,
-                updates: Vec::new(),
-            })
+        self.sessions.entry(session.id.clone()).or_insert_with(|| SessionLog {
+            session,
+            used: 0,
+            updates: Vec::new(),
+        })
     }
 
     /// Creates the operators' session, which every store has.
@@ -228,9 +215,7 @@ impl Tables {
     pub(super) fn outcome(&self, command: &CommandId) -> Option<&Update> {
         let (session, sequence) = self.admissions.get(command.as_str())?;
         let later = self.sessions[session].updates.iter().skip(index(*sequence));
-        later
-            .filter(|update| update.command == *command)
-            .find(|update| update.kind.is_outcome())
+        later.filter(|update| update.command == *command).find(|update| update.kind.is_outcome())
     }
 }
 

@@ -35,35 +35,19 @@ impl FakeStore {
         let audit_rows = audit_rows.filter(|row| row.entry.subject == event_id.as_str());
         let decided = audit_rows.clone().count();
         let key = &tables.events[position].stored.key;
-        let before = tables
-            .parked
-            .range((key.clone(), 1)..(key.clone(), *position));
-        let first = before
-            .map(|(_, before)| *before)
-            .find(|before| tables.has_failed(*before));
+        let before = tables.parked.range((key.clone(), 1)..(key.clone(), *position));
+        let first = before.map(|(_, before)| *before).find(|before| tables.has_failed(*before));
         let parked = tables.parked.contains(&(key.clone(), *position));
-        let destination = tables.lanes[&tables.events[position].lane]
-            .lane
-            .destination
-            .clone();
+        let destination = tables.lanes[&tables.events[position].lane].lane.destination.clone();
         let scope = PartitionKey::from_stored(key).expect("checked");
-        let fences = [
-            Fence::Everything,
-            Fence::Destination(destination),
-            Fence::Scope(scope),
-        ];
+        let fences = [Fence::Everything, Fence::Destination(destination), Fence::Scope(scope)];
         EventHistory {
             attempts: attempts.split_off(attempts.len().saturating_sub(limit)),
-            decisions: audit_rows
-                .skip(decided.saturating_sub(limit))
-                .cloned()
-                .collect(),
+            decisions: audit_rows.skip(decided.saturating_sub(limit)).cloned().collect(),
             waits_for: first.filter(|_| parked).map(|before| {
                 EventId::parse(tables.events[&before].stored.event_id.clone()).expect("checked")
             }),
-            kept_back: fences
-                .into_iter()
-                .find(|fence| tables.pauses.contains(fence)),
+            kept_back: fences.into_iter().find(|fence| tables.pauses.contains(fence)),
         }
     }
 }

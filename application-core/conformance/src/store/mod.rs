@@ -157,11 +157,7 @@ impl FakeStore {
             for partition in 0..partitions {
                 let number = i32::try_from(tables.lanes.len()).expect("few");
                 let row = LaneRow {
-                    lane: Lane {
-                        number,
-                        destination: destination.clone(),
-                        partition,
-                    },
+                    lane: Lane { number, destination: destination.clone(), partition },
                     owner: None,
                     until: DatabaseInstant::from_epoch_micros(0),
                     revision: 0,
@@ -211,10 +207,7 @@ impl FakeStore {
     /// The events of an opened batch.
     pub fn window(&self, batch_id: &[u8; 16]) -> Option<Vec<i64>> {
         let tables = self.tables();
-        tables
-            .batches
-            .get(batch_id)
-            .map(|batch| batch.events.clone())
+        tables.batches.get(batch_id).map(|batch| batch.events.clone())
     }
 
     /// The number of batches that a live worker has opened and not settled.
@@ -222,8 +215,7 @@ impl FakeStore {
         let now = self.now();
         let tables = self.tables();
         let open = tables.batches.values().filter(|batch| !batch.ended);
-        open.filter(|batch| tables.owned(batch.lane, batch.owner, now).is_some())
-            .count()
+        open.filter(|batch| tables.owned(batch.lane, batch.owner, now).is_some()).count()
     }
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
@@ -243,19 +235,13 @@ impl FakeStore {
 
 impl Tables {
     fn epoch(&self) -> Epoch {
-        self.epoch.unwrap_or(Epoch {
-            number: 1,
-            authority: Authority::PollingV2,
-            frozen: false,
-        })
+        self.epoch.unwrap_or(Epoch { number: 1, authority: Authority::PollingV2, frozen: false })
     }
 
     /// Whether the relay may send the lane: it is not paused, and the relay is the publication authority.
     fn may_send(&self, lane: &Lane) -> bool {
         let is_paused = self.pauses.contains(&Fence::Everything)
-            || self
-                .pauses
-                .contains(&Fence::Destination(lane.destination.clone()));
+            || self.pauses.contains(&Fence::Destination(lane.destination.clone()));
         !is_paused && self.epoch().authority == Authority::PollingV2
     }
 

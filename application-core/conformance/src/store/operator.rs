@@ -41,9 +41,7 @@ impl OperatorStore for FakeStore {
         let mut tables = self.tables();
         let known = tables.known(&command);
         let mut tx = self.transaction(&mut tables);
-        Ok(immediately(execute::perform(
-            &mut tx, &command, known, context, action,
-        )))
+        Ok(immediately(execute::perform(&mut tx, &command, known, context, action)))
     }
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
@@ -174,11 +172,7 @@ impl ControlTransaction for Tx<'_> {
         if epoch.number != expected || !epoch.frozen || !drained {
             return Ok(false);
         }
-        self.tables.epoch = Some(Epoch {
-            number: expected + 1,
-            authority: to,
-            ..epoch
-        });
+        self.tables.epoch = Some(Epoch { number: expected + 1, authority: to, ..epoch });
         self.tables.invalidate_fetches();
         Ok(true)
     }
@@ -270,19 +264,13 @@ impl InboxTransaction for Tx<'_> {
 
 /// Runs a transaction without yielding, since the tables are locked.
 fn immediately<T>(work: impl Future<Output = Result<T>>) -> T {
-    let result = work
-        .now_or_never()
-        .expect("the fake's statements never wait");
+    let result = work.now_or_never().expect("the fake's statements never wait");
     result.expect("the fake's data is valid")
 }
 
 impl FakeStore {
     fn transaction<'t>(&'t self, tables: &'t mut Tables) -> Tx<'t> {
-        Tx {
-            store: self,
-            tables,
-            now: self.now(),
-        }
+        Tx { store: self, tables, now: self.now() }
     }
 
     /// Waits until no open transaction has appended. Returns `false` on timeout.

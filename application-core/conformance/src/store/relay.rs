@@ -90,26 +90,18 @@ impl RelayStore for FakeStore {
                 continue;
             }
             let scan = || {
-                let waiting = tables
-                    .waiting
-                    .range((request.lane, after + 1)..(request.lane + 1, 0));
+                let waiting =
+                    tables.waiting.range((request.lane, after + 1)..(request.lane + 1, 0));
                 let found = waiting.map(|((_, position), since)| EventRef {
                     position: *position,
                     bytes: tables.events[position].stored.envelope.len(),
                     since: Some(*since),
                 });
                 let found = found.filter(|found| !request.under_way.contains(&found.position));
-                let found: Vec<_> = found
-                    .take((request.records + request.ahead) as usize)
-                    .collect();
+                let found: Vec<_> =
+                    found.take((request.records + request.ahead) as usize).collect();
                 let last = (found.last().map_or(0, |last| last.position), 0);
-                (
-                    Revision {
-                        acts: row.revision,
-                        last,
-                    },
-                    found,
-                )
+                (Revision { acts: row.revision, last }, found)
             };
             let (revision, mut rest) = request.rest.clone().unwrap_or_else(scan);
             let (mut events, mut bytes) = (Vec::new(), 0);
@@ -149,9 +141,7 @@ impl RelayStore for FakeStore {
     ) -> Result<Vec<WriteOutcome>, StoreError> {
         let now = self.now();
         let mut tables = self.tables();
-        let answers = entries
-            .iter()
-            .map(|entry| self.write_entry(&mut tables, token, entry, now));
+        let answers = entries.iter().map(|entry| self.write_entry(&mut tables, token, entry, now));
         Ok(answers.collect())
     }
 }
@@ -171,12 +161,7 @@ impl FakeStore {
             return WriteOutcome::Fenced;
         }
         match entry {
-            LaneWrite::Open {
-                window,
-                lane,
-                revision,
-                positions,
-            } => {
+            LaneWrite::Open { window, lane, revision, positions } => {
                 if !tables.batches.contains_key(window) {
                     if current != Some(revision.acts) {
                         return WriteOutcome::Stale;
@@ -194,14 +179,7 @@ impl FakeStore {
                     tables.batches.insert(*window, opened);
                 }
             }
-            LaneWrite::Settle {
-                window,
-                lane,
-                positions,
-                offsets,
-                failure,
-                ..
-            } => {
+            LaneWrite::Settle { window, lane, positions, offsets, failure, .. } => {
                 let fenced = current.is_none() && !self.has(StoreBug::SettlesWithoutLease);
                 let Some(row) = tables.batches.get_mut(window) else {
                     return WriteOutcome::Fenced;
@@ -211,10 +189,8 @@ impl FakeStore {
                     row.late = fenced;
                     row.failure.clone_from(failure);
                     let rest = row.events.get(positions.len()).copied();
-                    let known_offsets = positions
-                        .iter()
-                        .zip(offsets)
-                        .filter(|(_, offset)| **offset >= 0);
+                    let known_offsets =
+                        positions.iter().zip(offsets).filter(|(_, offset)| **offset >= 0);
                     tables.offsets.extend(known_offsets);
                     if !fenced {
                         tables.acknowledge(*lane, positions, now, self.has(StoreBug::SettlesRange));
@@ -230,23 +206,13 @@ impl FakeStore {
                     return WriteOutcome::Fenced;
                 }
             }
-            LaneWrite::Trouble {
-                lane,
-                revision,
-                position,
-                state,
-                failure,
-            } => {
+            LaneWrite::Trouble { lane, revision, position, state, failure } => {
                 if current != Some(revision.acts) {
                     return WriteOutcome::Stale;
                 }
                 tables.mark_failed(*lane, *position, *state, failure, now);
             }
-            LaneWrite::Park {
-                revision,
-                positions,
-                ..
-            } => {
+            LaneWrite::Park { revision, positions, .. } => {
                 if current != Some(revision.acts) && !self.has(StoreBug::ParksWithoutRevision) {
                     return WriteOutcome::Stale;
                 }

@@ -65,19 +65,12 @@ impl OperatorView for FakeStore {
             .map(|(_, first)| first)
             .collect();
         blocked.sort_unstable();
-        let next = blocked
-            .get(limit as usize)
-            .and(blocked.get(limit as usize - 1))
-            .copied();
+        let next = blocked.get(limit as usize).and(blocked.get(limit as usize - 1)).copied();
         blocked.truncate(limit as usize);
-        let events = blocked.into_iter().map(|first| EventSummary {
-            blocks: tables.behind(first),
-            ..tables.summary(first)
-        });
-        Ok(Page {
-            events: events.collect(),
-            next,
-        })
+        let events = blocked
+            .into_iter()
+            .map(|first| EventSummary { blocks: tables.behind(first), ..tables.summary(first) });
+        Ok(Page { events: events.collect(), next })
     }
 
     async fn groups(
@@ -116,20 +109,14 @@ impl OperatorView for FakeStore {
             }
         }
         groups.sort_by_key(|group| std::cmp::Reverse(group.count));
-        Ok(Groups {
-            groups,
-            more: false,
-        })
+        Ok(Groups { groups, more: false })
     }
 
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {
         let tables = self.tables();
         let mut bulks: Vec<_> = tables.bulks.values().collect();
         bulks.sort_by_key(|bulk| std::cmp::Reverse(bulk.number));
-        let status = |bulk: &Bulk| BulkStatus {
-            refusals: Vec::new(),
-            ..bulk.status.clone()
-        };
+        let status = |bulk: &Bulk| BulkStatus { refusals: Vec::new(), ..bulk.status.clone() };
         Ok(bulks.into_iter().take(limit as usize).map(status).collect())
     }
 
@@ -161,9 +148,7 @@ impl OperatorView for FakeStore {
             backlog: BacklogSample {
                 at,
                 unresolved: counted(positions().count()),
-                oldest: positions()
-                    .next()
-                    .map(|first| tables.events[first].created_at),
+                oldest: positions().next().map(|first| tables.events[first].created_at),
                 store_bytes: 0,
             },
         })
@@ -294,23 +279,13 @@ impl Tables {
             let contract = ContractId::parse(event.contract.id).expect("the fixture's own");
             let is_match = state
                 && filter.class.is_none_or(|wanted| class == Some(wanted))
-                && filter
-                    .contract
-                    .as_ref()
-                    .is_none_or(|wanted| *wanted == contract)
+                && filter.contract.as_ref().is_none_or(|wanted| *wanted == contract)
                 && among(filter.destinations.as_ref(), &event.destination())
                 && among(filter.tenants.as_ref(), &event.tenant)
                 && filter.before.is_none_or(|before| delivery.since < before)
-                && filter
-                    .aggregate
-                    .as_ref()
-                    .map(AggregateId::as_str)
-                    .is_none_or(|wanted| {
-                        event
-                            .aggregate()
-                            .split_once(' ')
-                            .is_some_and(|(_, id)| id == wanted)
-                    });
+                && filter.aggregate.as_ref().map(AggregateId::as_str).is_none_or(|wanted| {
+                    event.aggregate().split_once(' ').is_some_and(|(_, id)| id == wanted)
+                });
             is_match.then(|| self.summary(*position))
         })
     }
@@ -351,10 +326,7 @@ impl Tables {
     fn behind(&self, position: i64) -> u64 {
         let key = &self.events[&position].stored.key;
         let behind = (key.clone(), position + 1)..=(key.clone(), i64::MAX);
-        let counted = self
-            .parked
-            .range(behind)
-            .take(EventSummary::COUNTED as usize);
+        let counted = self.parked.range(behind).take(EventSummary::COUNTED as usize);
         u64::try_from(counted.count()).unwrap_or(u64::MAX)
     }
 }

@@ -15,22 +15,13 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
     wrong.event_index = -1;
     wrong.tenant_id = Some("system".to_owned());
     let mut transaction = subject.begin().await;
-    let valid = transaction
-        .append(&Append::order("a").with_id("innocent"))
-        .await;
+    let valid = transaction.append(&Append::order("a").with_id("innocent")).await;
     valid.expect("it is valid");
     let Err(AppendError::Refused(mut arguments)) = transaction.append(&wrong).await else {
         panic!("expected six invalid arguments");
     };
     arguments.sort();
-    let expected = [
-        "aggregate_id",
-        "event_id",
-        "event_index",
-        "payload",
-        "sequence",
-        "tenant_id",
-    ];
+    let expected = ["aggregate_id", "event_id", "event_index", "payload", "sequence", "tenant_id"];
     assert_eq!(arguments, expected);
     assert!(
         transaction.commit().await.is_err(),
@@ -40,10 +31,9 @@ pub async fn invalid_append_lists_every_error_and_aborts_the_transaction(
     let details = subject.view().story(&valid).await;
     assert_eq!(details.expect("store call"), None);
 
-    for (contract, version, field) in [
-        ("shop.order.lost", 1, "contract"),
-        ("shop.order.placed", 3, "version"),
-    ] {
+    for (contract, version, field) in
+        [("shop.order.lost", 1, "contract"), ("shop.order.placed", 3, "version")]
+    {
         let mut unknown = Append::order("a");
         (unknown.contract, unknown.version) = (contract.to_owned(), version);
         let mut transaction = subject.begin().await;
@@ -80,10 +70,7 @@ pub async fn sequence_defaults_to_the_position(subject: &dyn StoreSubject) {
         let envelope = Envelope::read(document).expect("a valid envelope");
         assert_eq!(envelope.sequence, pending.event.position);
         assert_eq!(envelope.event_id, pending.event.event_id);
-        assert_eq!(
-            find(subject, envelope.event_id).await.position,
-            pending.event.position
-        );
+        assert_eq!(find(subject, envelope.event_id).await.position, pending.event.position);
     }
 }
 
@@ -101,10 +88,9 @@ pub async fn enforces_the_published_tenant_mode(subject: &dyn StoreSubject) {
     ] {
         subject.publish(mode).await;
         commit_one(subject, accepted.clone()).await;
-        for (aggregate, expected) in [
-            ("a", vec!["tenant_id"]),
-            (" ", vec!["aggregate_id", "tenant_id"]),
-        ] {
+        for (aggregate, expected) in
+            [("a", vec!["tenant_id"]), (" ", vec!["aggregate_id", "tenant_id"])]
+        {
             let Some(refused) = refused else { continue };
             let mut wrong = refused.clone();
             aggregate.clone_into(&mut wrong.aggregate_id);

@@ -22,11 +22,7 @@ struct Sender<'s> {
 
 impl<'s> Sender<'s> {
     fn new(subject: &'s dyn BrokerSubject, lane: usize) -> Self {
-        Self {
-            broker: subject.broker(),
-            lane: subject.lanes()[lane].clone(),
-            batches: 0,
-        }
+        Self { broker: subject.broker(), lane: subject.lanes()[lane].clone(), batches: 0 }
     }
 
     fn send(
@@ -61,19 +57,12 @@ impl<'s> Sender<'s> {
                 return offsets;
             }
             assert!(
-                !matches!(
-                    published.end,
-                    BatchOutcome::Complete | BatchOutcome::Refused(_)
-                ),
+                !matches!(published.end, BatchOutcome::Complete | BatchOutcome::Refused(_)),
                 "{:?}",
                 published.end
             );
         }
-        panic!(
-            "{} of {} events arrived in {TRIES} attempts",
-            offsets.len(),
-            events.len()
-        );
+        panic!("{} of {} events arrived in {TRIES} attempts", offsets.len(), events.len());
     }
 }
 
@@ -165,15 +154,9 @@ pub async fn batches_arrive_intact_and_in_order(subject: &dyn BrokerSubject) {
     let log = subject.log(&sender.lane).await;
     for (event, offset) in sent.iter().zip(offsets) {
         let record = usize::try_from(offset).ok().map(|offset| &log[offset]);
-        assert!(
-            record.is_none_or(|record| record.event_id == event.event_id),
-            "offset {offset}"
-        );
+        assert!(record.is_none_or(|record| record.event_id == event.event_id), "offset {offset}");
     }
-    assert!(
-        arrived(subject, 1).await.is_empty(),
-        "another lane is another partition"
-    );
+    assert!(arrived(subject, 1).await.is_empty(), "another lane is another partition");
 }
 
 /// Two batches in flight at once arrive in order.
@@ -188,11 +171,7 @@ pub async fn pipelined_batches_keep_their_order(subject: &dyn BrokerSubject) {
         let second = sender.send(&sent[half..], true, false);
         let (first, second) = futures_util::future::join(first, second).await;
         if first.end != BatchOutcome::Complete {
-            assert_eq!(
-                (second.offsets.len(), &second.end),
-                (0, &BatchOutcome::Short),
-                "{first:?}"
-            );
+            assert_eq!((second.offsets.len(), &second.end), (0, &BatchOutcome::Short), "{first:?}");
         }
         done += first.offsets.len() + second.offsets.len();
         if done == sent.len() {
@@ -208,20 +187,14 @@ pub async fn sends_no_batch_after_an_incomplete_one(subject: &dyn BrokerSubject)
     let refused = event(1, &subject.refused_payload());
     let mut sender = Sender::new(subject, 0);
     let unknown = sender.send(&events(7..8), true, false).await;
-    assert_eq!(
-        (unknown.offsets.len(), unknown.end),
-        (0, BatchOutcome::Short)
-    );
+    assert_eq!((unknown.offsets.len(), unknown.end), (0, BatchOutcome::Short));
     sender.deliver(&events(0..1), false).await;
     let batch = [refused, event(2, "{}")];
     for _ in 0..TRIES {
         let first = sender.send(&batch, false, false);
         let second = sender.send(&events(3..6), true, false);
         let (first, second) = futures_util::future::join(first, second).await;
-        assert!(
-            first.offsets.is_empty() && second.offsets.is_empty(),
-            "{first:?}, {second:?}"
-        );
+        assert!(first.offsets.is_empty() && second.offsets.is_empty(), "{first:?}, {second:?}");
         if matches!(first.end, BatchOutcome::Refused(_)) {
             break;
         }
@@ -239,15 +212,10 @@ pub async fn isolates_a_rejected_event(subject: &dyn BrokerSubject) {
     let refused = event(3, &subject.refused_payload());
     let batch = [events(1..3), vec![refused.clone()], events(4..5)].concat();
     let acknowledged = sender.send_until_rejected(&batch, false).await;
-    assert!(
-        acknowledged <= 2,
-        "events after a rejected one must not be acknowledged"
-    );
+    assert!(acknowledged <= 2, "events after a rejected one must not be acknowledged");
     sender.deliver(&batch[acknowledged..2], true).await;
     for _ in 0..2 {
-        sender
-            .send_until_rejected(std::slice::from_ref(&refused), true)
-            .await;
+        sender.send_until_rejected(std::slice::from_ref(&refused), true).await;
     }
     let check = subject.broker().check_topic(&sender.lane).await;
     assert_eq!(check, TopicCheck::AsBound);

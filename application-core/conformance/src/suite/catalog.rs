@@ -36,21 +36,12 @@ pub async fn publishes_atomically(catalog: &dyn Catalog) {
         catalog.publish(&publication).await.expect("published");
     }
 
-    let changed = PublishedContract {
-        schema: "{}".to_owned(),
-        ..contract(1)
-    };
-    let misdirected = PublishedContract {
-        destination: "nowhere".to_owned(),
-        ..contract(3)
-    };
+    let changed = PublishedContract { schema: "{}".to_owned(), ..contract(1) };
+    let misdirected = PublishedContract { destination: "nowhere".to_owned(), ..contract(3) };
     for invalid in [changed, misdirected] {
         publication.contracts = vec![contract(2), invalid];
         let result = catalog.publish(&publication).await;
-        assert!(
-            matches!(result, Err(StoreError::Refused { .. })),
-            "{result:?}"
-        );
+        assert!(matches!(result, Err(StoreError::Refused { .. })), "{result:?}");
     }
     let mut published = catalog.contracts().await.expect("the contracts");
     published.retain(|one| one.name == "library.book.lent");

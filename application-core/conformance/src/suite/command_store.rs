@@ -11,10 +11,8 @@ use futures_util::future::join_all;
 use std::time::Duration;
 
 const LEASE: Duration = Duration::from_secs(60);
-const WORKERS: [ClaimToken; 2] = [
-    ClaimToken::from_random([1; 16]),
-    ClaimToken::from_random([2; 16]),
-];
+const WORKERS: [ClaimToken; 2] =
+    [ClaimToken::from_random([1; 16]), ClaimToken::from_random([2; 16])];
 
 fn session(id: &str, capacity: i64) -> Session {
     Session {
@@ -73,11 +71,8 @@ pub async fn run_admission(subject: &dyn StoreSubject) {
         other => panic!("{other:?}"),
     });
     assert_eq!(accepted.count(), 1);
-    let (updates, head) = store
-        .updates(&session.id, 0, 100)
-        .await
-        .expect("store call")
-        .expect("the session exists");
+    let (updates, head) =
+        store.updates(&session.id, 0, 100).await.expect("store call").expect("the session exists");
     assert_eq!((updates.len(), head), (1, 1));
     assert_eq!(
         (updates[0].kind, &updates[0].command, &updates[0].data),
@@ -93,9 +88,7 @@ pub async fn run_retry(subject: &dyn StoreSubject) {
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
     let dispatched = store.dispatch(&session.id, WORKERS[0], LEASE).await;
-    let dispatched = dispatched
-        .expect("store call")
-        .expect("a command is pending");
+    let dispatched = dispatched.expect("store call").expect("a command is pending");
     assert_eq!((&dispatched.command, dispatched.again), (&command, false));
     assert_eq!(admit(store, &command).await, Receipt::Duplicate(1));
     let done = report(store, WORKERS[0], &command.id, UpdateKind::Completed).await;
@@ -113,12 +106,7 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
     let nowhere = print(&session("nowhere", 1), command.id.clone(), "{}");
     assert_eq!(admit(store, &nowhere).await, Receipt::NoSession);
     assert_eq!(admit(store, &command).await, Receipt::Accepted(1));
-    let inputs = [
-        "{}",
-        r#"{"text":null}"#,
-        r#"{"text":""}"#,
-        "{\"text\":\"e\u{301}\"}",
-    ];
+    let inputs = ["{}", r#"{"text":null}"#, r#"{"text":""}"#, "{\"text\":\"e\u{301}\"}"];
     for input in inputs {
         let other = print(&a, command.id.clone(), input);
         assert_eq!(admit(store, &other).await, Receipt::Conflict, "{input}");
@@ -143,22 +131,14 @@ pub async fn run_conflict(subject: &dyn StoreSubject) {
     let mut other = a.clone();
     other.actor = ActorId::parse("scanner").expect("valid");
     let opened = store.open(&other).await;
-    assert_eq!(
-        opened.expect("store call"),
-        None,
-        "the session belongs to another actor"
-    );
+    assert_eq!(opened.expect("store call"), None, "the session belongs to another actor");
 }
 
 /// A command has one outcome, which later reports cannot change.
 pub async fn run_outcome(subject: &dyn StoreSubject) {
     let store = subject.commands();
     let session = open(store, "a", 100).await;
-    for kind in [
-        UpdateKind::Completed,
-        UpdateKind::Failed,
-        UpdateKind::Cancelled,
-    ] {
+    for kind in [UpdateKind::Completed, UpdateKind::Failed, UpdateKind::Cancelled] {
         let command = print(&session, command(), "{}");
         admit(store, &command).await;
         let early = report(store, WORKERS[0], &command.id, kind).await;
@@ -205,16 +185,8 @@ pub async fn run_uncertain(subject: &dyn StoreSubject) {
     };
     assert_eq!(dispatch_to(WORKERS[0]).await, Some(false));
     subject.pass(LEASE / 2).await;
-    assert_eq!(
-        dispatch_to(WORKERS[1]).await,
-        None,
-        "the first worker holds the lease"
-    );
-    assert_eq!(
-        dispatch_to(WORKERS[0]).await,
-        None,
-        "this call renews the lease"
-    );
+    assert_eq!(dispatch_to(WORKERS[1]).await, None, "the first worker holds the lease");
+    assert_eq!(dispatch_to(WORKERS[0]).await, None, "this call renews the lease");
     subject.pass(LEASE * 3 / 4).await;
     assert_eq!(dispatch_to(WORKERS[1]).await, None);
     subject.pass(LEASE / 2).await;
@@ -283,9 +255,8 @@ pub async fn run_restart(subject: &dyn StoreSubject) {
     }
     let dispatch_to = async |store: &dyn CommandStore, worker| {
         let dispatched_command = store.dispatch(&session.id, worker, LEASE).await;
-        let dispatched_command = dispatched_command
-            .expect("store call")
-            .expect("a command is pending");
+        let dispatched_command =
+            dispatched_command.expect("store call").expect("a command is pending");
         (dispatched_command.command, dispatched_command.again)
     };
     assert_eq!(dispatch_to(store, WORKERS[0]).await, (ended.clone(), false));
@@ -326,15 +297,8 @@ pub async fn run_capacity(subject: &dyn StoreSubject) {
     assert_eq!(admit(store, &third).await, Receipt::Full);
     let elsewhere = open(store, "b", 2).await;
     let third = print(&elsewhere, third.id, "{}");
-    assert_eq!(
-        admit(store, &third).await,
-        Receipt::Accepted(1),
-        "its id was free"
-    );
-    let (updates, head) = store
-        .updates(&session.id, 0, 10)
-        .await
-        .expect("store call")
-        .expect("the session exists");
+    assert_eq!(admit(store, &third).await, Receipt::Accepted(1), "its id was free");
+    let (updates, head) =
+        store.updates(&session.id, 0, 10).await.expect("store call").expect("the session exists");
     assert_eq!((updates.len(), head), (5, 5));
 }

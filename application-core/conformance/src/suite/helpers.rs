@@ -35,10 +35,7 @@ impl<'s> Worker<'s> {
     /// A worker that holds every lane.
     pub(super) async fn alone(subject: &'s dyn StoreSubject) -> Self {
         let worker = Self::new(subject, 1);
-        assert!(
-            !worker.lease(&[]).await.is_empty(),
-            "a first worker gets lanes"
-        );
+        assert!(!worker.lease(&[]).await.is_empty(), "a first worker gets lanes");
         worker
     }
 
@@ -64,12 +61,7 @@ impl<'s> Worker<'s> {
             busy: busy.to_vec(),
             leaving,
         };
-        let held = self
-            .subject
-            .relay()
-            .lease(&lease)
-            .await
-            .expect("store call");
+        let held = self.subject.relay().lease(&lease).await.expect("store call");
         held.into_iter().map(|held| held.number).collect()
     }
 
@@ -90,20 +82,12 @@ impl<'s> Worker<'s> {
             records,
             ..FetchRequest::default()
         };
-        let reads = self
-            .subject
-            .relay()
-            .read(&[fetch])
-            .await
-            .expect("store call");
+        let reads = self.subject.relay().read(&[fetch]).await.expect("store call");
         assert!(reads.len() <= 1 && reads.iter().all(|read| !read.events.is_empty()));
         reads.into_iter().next().unwrap_or(FetchedLane {
             rest: Vec::new(),
             lane,
-            revision: Revision {
-                acts: -1,
-                last: (0, 0),
-            },
+            revision: Revision { acts: -1, last: (0, 0) },
             events: Vec::new(),
         })
     }
@@ -121,10 +105,7 @@ impl<'s> Worker<'s> {
 
     /// Opens a batch of these events and settles it as acknowledged.
     pub(super) async fn deliver(&self, number: u8, read: &FetchedLane, positions: &[i64]) {
-        let entries = [
-            open(number, read, positions),
-            settle(number, read.lane, positions),
-        ];
+        let entries = [open(number, read, positions), settle(number, read.lane, positions)];
         assert_eq!(self.write(&entries).await, [WriteOutcome::Done; 2]);
     }
 
@@ -167,11 +148,7 @@ pub(super) fn exhaust(read: &FetchedLane, position: i64) -> LaneWrite {
 }
 
 pub(super) fn park(read: &FetchedLane, positions: &[i64]) -> LaneWrite {
-    LaneWrite::Park {
-        lane: read.lane,
-        revision: read.revision,
-        positions: positions.to_vec(),
-    }
+    LaneWrite::Park { lane: read.lane, revision: read.revision, positions: positions.to_vec() }
 }
 
 pub(super) fn refused() -> Failure {
@@ -180,10 +157,7 @@ pub(super) fn refused() -> Failure {
 }
 
 pub(super) fn positions(read: &FetchedLane) -> Vec<i64> {
-    read.events
-        .iter()
-        .map(|pending| pending.event.position)
-        .collect()
+    read.events.iter().map(|pending| pending.event.position).collect()
 }
 
 /// An event that a case has committed.
@@ -199,12 +173,7 @@ pub(super) async fn commit(subject: &dyn StoreSubject, appends: &[Append]) -> Ve
     let mut transaction = subject.begin().await;
     let mut ids = Vec::new();
     for append in appends {
-        ids.push(
-            transaction
-                .append(append)
-                .await
-                .expect("it is a valid event"),
-        );
+        ids.push(transaction.append(append).await.expect("it is a valid event"));
     }
     transaction.commit().await.expect("commit");
     let mut stored = Vec::new();
@@ -233,11 +202,7 @@ pub(super) async fn other_key_in_lane(subject: &dyn StoreSubject, event: &Stored
 pub(super) async fn find(subject: &dyn StoreSubject, id: &str) -> Stored {
     let id = EventId::parse(id).expect("an event's identity");
     let details = event_details(subject, &id).await;
-    Stored {
-        id,
-        position: details.position,
-        lane: details.lane,
-    }
+    Stored { id, position: details.position, lane: details.lane }
 }
 
 pub(super) async fn event_details(subject: &dyn StoreSubject, id: &EventId) -> EventDetails {
@@ -294,10 +259,7 @@ pub(super) async fn perform(
     subject: &dyn StoreSubject,
     action: &OperatorAction,
 ) -> Result<ActionOutcome, Refusal> {
-    let done = subject
-        .operator()
-        .perform(&command(), &action_context(), action)
-        .await;
+    let done = subject.operator().perform(&command(), &action_context(), action).await;
     let done = done.expect("store call");
     assert!(done.as_ref().is_ok_and(|done| !done.again) || done.is_err());
     done

@@ -31,69 +31,31 @@ pub async fn history_lists_attempts_and_decisions(subject: &dyn StoreSubject) {
         producer: "producer-1".into(),
         failure: Some(refused()),
     };
-    let written = worker
-        .write(&[open(1, &read, &positions(&read)), refusal])
-        .await;
+    let written = worker.write(&[open(1, &read, &positions(&read)), refusal]).await;
     assert_eq!(written, [WriteOutcome::Done; 2]);
     worker.mark_exhausted(first.lane, first.position).await;
     let read = worker.read(first.lane).await;
-    assert_eq!(
-        worker.write_one(park(&read, &[second.position])).await,
-        WriteOutcome::Done
-    );
-    assert_eq!(
-        history(subject, &second.id).await.waits_for.as_ref(),
-        Some(&first.id)
-    );
+    assert_eq!(worker.write_one(park(&read, &[second.position])).await, WriteOutcome::Done);
+    assert_eq!(history(subject, &second.id).await.waits_for.as_ref(), Some(&first.id));
 
-    dispose(subject, first, Disposition::Requeue)
-        .await
-        .expect("the event has failed");
+    dispose(subject, first, Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(first.lane).await;
-    assert_eq!(
-        worker.write_one(open(2, &read, &[first.position])).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(worker.write_one(open(2, &read, &[first.position])).await, WriteOutcome::Done);
     let recorded = history(subject, &first.id).await;
-    let ends: Vec<_> = recorded
-        .attempts
-        .iter()
-        .map(|attempt| attempt.end.clone())
-        .collect();
+    let ends: Vec<_> = recorded.attempts.iter().map(|attempt| attempt.end.clone()).collect();
     assert_eq!(
         ends,
-        [
-            AttemptEnd::NotAcknowledged {
-                failure: Some(refused()),
-                others: 1
-            },
-            AttemptEnd::Unknown
-        ]
+        [AttemptEnd::NotAcknowledged { failure: Some(refused()), others: 1 }, AttemptEnd::Unknown]
     );
     assert_eq!(
-        worker
-            .write_one(settle(2, first.lane, &[first.position]))
-            .await,
+        worker.write_one(settle(2, first.lane, &[first.position])).await,
         WriteOutcome::Done
     );
     let recorded = history(subject, &first.id).await;
     let offset = event_details(subject, &first.id).await.offset;
-    assert_eq!(
-        recorded.attempts[1].end,
-        AttemptEnd::Acknowledged {
-            offset,
-            late: false
-        }
-    );
-    let decided: Vec<_> = recorded
-        .decisions
-        .iter()
-        .map(|row| row.entry.act.as_str())
-        .collect();
-    assert_eq!(
-        (decided, recorded.waits_for),
-        (vec!["remediate_and_requeue"], None)
-    );
+    assert_eq!(recorded.attempts[1].end, AttemptEnd::Acknowledged { offset, late: false });
+    let decided: Vec<_> = recorded.decisions.iter().map(|row| row.entry.act.as_str()).collect();
+    assert_eq!((decided, recorded.waits_for), (vec!["remediate_and_requeue"], None));
     let other = commit_one(subject, Append::order("b")).await;
     assert_eq!(history(subject, &other.id).await, EventHistory::default());
     // Only the latest decisions are returned.
@@ -147,10 +109,7 @@ pub async fn counts_deliveries_per_minute_for_the_last_hour(subject: &dyn StoreS
     assert_eq!(minutes[..58], quiet[..58]);
     assert_eq!([minutes[58].sent, minutes[59].sent], [3, 1]);
     let [long, short] = [58, 59].map(|minute| minutes[minute].took.expect("sent"));
-    assert!(
-        short < LEASE / 2 && long >= LEASE / 2 && long < LEASE,
-        "{long:?} {short:?}"
-    );
+    assert!(short < LEASE / 2 && long >= LEASE / 2 && long < LEASE, "{long:?} {short:?}");
     subject.pass(Duration::from_secs(3_600)).await;
     assert_eq!(last_hour().await, quiet);
 }

@@ -24,10 +24,7 @@ const PLENTY: u32 = 1_000;
 
 /// A consumer with this name, in effect generation 0.
 pub fn consumer(id: &str) -> Consumer {
-    Consumer {
-        id: ConsumerId::parse(id).expect("valid"),
-        effect_generation: 0,
-    }
+    Consumer { id: ConsumerId::parse(id).expect("valid"), effect_generation: 0 }
 }
 
 /// An event at an offset of partition 0. `key` is its ordering key.
@@ -41,10 +38,7 @@ pub fn event(id: &str, key: &str, offset: i64) -> Received {
             offset,
             key: Some(key.as_bytes().to_vec()),
             value,
-            headers: Headers {
-                id: Some(id.to_owned()),
-                ..Headers::default()
-            },
+            headers: Headers { id: Some(id.to_owned()), ..Headers::default() },
             timestamp: None,
         },
         event_id: EventId::parse(id).expect("valid"),
@@ -78,10 +72,7 @@ async fn refusal(inbox: &dyn Inbox, events: &[Received]) -> ApplyError {
 
 async fn hold(inbox: &dyn Inbox, event: &Received) -> HoldOutcome {
     let failure = Trouble::new(TroubleClass::HandlerFailed, "it is bad");
-    inbox
-        .hold(&event.record, &failure)
-        .await
-        .expect("an answer")
+    inbox.hold(&event.record, &failure).await.expect("an answer")
 }
 
 async fn holds(subject: &dyn InboxSubject) -> Vec<Hold> {
@@ -98,15 +89,9 @@ fn decision(hold: &Hold, how: Resume) -> OperatorAction {
 
 async fn resume(subject: &dyn InboxSubject, hold: &Hold, how: Resume) -> Result<(), Refusal> {
     let (id, action) = (command(), decision(hold, how));
-    let done = subject
-        .operator()
-        .perform(&id, &action_context(), &action)
-        .await;
+    let done = subject.operator().perform(&id, &action_context(), &action).await;
     let done = done.expect("an answer")?;
-    let again = subject
-        .operator()
-        .perform(&id, &action_context(), &action)
-        .await;
+    let again = subject.operator().perform(&id, &action_context(), &action).await;
     let again = again.expect("an answer")?;
     assert_eq!((again.again, again.outcome), (true, done.outcome));
     Ok(())
@@ -131,11 +116,7 @@ async fn apply_released(inbox: &dyn Inbox, events: &[Received]) -> Vec<Answer> {
 /// A batch's effects and inbox rows commit atomically.
 pub async fn commits_effects_and_inbox_rows_atomically(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
-    let (one, bad, two) = (
-        event("e-1", "k", 1),
-        event("bad", "k", 2),
-        event("e-2", "l", 3),
-    );
+    let (one, bad, two) = (event("e-1", "k", 1), event("bad", "k", 2), event("e-2", "l", 3));
     let refused = refusal(&*inbox, &[one.clone(), bad, two.clone()]).await;
     assert!(
         matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::HandlerFailed),
@@ -154,10 +135,7 @@ pub async fn deduplicates_by_consumer_generation_tenant_and_id(subject: &dyn Inb
     let first = event("e-1", "k", 1);
     let mut of_tenant = first.clone();
     of_tenant.tenant_id = Some(TenantId::parse("acme").expect("valid"));
-    let again = Consumer {
-        effect_generation: 1,
-        ..consumer("a")
-    };
+    let again = Consumer { effect_generation: 1, ..consumer("a") };
     for (consumer, event) in [
         (&consumer("a"), &first),
         (&consumer("b"), &first),
@@ -195,10 +173,7 @@ pub async fn concurrent_deliveries_apply_once(subject: &dyn InboxSubject) {
     let answers = futures_util::future::join_all(racing).await.concat();
     let applied = answers.iter().filter(|answer| **answer == Answer::Applied);
     assert_eq!(applied.count(), events.len());
-    let order: Vec<_> = events
-        .iter()
-        .map(|event| event.event_id.to_string())
-        .collect();
+    let order: Vec<_> = events.iter().map(|event| event.event_id.to_string()).collect();
     assert_eq!(subject.effects().await, order);
 }
 
@@ -206,37 +181,19 @@ pub async fn concurrent_deliveries_apply_once(subject: &dyn InboxSubject) {
 pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     let bad = event("bad", "k", 1);
-    let later = [
-        event("e-2", "k", 2),
-        event("e-3", "l", 3),
-        event("e-4", "k", 4),
-    ];
+    let later = [event("e-2", "k", 2), event("e-3", "l", 3), event("e-4", "k", 4)];
     assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored);
     let wanted = [Answer::Stored, Answer::Applied, Answer::Stored];
     assert_eq!(apply(&*inbox, &later).await, wanted);
     // The offset was not committed, so the records are redelivered.
-    assert_eq!(
-        apply(&*inbox, std::slice::from_ref(&bad)).await,
-        [Answer::Stored]
-    );
+    assert_eq!(apply(&*inbox, std::slice::from_ref(&bad)).await, [Answer::Stored]);
     assert_eq!(apply(&*inbox, &later[..1]).await, [Answer::Stored]);
     assert_eq!(subject.effects().await, ["e-3"]);
-    assert!(
-        inbox
-            .released("shop.events", 0)
-            .await
-            .expect("read")
-            .is_empty()
-    );
+    assert!(inbox.released("shop.events", 0).await.expect("read").is_empty());
 
     let seen = holds(subject).await;
-    let [held] = &seen[..] else {
-        panic!("{seen:?}")
-    };
-    assert_eq!(
-        (held.record.offset, held.behind, held.event_id.as_deref()),
-        (1, 2, Some("bad"))
-    );
+    let [held] = &seen[..] else { panic!("{seen:?}") };
+    assert_eq!((held.record.offset, held.behind, held.event_id.as_deref()), (1, 2, Some("bad")));
     assert_eq!(held.record.to_string(), "a:shop.events:0:1");
     let same = subject.view().holds(Some(&held.record), PLENTY).await;
     assert_eq!(same.expect("read"), seen);
@@ -257,18 +214,12 @@ pub async fn held_record_blocks_only_its_key(subject: &dyn InboxSubject) {
     assert_eq!(resume(subject, held_again, Resume::Retry).await, Ok(()));
     // A new record is stored behind the released ones.
     let last = event("e-5", "k", 5);
-    assert_eq!(
-        apply(&*inbox, std::slice::from_ref(&last)).await,
-        [Answer::Stored]
-    );
+    assert_eq!(apply(&*inbox, std::slice::from_ref(&last)).await, [Answer::Stored]);
     let all = [all, vec![last]].concat();
     assert_eq!(apply_released(&*inbox, &all).await, [Answer::Applied; 4]);
     assert_eq!(subject.effects().await, ["e-3", "bad", "e-2", "e-4", "e-5"]);
     assert!(holds(subject).await.is_empty());
-    assert_eq!(
-        apply(&*inbox, &[event("e-6", "k", 6)]).await,
-        [Answer::Applied]
-    );
+    assert_eq!(apply(&*inbox, &[event("e-6", "k", 6)]).await, [Answer::Applied]);
 }
 
 /// Adding partitions can move a key to another partition.
@@ -331,25 +282,16 @@ pub async fn skip_needs_approval_and_removes_duplicates(subject: &dyn InboxSubje
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
     let held = &holds(subject).await[0];
-    let unapproved = ActionContext {
-        approval: None,
-        ..action_context()
-    };
+    let unapproved = ActionContext { approval: None, ..action_context() };
     let skip = decision(held, Resume::Skip);
-    let refused = subject
-        .operator()
-        .perform(&command(), &unapproved, &skip)
-        .await;
+    let refused = subject.operator().perform(&command(), &unapproved, &skip).await;
     assert_eq!(refused.expect("an answer"), Err(Refusal::NoApproval));
     assert_eq!(subject.acts().await, 1);
     assert_eq!(resume(subject, held, Resume::Skip).await, Ok(()));
     assert_eq!(apply_released(&*inbox, &[next]).await, [Answer::Applied]);
     assert!(holds(subject).await.is_empty());
     // The audit log can be searched by the event's id.
-    let about = AuditFilter {
-        subject: Some("bad".to_owned()),
-        ..AuditFilter::default()
-    };
+    let about = AuditFilter { subject: Some("bad".to_owned()), ..AuditFilter::default() };
     let rows = subject.view().audit(&about, None, 10).await;
     let rows = rows.expect("an answer");
     let acts: Vec<_> = rows.iter().map(|row| &*row.entry.act).collect();
@@ -395,34 +337,20 @@ pub async fn bounds_the_stored_records(subject: &dyn InboxSubject) {
     let full = refusal(&*inbox, std::slice::from_ref(&third)).await;
     assert!(matches!(full, ApplyError::Full), "{full:?}");
     assert_eq!(hold(&*inbox, &third).await, HoldOutcome::Full);
-    assert_eq!(
-        hold(&*inbox, &bad).await,
-        HoldOutcome::Stored,
-        "the record is already stored"
-    );
-    assert_eq!(
-        apply(&*inbox, &[event("e-4", "l", 4)]).await,
-        [Answer::Applied]
-    );
+    assert_eq!(hold(&*inbox, &bad).await, HoldOutcome::Stored, "the record is already stored");
+    assert_eq!(apply(&*inbox, &[event("e-4", "l", 4)]).await, [Answer::Applied]);
 }
 
 /// Old inbox rows are purged in bounded steps.
 pub async fn purges_old_rows_in_steps(subject: &dyn InboxSubject) {
     const DAY: Duration = Duration::from_hours(24);
     let inbox = subject.inbox(&consumer("a"), PLENTY);
-    apply(
-        &*inbox,
-        &[1, 2, 3].map(|n| event(&format!("e-{n}"), "k", n)),
-    )
-    .await;
+    apply(&*inbox, &[1, 2, 3].map(|n| event(&format!("e-{n}"), "k", n))).await;
     subject.pass(DAY).await;
     let new = event("e-4", "k", 4);
     apply(&*inbox, std::slice::from_ref(&new)).await;
     let forget = async |most| inbox.forget(DAY / 2, most).await.expect("forgotten");
-    assert_eq!(
-        [forget(2).await, forget(2).await, forget(2).await],
-        [2, 1, 0]
-    );
+    assert_eq!([forget(2).await, forget(2).await, forget(2).await], [2, 1, 0]);
     assert_eq!(apply(&*inbox, &[new]).await, [Answer::Duplicate]);
 }
 
@@ -465,10 +393,7 @@ pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn In
     let held = &holds(subject).await[0];
     assert_eq!(resume(subject, held, Resume::Retry).await, Ok(()));
     let released = event("e-21", "k", 21);
-    assert_eq!(
-        apply_released(&*inbox, &[released]).await,
-        [Answer::Applied]
-    );
+    assert_eq!(apply_released(&*inbox, &[released]).await, [Answer::Applied]);
     // A record newer than the purge horizon is applied.
     let mut new = event("e-22", "k", 22);
     new.record.timestamp = Some(i64::MAX);
@@ -479,18 +404,10 @@ pub async fn does_not_apply_events_older_than_the_purge_horizon(subject: &dyn In
 pub async fn reused_offset_does_not_replace_a_stored_record(subject: &dyn InboxSubject) {
     let inbox = subject.inbox(&consumer("a"), PLENTY);
     hold(&*inbox, &event("old", "k", 1)).await;
-    assert_eq!(
-        apply(&*inbox, &[event("new", "k", 1)]).await,
-        [Answer::Stored]
-    );
-    resume(subject, &holds(subject).await[0], Resume::Retry)
-        .await
-        .expect("released");
+    assert_eq!(apply(&*inbox, &[event("new", "k", 1)]).await, [Answer::Stored]);
+    resume(subject, &holds(subject).await[0], Resume::Retry).await.expect("released");
     let stored = inbox.released("shop.events", 0).await.expect("an answer");
-    let ids: Vec<_> = stored
-        .iter()
-        .map(|record| record.headers.id.as_deref())
-        .collect();
+    let ids: Vec<_> = stored.iter().map(|record| record.headers.id.as_deref()).collect();
     assert_eq!(ids, [Some("old"), Some("new")]);
 }
 

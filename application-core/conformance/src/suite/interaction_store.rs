@@ -61,12 +61,9 @@ async fn now_ms(store: &dyn InteractionStore) -> u64 {
 
 async fn purges_only_old_settled_operations(store: &dyn InteractionStore) {
     let now = now_ms(store).await;
-    for (id, updated_ms, due_ms) in [
-        ("old-1", 1, None),
-        ("old-2", 1, None),
-        ("recent", now, None),
-        ("open", 1, Some(1)),
-    ] {
+    for (id, updated_ms, due_ms) in
+        [("old-1", 1, None), ("old-2", 1, None), ("recent", now, None), ("open", 1, Some(1))]
+    {
         let mut row = change(id, 0, "first");
         (row.summary.updated_ms, row.summary.due_ms) = (updated_ms, due_ms);
         row.summary.name.clear();
@@ -94,93 +91,38 @@ async fn lists_pages_newest_first(store: &dyn InteractionStore) {
         ("c", 10, "SUCCEEDED", None),
     ] {
         let mut row = change(id, 0, "");
-        row.summary = Summary {
-            created_ms,
-            state: state.to_owned(),
-            due_ms,
-            ..row.summary
-        };
+        row.summary = Summary { created_ms, state: state.to_owned(), due_ms, ..row.summary };
         save(store, &row).await;
         rows.push(row.summary);
     }
-    let all = ListFilter {
-        limit: 10,
-        ..ListFilter::default()
-    };
+    let all = ListFilter { limit: 10, ..ListFilter::default() };
     for (filter, expected) in [
         (all.clone(), &rows[..]),
-        (
-            ListFilter {
-                limit: 2,
-                ..all.clone()
-            },
-            &rows[..2],
-        ),
-        (
-            ListFilter {
-                after: Some((20, "a".to_owned())),
-                ..all.clone()
-            },
-            &rows[2..],
-        ),
-        (
-            ListFilter {
-                state: Some("FAILED".to_owned()),
-                ..all.clone()
-            },
-            &rows[1..3],
-        ),
-        (
-            ListFilter {
-                unsettled: true,
-                ..all.clone()
-            },
-            &rows[..2],
-        ),
+        (ListFilter { limit: 2, ..all.clone() }, &rows[..2]),
+        (ListFilter { after: Some((20, "a".to_owned())), ..all.clone() }, &rows[2..]),
+        (ListFilter { state: Some("FAILED".to_owned()), ..all.clone() }, &rows[1..3]),
+        (ListFilter { unsettled: true, ..all.clone() }, &rows[..2]),
     ] {
-        assert_eq!(
-            store.list(&filter).await.expect("listed"),
-            expected,
-            "{filter:?}"
-        );
+        assert_eq!(store.list(&filter).await.expect("listed"), expected, "{filter:?}");
     }
 }
 
 async fn appends_entries_and_replaces_them_with_a_snapshot(store: &dyn InteractionStore) {
-    let entries = [
-        r#"{"text":"it's \u0000 한"}"#.to_owned(),
-        "x".repeat(2 << 20),
-        "third".to_owned(),
-    ];
+    let entries =
+        [r#"{"text":"it's \u0000 한"}"#.to_owned(), "x".repeat(2 << 20), "third".to_owned()];
     assert_eq!(load(store, "log", 0).await, (0, vec![]));
-    assert_eq!(
-        commit(store, &change("log", 1, "early")).await,
-        Committed::Conflict
-    );
+    assert_eq!(commit(store, &change("log", 1, "early")).await, Committed::Conflict);
     for (expected, entry) in (0..).zip(&entries) {
         save(store, &change("log", expected, entry)).await;
     }
     for stale in [0, 2, 4] {
-        assert_eq!(
-            commit(store, &change("log", stale, "stale")).await,
-            Committed::Conflict
-        );
+        assert_eq!(commit(store, &change("log", stale, "stale")).await, Committed::Conflict);
     }
     for after in 0..=4 {
         let rest = entries.iter().skip(after).cloned().collect();
-        assert!(
-            load(store, "log", after as u64).await == (3, rest),
-            "after {after}"
-        );
+        assert!(load(store, "log", after as u64).await == (3, rest), "after {after}");
     }
-    save(
-        store,
-        &Commit {
-            snapshot: true,
-            ..change("log", 3, "all")
-        },
-    )
-    .await;
+    save(store, &Commit { snapshot: true, ..change("log", 3, "all") }).await;
     save(store, &change("log", 4, "fifth")).await;
     for after in [0, 2, 3] {
         assert_eq!(
@@ -192,14 +134,11 @@ async fn appends_entries_and_replaces_them_with_a_snapshot(store: &dyn Interacti
 
 async fn saves_one_of_several_concurrent_commits(store: &dyn InteractionStore) {
     for expected in 0..3 {
-        let changes: Vec<_> = (0..8)
-            .map(|writer| change("race", expected, &writer.to_string()))
-            .collect();
+        let changes: Vec<_> =
+            (0..8).map(|writer| change("race", expected, &writer.to_string())).collect();
         let outcomes = join_all(changes.iter().map(|change| commit(store, change))).await;
-        let saved = changes
-            .iter()
-            .zip(outcomes)
-            .filter(|(_, outcome)| *outcome == Committed::Saved);
+        let saved =
+            changes.iter().zip(outcomes).filter(|(_, outcome)| *outcome == Committed::Saved);
         let saved: Vec<_> = saved.map(|(change, _)| change.entry.clone()).collect();
         assert_eq!(saved.len(), 1);
         assert_eq!(load(store, "race", expected).await, (expected + 1, saved));
@@ -217,13 +156,7 @@ async fn gives_an_invocation_to_one_operation(store: &dyn InteractionStore) {
     }
     let claims = ids.map(|id| claim(id, 1));
     let outcomes = join_all(claims.iter().map(|claim| commit(store, claim))).await;
-    assert_eq!(
-        outcomes
-            .iter()
-            .filter(|outcome| **outcome == Committed::Saved)
-            .count(),
-        1
-    );
+    assert_eq!(outcomes.iter().filter(|outcome| **outcome == Committed::Saved).count(), 1);
     assert_eq!(commit(store, &claim("key-5", 0)).await, Committed::Conflict);
     assert_eq!(load(store, "key-5", 0).await, (0, vec![]));
 }

@@ -129,10 +129,7 @@ impl Append {
 
     /// An event of an unordered contract.
     pub fn tag(aggregate_id: &str) -> Self {
-        Self {
-            contract: "shop.customer.tagged".to_owned(),
-            ..Self::order(aggregate_id)
-        }
+        Self { contract: "shop.customer.tagged".to_owned(), ..Self::order(aggregate_id) }
     }
 }
 

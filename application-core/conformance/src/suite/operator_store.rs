@@ -57,10 +57,7 @@ async fn event_in(subject: &dyn StoreSubject, number: u8, state: State) -> Store
         let disposed = perform(subject, &OperatorAction::Dispose(request)).await;
         disposed.expect("it is held");
     }
-    assert_eq!(
-        event_details(subject, &event.id).await.standing.state,
-        state
-    );
+    assert_eq!(event_details(subject, &event.id).await.standing.state, state);
     event
 }
 
@@ -88,10 +85,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             let mut request = request(subject, &event, *disposition).await;
             let other = compensation(subject, &event).await;
             request.compensating_event = Some(other.clone());
-            let (before, acts) = (
-                event_details(subject, &event.id).await,
-                subject.acts().await,
-            );
+            let (before, acts) = (event_details(subject, &event.id).await, subject.acts().await);
             let disposed = perform(subject, &OperatorAction::Dispose(request.clone())).await;
             let after = event_details(subject, &event.id).await;
             let step = format!("{disposition} of an event in {state}");
@@ -114,11 +108,7 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
             wanted["schemaSha256"] = outcome["schemaSha256"].clone();
             assert_eq!(outcome, wanted, "{step}");
             assert_eq!(after.standing.state, expected, "{step}");
-            assert_eq!(
-                after.standing.generation,
-                request.generation + requeued,
-                "{step}"
-            );
+            assert_eq!(after.standing.generation, request.generation + requeued, "{step}");
             assert_ne!(after.standing.row_version, request.row_version, "{step}");
             assert_eq!(subject.acts().await, acts + 1, "{step}");
         }
@@ -128,46 +118,25 @@ pub async fn allows_only_valid_state_transitions(subject: &dyn StoreSubject) {
 /// An event's details include its state, its failure and the number of events that it blocks.
 pub async fn details_show_state_failure_and_blocked_count(subject: &dyn StoreSubject) {
     let unknown = EventId::parse("nobody").expect("valid");
-    assert_eq!(
-        subject.view().story(&unknown).await.expect("store call"),
-        None
-    );
+    assert_eq!(subject.view().story(&unknown).await.expect("store call"), None);
     let events = commit(subject, &["a"; 3].map(Append::order)).await;
     let fresh = event_details(subject, &events[0].id).await;
     assert_eq!(fresh.contract, ("shop.order.placed".to_owned(), 1));
     assert!(fresh.aggregate.starts_with("order "), "{}", fresh.aggregate);
     assert_eq!(fresh.created_by.as_deref(), subject.login());
-    assert_eq!(
-        fresh.key,
-        PartitionKey::derive("system", "shop-events", "order", "a").as_str()
-    );
-    let untouched = DeliveryStatus {
-        generation: 1,
-        row_version: 0,
-        state: State::Ready,
-    };
-    assert_eq!(
-        (fresh.standing, fresh.failure, fresh.blocks),
-        (untouched, None, 0)
-    );
+    assert_eq!(fresh.key, PartitionKey::derive("system", "shop-events", "order", "a").as_str());
+    let untouched = DeliveryStatus { generation: 1, row_version: 0, state: State::Ready };
+    assert_eq!((fresh.standing, fresh.failure, fresh.blocks), (untouched, None, 0));
 
     let worker = Worker::alone(subject).await;
-    worker
-        .mark_exhausted(events[0].lane, events[0].position)
-        .await;
+    worker.mark_exhausted(events[0].lane, events[0].position).await;
     let read = worker.read(events[0].lane).await;
     let behind = [events[1].position, events[2].position];
-    assert_eq!(
-        worker.write_one(park(&read, &behind)).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(worker.write_one(park(&read, &behind)).await, WriteOutcome::Done);
     let given_up = event_details(subject, &events[0].id).await;
     assert_eq!(given_up.standing.state, State::Exhausted);
     assert_eq!((given_up.failure, given_up.blocks), (Some(refused()), 2));
-    assert_eq!(
-        event_details(subject, &events[1].id).await.standing.state,
-        State::Ready
-    );
+    assert_eq!(event_details(subject, &events[1].id).await.standing.state, State::Ready);
 }
 
 /// An invalid request is rejected with its cause, and changes neither the event nor the audit log.
@@ -176,10 +145,7 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     let status = event_details(subject, &event.id).await.standing;
     let acts = subject.acts().await;
     let valid = request(subject, &event, Disposition::Compensate).await;
-    let unapproved = ActionContext {
-        approval: None,
-        ..action_context()
-    };
+    let unapproved = ActionContext { approval: None, ..action_context() };
     let mut cases = vec![(valid.clone(), action_context(), Refusal::NoCompensation)];
     let mut changed = valid.clone();
     changed.compensating_event = Some(event.id.clone());
@@ -206,10 +172,7 @@ pub async fn rejected_action_changes_nothing(subject: &dyn StoreSubject) {
     cases.push((changed, action_context(), Refusal::NoEvent));
     for (request, context, refusal) in cases {
         let action = OperatorAction::Dispose(request);
-        let disposed = subject
-            .operator()
-            .perform(&command(), &context, &action)
-            .await;
+        let disposed = subject.operator().perform(&command(), &context, &action).await;
         assert_eq!(disposed.expect("store call"), Err(refusal), "{action:?}");
     }
     subject.pass(DAY * 8).await;
@@ -243,39 +206,28 @@ pub async fn rejects_actions_on_in_flight_events(subject: &dyn StoreSubject) {
     let read = worker.read(events[0].lane).await;
     let opened = worker.write_one(open(1, &read, &positions(&read))).await;
     assert_eq!(opened, WriteOutcome::Done);
-    assert_eq!(
-        event_details(subject, &events[0].id).await.standing.state,
-        State::Claimed
-    );
+    assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::Claimed);
     for event in &events {
         let held = dispose(subject, event, Disposition::Hold).await;
         assert!(matches!(held, Err(Refusal::InFlight(_))), "{held:?}");
     }
-    let settled = worker
-        .write_one(settle(1, read.lane, &[events[0].position]))
-        .await;
+    let settled = worker.write_one(settle(1, read.lane, &[events[0].position])).await;
     assert_eq!(settled, WriteOutcome::Done);
     let recorded = dispose(subject, &events[0], Disposition::Hold).await;
     assert_eq!(recorded, Err(Refusal::State(State::DeliveryRecorded)));
-    dispose(subject, &events[1], Disposition::Hold)
-        .await
-        .expect("its batch is settled");
+    dispose(subject, &events[1], Disposition::Hold).await.expect("its batch is settled");
 
     let event = commit_one(subject, Append::order("b")).await;
     let read = worker.read(event.lane).await;
     worker.write_one(open(2, &read, &[event.position])).await;
     subject.pass(LEASE * 2).await;
-    dispose(subject, &event, Disposition::Hold)
-        .await
-        .expect("the lease has expired");
+    dispose(subject, &event, Disposition::Hold).await.expect("the lease has expired");
 }
 
 /// Pauses or resumes. Repeating either returns [`Refusal::Unchanged`].
 async fn fence(subject: &dyn StoreSubject, fence: &Fence, raised: bool) -> Result<(), Refusal> {
     let fence = fence.clone();
-    perform(subject, &OperatorAction::Fence { fence, raised })
-        .await
-        .map(|_| ())
+    perform(subject, &OperatorAction::Fence { fence, raised }).await.map(|_| ())
 }
 
 async fn paused_by(subject: &dyn StoreSubject, event: &EventId) -> Option<Fence> {
@@ -299,14 +251,8 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
         assert_eq!(paused_by(subject, &events[0].id).await, Some(one.clone()));
         let opened = worker.write_one(open(9, &read, &positions(&read))).await;
         assert_eq!(opened, WriteOutcome::Stale, "{one:?}");
-        assert!(
-            worker.read(events[0].lane).await.events.is_empty(),
-            "{one:?}"
-        );
-        assert!(
-            !worker.lease(&[]).await.contains(&events[0].lane),
-            "{one:?}"
-        );
+        assert!(worker.read(events[0].lane).await.events.is_empty(), "{one:?}");
+        assert!(!worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
         assert_eq!(fence(subject, &one, false).await, Ok(()));
         assert!(worker.lease(&[]).await.contains(&events[0].lane), "{one:?}");
     }
@@ -324,10 +270,7 @@ pub async fn pause_stops_only_the_matching_events(subject: &dyn StoreSubject) {
     assert!(read.events[0].blocked, "the ordering key is paused");
     assert_eq!(paused_by(subject, &events[0].id).await, Some(scope.clone()));
     assert_eq!(paused_by(subject, &events[1].id).await, None);
-    assert_eq!(
-        worker.write_one(park(&read, &[events[0].position])).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(worker.write_one(park(&read, &[events[0].position])).await, WriteOutcome::Done);
     let other = worker.read(events[1].lane).await;
     assert!(!other.events[0].blocked && positions(&other) == [events[1].position]);
     assert_eq!(fence(subject, &scope, false).await, Ok(()));
@@ -352,16 +295,9 @@ pub(super) async fn epoch(subject: &dyn StoreSubject) -> Epoch {
 /// A freeze waits for open transactions that have appended, then rejects new appends. The relay keeps running.
 pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
-    let id = transaction
-        .append(&Append::order("a"))
-        .await
-        .expect("valid");
+    let id = transaction.append(&Append::order("a")).await.expect("valid");
     let timed_out = freeze(subject, true, Duration::from_millis(100)).await;
-    assert_eq!(
-        timed_out,
-        Err(Refusal::Busy),
-        "an open transaction has appended"
-    );
+    assert_eq!(timed_out, Err(Refusal::Busy), "an open transaction has appended");
     assert!(!epoch(subject).await.frozen);
     let patient = freeze(subject, true, Duration::from_secs(20));
     let (frozen, committed) = futures_util::future::join(patient, transaction.commit()).await;
@@ -386,20 +322,13 @@ pub async fn freeze_waits_for_open_transactions(subject: &dyn StoreSubject) {
 pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     let switch = async |expected, authority| {
         let wait = Duration::from_secs(20);
-        let action = OperatorAction::Epoch {
-            expected,
-            authority,
-            wait,
-        };
+        let action = OperatorAction::Epoch { expected, authority, wait };
         perform(subject, &action).await.map(|_| ())
     };
     let patient = Duration::from_secs(20);
     let worker = Worker::alone(subject).await;
     let first = epoch(subject).await;
-    assert_eq!(
-        (first.authority, first.frozen),
-        (Authority::PollingV2, false)
-    );
+    assert_eq!((first.authority, first.frozen), (Authority::PollingV2, false));
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "appends are not frozen");
     let event = commit_one(subject, Append::order("a")).await;
@@ -410,18 +339,13 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
     worker.mark_exhausted(event.lane, event.position).await;
     let early = switch(first.number, Authority::Cdc).await;
     assert_eq!(early, Err(Refusal::NotDrained), "an event has failed");
-    dispose(subject, &event, Disposition::Skip)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &event, Disposition::Skip).await.expect("the event has failed");
     let wrong = switch(first.number + 1, Authority::Cdc).await;
     assert_eq!(wrong, Err(Refusal::Epoch(first)));
     assert_eq!(epoch(subject).await, first);
     assert_eq!(switch(first.number, Authority::Cdc).await, Ok(()));
     let second = epoch(subject).await;
-    assert_eq!(
-        (second.number, second.authority),
-        (first.number + 1, Authority::Cdc)
-    );
+    assert_eq!((second.number, second.authority), (first.number + 1, Authority::Cdc));
     assert!(worker.lease(&[]).await.is_empty());
     assert_eq!(switch(second.number, Authority::PollingV2).await, Ok(()));
     assert_eq!(freeze(subject, false, patient).await, Ok(()));
@@ -434,9 +358,7 @@ pub async fn switches_authority_only_when_drained(subject: &dyn StoreSubject) {
 pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubject) {
     let hold = async |event_id: &EventId, held| {
         let event_id = event_id.clone();
-        perform(subject, &OperatorAction::LegalHold { event_id, held })
-            .await
-            .map(|_| ())
+        perform(subject, &OperatorAction::LegalHold { event_id, held }).await.map(|_| ())
     };
     let mut events = Vec::new();
     for (number, state) in (1..).zip([
@@ -448,17 +370,8 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     ]) {
         events.push(event_in(subject, number, state).await);
     }
-    let retention = Retention {
-        older_than: DAY * 3,
-        limit: 1,
-    };
-    let remove = async || {
-        subject
-            .operator()
-            .remove_old(&retention)
-            .await
-            .expect("store call")
-    };
+    let retention = Retention { older_than: DAY * 3, limit: 1 };
+    let remove = async || subject.operator().remove_old(&retention).await.expect("store call");
     assert_eq!(remove().await, 0, "no event is old enough");
     subject.pass(DAY * 4).await;
     assert_eq!(hold(&events[0].id, true).await, Ok(()));
@@ -467,17 +380,9 @@ pub async fn retention_deletes_only_old_resolved_events(subject: &dyn StoreSubje
     assert_eq!(hold(&unknown, true).await, Err(Refusal::NoEvent));
     let acts = subject.acts().await;
     assert_eq!((remove().await, remove().await, remove().await), (1, 1, 0));
-    assert_eq!(
-        subject.acts().await,
-        acts,
-        "audit rows outlive their events"
-    );
+    assert_eq!(subject.acts().await, acts, "audit rows outlive their events");
     for (number, stays) in [true, false, false, true, true].into_iter().enumerate() {
-        let details = subject
-            .view()
-            .story(&events[number].id)
-            .await
-            .expect("store call");
+        let details = subject.view().story(&events[number].id).await.expect("store call");
         assert_eq!(details.is_some(), stays, "event {number}");
     }
     assert_eq!(hold(&events[0].id, false).await, Ok(()));

@@ -22,10 +22,7 @@ pub async fn shares_lanes_fairly(subject: &dyn StoreSubject) {
     let (first, second) = (Worker::new(subject, 1), Worker::new(subject, 2));
     let all = first.lease(&[]).await;
     assert_eq!(all.len() == 1, subject.one_lane());
-    assert!(
-        second.lease(&[]).await.is_empty(),
-        "leased lanes are not reassigned"
-    );
+    assert!(second.lease(&[]).await.is_empty(), "leased lanes are not reassigned");
     let kept = first.lease(&[]).await;
     assert_eq!(kept.len(), all.len().div_ceil(2), "a surplus is given back");
     let taken = second.lease(&[]).await;
@@ -82,10 +79,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let first = Worker::alone(subject).await;
     let read = first.read(event.lane).await;
-    assert_eq!(
-        first.write_one(open(1, &read, &[event.position])).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(first.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
     subject.pass(LEASE + ONE_MORE).await;
     let late = [
         settle(1, event.lane, &[event.position]),
@@ -93,11 +87,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
         exhaust(&read, event.position),
         park(&read, &[event.position]),
     ];
-    assert_eq!(
-        first.write(&late).await,
-        [WriteOutcome::Fenced; 4],
-        "the lease has expired"
-    );
+    assert_eq!(first.write(&late).await, [WriteOutcome::Fenced; 4], "the lease has expired");
     let second = Worker::new(subject, 2);
     assert!(second.lease(&[]).await.contains(&event.lane));
     assert_eq!(
@@ -106,11 +96,7 @@ pub async fn fences_writes_after_the_lease_expires(subject: &dyn StoreSubject) {
         "another worker holds the lane"
     );
     let again = second.read(event.lane).await;
-    assert_eq!(
-        positions(&again),
-        [event.position],
-        "the event is still pending"
-    );
+    assert_eq!(positions(&again), [event.position], "the event is still pending");
     assert!(!again.events[0].blocked);
     second.deliver(3, &again, &[event.position]).await;
     assert!(second.read(event.lane).await.events.is_empty());
@@ -170,15 +156,9 @@ pub async fn fetch_returns_the_exact_envelope(subject: &dyn StoreSubject) {
         panic!("expected one pending event, found {}", read.events.len());
     };
     let event = &pending.event;
-    assert_eq!(
-        (event.event_id.as_str(), event.position),
-        ("event-17", stored.position)
-    );
+    assert_eq!((event.event_id.as_str(), event.position), ("event-17", stored.position));
     assert!(!pending.vouched && !pending.blocked && pending.age < LEASE);
-    assert_eq!(
-        envelope_sha256(&event.envelope).as_bytes(),
-        &event.envelope_sha256
-    );
+    assert_eq!(envelope_sha256(&event.envelope).as_bytes(), &event.envelope_sha256);
     let key = PartitionKey::derive("acme", "shop-events", "order", "a");
     assert_eq!(event.key, key.as_str());
     let document = std::str::from_utf8(&event.envelope).expect("UTF-8");
@@ -205,20 +185,14 @@ pub async fn fetches_a_late_commit(subject: &dyn StoreSubject) {
     worker.lease(&[]).await;
     late.commit().await.expect("commit");
     let late = find(subject, &late_id).await;
-    assert!(
-        late.position < early.position,
-        "positions are drawn at the append"
-    );
+    assert!(late.position < early.position, "positions are drawn at the append");
     assert_eq!(positions(&worker.read(before.lane).await), [late.position]);
 }
 
 /// A rolled-back event is never fetched, and its id can be reused.
 pub async fn never_fetches_a_rolled_back_event(subject: &dyn StoreSubject) {
     let mut transaction = subject.begin().await;
-    let id = transaction
-        .append(&Append::order("a").with_id("gone"))
-        .await
-        .expect("valid");
+    let id = transaction.append(&Append::order("a").with_id("gone")).await.expect("valid");
     transaction.rollback().await;
     let event = commit_one(subject, Append::order("a").with_id(&id)).await;
     let read = Worker::alone(subject).await.read(event.lane).await;
@@ -231,21 +205,11 @@ pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
     let at = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
-    assert_eq!(
-        positions(&read),
-        [at(0), at(1), at(2), at(3)],
-        "in the order of the appends"
-    );
+    assert_eq!(positions(&read), [at(0), at(1), at(2), at(3)], "in the order of the appends");
     worker.deliver(1, &read, &[at(1), at(2)]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
-    assert_eq!(
-        event_details(subject, &events[1].id).await.offset,
-        Some(100)
-    );
-    assert_eq!(
-        event_details(subject, &events[2].id).await.offset,
-        Some(101)
-    );
+    assert_eq!(event_details(subject, &events[1].id).await.offset, Some(100));
+    assert_eq!(event_details(subject, &events[2].id).await.offset, Some(101));
     // A batch without acknowledgements is settled too, and removes no event.
     worker.deliver(2, &read, &[]).await;
     assert_eq!(positions(&worker.read(read.lane).await), [at(0), at(3)]);
@@ -256,9 +220,7 @@ pub async fn settles_only_acknowledged_events(subject: &dyn StoreSubject) {
 pub async fn unopened_batch_settles_no_event(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
-    worker
-        .write_one(settle(1, event.lane, &[event.position]))
-        .await;
+    worker.write_one(settle(1, event.lane, &[event.position])).await;
     let read = worker.read(event.lane).await;
     assert_eq!(positions(&read), [event.position]);
     worker.deliver(2, &read, &[event.position]).await;
@@ -269,9 +231,7 @@ pub async fn fetch_skips_in_flight_events_and_obeys_its_limit(subject: &dyn Stor
     let events = commit(subject, &["a"; 5].map(Append::order)).await;
     let at = |number: usize| events[number].position;
     let worker = Worker::alone(subject).await;
-    let read = worker
-        .read_excluding(events[0].lane, &[at(0), at(2)], 2)
-        .await;
+    let read = worker.read_excluding(events[0].lane, &[at(0), at(2)], 2).await;
     assert_eq!(positions(&read), [at(1), at(3)]);
 }
 
@@ -283,11 +243,7 @@ pub async fn fetch_is_bounded_in_bytes(subject: &dyn StoreSubject) {
     let events = commit(subject, &vec![large; EVENTS]).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(events[0].lane).await;
-    assert!(
-        !read.events.is_empty() && read.events.len() < EVENTS,
-        "{}",
-        read.events.len()
-    );
+    assert!(!read.events.is_empty() && read.events.len() < EVENTS, "{}", read.events.len());
 }
 
 /// Every write is idempotent, because the relay repeats a commit whose outcome is unknown.
@@ -300,15 +256,9 @@ pub async fn writes_are_idempotent(subject: &dyn StoreSubject) {
         assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
     }
-    assert_eq!(
-        event_details(subject, &events[0].id).await.standing.state,
-        State::DeliveryRecorded
-    );
+    assert_eq!(event_details(subject, &events[0].id).await.standing.state, State::DeliveryRecorded);
     let read = worker.read(events[1].lane).await;
-    for entry in [
-        exhaust(&read, events[1].position),
-        park(&read, &[events[2].position]),
-    ] {
+    for entry in [exhaust(&read, events[1].position), park(&read, &[events[2].position])] {
         assert_eq!(worker.write_one(entry.clone()).await, WriteOutcome::Done);
         let before = event_details(subject, &events[1].id).await;
         assert_eq!(worker.write_one(entry).await, WriteOutcome::Done);
@@ -342,14 +292,9 @@ pub async fn repeated_failure_write_does_not_undo_a_requeue(subject: &dyn StoreS
     let read = worker.read(event.lane).await;
     let given_up = exhaust(&read, event.position);
     assert_eq!(worker.write_one(given_up.clone()).await, WriteOutcome::Done);
-    dispose(subject, &event, Disposition::Requeue)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &event, Disposition::Requeue).await.expect("the event has failed");
     worker.write_one(given_up).await;
-    assert_eq!(
-        event_details(subject, &event.id).await.standing.state,
-        State::Ready
-    );
+    assert_eq!(event_details(subject, &event.id).await.standing.state, State::Ready);
     assert_eq!(positions(&worker.read(event.lane).await), [event.position]);
 }
 
@@ -358,9 +303,7 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::order)).await;
     let other = other_key_in_lane(subject, &events[0]).await;
     let worker = Worker::alone(subject).await;
-    worker
-        .mark_exhausted(events[0].lane, events[0].position)
-        .await;
+    worker.mark_exhausted(events[0].lane, events[0].position).await;
     let blocked = |read: &FetchedLane| {
         let events = read.events.iter();
         Vec::from_iter(events.map(|pending| (pending.event.position, pending.blocked)))
@@ -369,21 +312,11 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
     let mut expected = vec![(events[1].position, true), (other.position, false)];
     expected.retain(|(position, _)| positions(&read).contains(position));
     assert_eq!(expected.len(), 2);
-    assert!(
-        expected.iter().all(|one| blocked(&read).contains(one)),
-        "{:?}",
-        blocked(&read)
-    );
-    assert_eq!(
-        worker.write_one(park(&read, &[events[1].position])).await,
-        WriteOutcome::Done
-    );
+    assert!(expected.iter().all(|one| blocked(&read).contains(one)), "{:?}", blocked(&read));
+    assert_eq!(worker.write_one(park(&read, &[events[1].position])).await, WriteOutcome::Done);
     let newer = commit_one(subject, Append::order("a")).await;
     let read = worker.read(other.lane).await;
-    assert!(
-        !positions(&read).contains(&events[1].position),
-        "it is parked"
-    );
+    assert!(!positions(&read).contains(&events[1].position), "it is parked");
     assert!(blocked(&read).contains(&(newer.position, true)));
     assert!(blocked(&read).contains(&(other.position, false)));
 }
@@ -392,15 +325,11 @@ pub async fn failed_event_blocks_only_its_key(subject: &dyn StoreSubject) {
 pub async fn failed_unordered_event_blocks_no_other(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a", "a"].map(Append::tag)).await;
     let worker = Worker::alone(subject).await;
-    worker
-        .mark_exhausted(events[0].lane, events[0].position)
-        .await;
+    worker.mark_exhausted(events[0].lane, events[0].position).await;
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [events[1].position]);
     assert!(!read.events[0].blocked);
-    dispose(subject, &events[0], Disposition::Requeue)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &events[0], Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [events[0].position, events[1].position]);
 }
@@ -412,32 +341,21 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
     let worker = Worker::alone(subject).await;
     worker.mark_exhausted(events[0].lane, at(0)).await;
     let read = worker.read(events[0].lane).await;
-    assert_eq!(
-        worker.write_one(park(&read, &[at(1), at(2)])).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(worker.write_one(park(&read, &[at(1), at(2)])).await, WriteOutcome::Done);
     let held = dispose(subject, &events[2], Disposition::Hold).await;
     assert_eq!(held.expect("a parked event can be held").state, State::Hold);
     subject.pass(Duration::from_secs(3_600)).await;
     worker.lease(&[]).await;
 
-    dispose(subject, &events[0], Disposition::Requeue)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &events[0], Disposition::Requeue).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(0), at(1), at(3)]);
     let free: Vec<_> = read.events.iter().map(|pending| !pending.blocked).collect();
-    assert_eq!(
-        free,
-        [true, true, false],
-        "the third is held, so the fourth waits for it"
-    );
+    assert_eq!(free, [true, true, false], "the third is held, so the fourth waits for it");
     assert!(read.events[..2].iter().all(|pending| pending.age < LEASE));
     worker.deliver(1, &read, &[at(0), at(1)]).await;
 
-    dispose(subject, &events[2], Disposition::Skip)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &events[2], Disposition::Skip).await.expect("the event has failed");
     let read = worker.read(events[0].lane).await;
     assert_eq!(positions(&read), [at(3)]);
     assert!(!read.events[0].blocked);
@@ -448,17 +366,13 @@ pub async fn requeued_key_is_sent_first_and_in_order(subject: &dyn StoreSubject)
 pub async fn requeued_event_keeps_its_horizon(subject: &dyn StoreSubject) {
     let events = commit(subject, &["a"; 2].map(Append::order)).await;
     let worker = Worker::alone(subject).await;
-    worker
-        .mark_exhausted(events[0].lane, events[0].position)
-        .await;
+    worker.mark_exhausted(events[0].lane, events[0].position).await;
     let read = worker.read(events[0].lane).await;
     worker.write_one(park(&read, &[events[1].position])).await;
     subject.pass(HORIZON * 9 / 10).await;
     worker.lease(&[]).await;
 
-    dispose(subject, &events[0], Disposition::Requeue)
-        .await
-        .expect("its horizon has not passed");
+    dispose(subject, &events[0], Disposition::Requeue).await.expect("its horizon has not passed");
     let read = worker.read(events[0].lane).await;
     let (numerator, denominator) = GIVE_UP_AFTER;
     let left = HORIZON * numerator / denominator - read.events[0].age;
@@ -472,10 +386,7 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     let event = commit_one(subject, Append::order("a")).await;
     let worker = Worker::alone(subject).await;
     let read = worker.read(event.lane).await;
-    assert_eq!(
-        worker.write_one(open(1, &read, &[event.position])).await,
-        WriteOutcome::Done
-    );
+    assert_eq!(worker.write_one(open(1, &read, &[event.position])).await, WriteOutcome::Done);
     subject.pass(LEASE + ONE_MORE).await;
     let held = dispose(subject, &event, Disposition::Hold).await;
     assert_eq!(held.expect("no batch is in flight").state, State::Hold);
@@ -483,10 +394,7 @@ pub async fn late_acknowledgement_changes_no_state(subject: &dyn StoreSubject) {
     assert_eq!(worker.write_one(late.clone()).await, WriteOutcome::Fenced);
     assert_eq!(worker.write_one(late).await, WriteOutcome::Fenced);
     let details = event_details(subject, &event.id).await;
-    assert_eq!(
-        (details.standing.state, details.offset),
-        (State::Hold, Some(100))
-    );
+    assert_eq!((details.standing.state, details.offset), (State::Hold, Some(100)));
 }
 
 /// The entries of one write share a transaction but have separate outcomes. A stale entry does not fail the others.
@@ -497,17 +405,9 @@ pub async fn write_entries_have_separate_outcomes(subject: &dyn StoreSubject) {
     let at = |number: usize| events[number].position;
     let mut revision = read.revision;
     revision.acts += 1;
-    let stale = LaneWrite::Open {
-        window: [2; 16],
-        lane: read.lane,
-        revision,
-        positions: vec![at(1)],
-    };
-    let entries = [
-        open(1, &read, &[at(0)]),
-        stale,
-        settle(1, read.lane, &[at(0)]),
-    ];
+    let stale =
+        LaneWrite::Open { window: [2; 16], lane: read.lane, revision, positions: vec![at(1)] };
+    let entries = [open(1, &read, &[at(0)]), stale, settle(1, read.lane, &[at(0)])];
     let expected = [WriteOutcome::Done, WriteOutcome::Stale, WriteOutcome::Done];
     assert_eq!(worker.write(&entries).await, expected);
     assert_eq!(positions(&worker.read(read.lane).await), [at(1)]);

@@ -18,19 +18,11 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     let failure = Trouble::new(TroubleClass::HandlerFailed, "503");
     let fail = async |event: &Received, delay: Option<Duration>| {
         let retry = delay.map(|delay| Retry { attempts: 2, delay });
-        inbox
-            .store_failure(&event.record, &failure, None, retry)
-            .await
-            .expect("an answer")
+        inbox.store_failure(&event.record, &failure, None, retry).await.expect("an answer")
     };
     let due = async |except: &[Vec<u8>]| -> Vec<_> {
-        let due = inbox
-            .due("shop.events", 0, except, 10)
-            .await
-            .expect("an answer");
-        due.iter()
-            .map(|due| (due.record.offset, due.attempts))
-            .collect()
+        let due = inbox.due("shop.events", 0, except, 10).await.expect("an answer");
+        due.iter().map(|due| (due.record.offset, due.attempts)).collect()
     };
     let answer = async |event| inbox.attempt(event).await.expect("an answer");
 
@@ -40,10 +32,7 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     assert_eq!(due(&[]).await, [], "one key is in backoff and one is held");
 
     assert_eq!(fail(&c1, Some(HOUR)).await, HoldOutcome::Full);
-    assert!(matches!(
-        inbox.attempt(&a3).await.expect_err("full").error,
-        ApplyError::Full
-    ));
+    assert!(matches!(inbox.attempt(&a3).await.expect_err("full").error, ApplyError::Full));
     assert_eq!(answer(&c1).await, Answer::Applied);
 
     assert_eq!(fail(&a1, Some(Duration::ZERO)).await, HoldOutcome::Stored);
@@ -52,10 +41,8 @@ pub async fn keeps_backoff_and_order_per_key(inbox: &(impl Inbox + RetryStore)) 
     assert_eq!(answer(&a2).await, Answer::Stored, "it cannot overtake");
     assert_eq!([answer(&a1).await, answer(&a2).await], [Answer::Applied; 2]);
     assert_eq!(answer(&a1).await, Answer::Duplicate);
-    let collision = inbox
-        .attempt(&Arc::new(event("a1", "other", 6)))
-        .await
-        .expect_err("a collision");
+    let collision =
+        inbox.attempt(&Arc::new(event("a1", "other", 6))).await.expect_err("a collision");
     assert!(
         matches!(collision.error, ApplyError::Failed(failure) if failure.class == TroubleClass::IdentityCollision)
     );

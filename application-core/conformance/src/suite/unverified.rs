@@ -28,26 +28,14 @@ pub async fn keeps_counts_and_lists_unverified_events(subject: &dyn StoreSubject
     let backlog = subject.view().outbox(100).await.expect("status").backlog;
     let appended = event_details(subject, &first.id).await.created_at;
     assert_eq!((backlog.unresolved, backlog.oldest), (2, Some(appended)));
-    let page = subject
-        .view()
-        .events(&Filter::default(), 0, 10)
-        .await
-        .expect("a page");
-    let listed: Vec<_> = page
-        .events
-        .iter()
-        .map(|event| (&event.event_id, event.standing.state))
-        .collect();
+    let page = subject.view().events(&Filter::default(), 0, 10).await.expect("a page");
+    let listed: Vec<_> =
+        page.events.iter().map(|event| (&event.event_id, event.standing.state)).collect();
     assert_eq!(listed, [(&first.id, UNVERIFIED), (&second.id, UNVERIFIED)]);
 
-    dispose(subject, &first, Disposition::AcceptLegacy)
-        .await
-        .expect("accepted");
+    dispose(subject, &first, Disposition::AcceptLegacy).await.expect("accepted");
     assert_eq!(expire(subject).await, 1);
-    assert_eq!(
-        event_details(subject, &second.id).await.standing.state,
-        UNVERIFIED
-    );
+    assert_eq!(event_details(subject, &second.id).await.standing.state, UNVERIFIED);
 }
 
 /// A requeued event goes ahead of later pending events of its key, and is kept until it is acknowledged.
@@ -57,23 +45,14 @@ pub async fn requeues_unverified_events_only_under_polling(subject: &dyn StoreSu
     assert_eq!(early, Err(Refusal::State(UNVERIFIED)));
 
     let later = append_under(subject, Authority::PollingV2).await;
-    let after = dispose(subject, &event, Disposition::Requeue)
-        .await
-        .expect("requeued");
-    assert_eq!(
-        (after.state, after.generation, after.row_version),
-        (State::Ready, 2, 1)
-    );
+    let after = dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
+    assert_eq!((after.state, after.generation, after.row_version), (State::Ready, 2, 1));
     assert_eq!(expire(subject).await, 0);
     // From here on it behaves like any pending event.
-    dispose(subject, &event, Disposition::Hold)
-        .await
-        .expect("held");
+    dispose(subject, &event, Disposition::Hold).await.expect("held");
     let worker = Worker::alone(subject).await;
     assert_eq!(positions(&worker.read(later.lane).await), [later.position]);
-    dispose(subject, &event, Disposition::Requeue)
-        .await
-        .expect("requeued");
+    dispose(subject, &event, Disposition::Requeue).await.expect("requeued");
 
     let read = worker.read(later.lane).await;
     assert_eq!(positions(&read), [event.position, later.position]);
@@ -94,18 +73,9 @@ pub async fn late_requeue_of_unverified_event_needs_approval(subject: &dyn Store
     subject.pass(HORIZON * 2).await;
     let later = append_under(subject, Authority::PollingV2).await;
     let requeue = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
-    let unapproved = ActionContext {
-        approval: None,
-        ..action_context()
-    };
-    let rejected = subject
-        .operator()
-        .perform(&command(), &unapproved, &requeue)
-        .await;
-    assert_eq!(
-        rejected.expect("an answer").err(),
-        Some(Refusal::NoApproval)
-    );
+    let unapproved = ActionContext { approval: None, ..action_context() };
+    let rejected = subject.operator().perform(&command(), &unapproved, &requeue).await;
+    assert_eq!(rejected.expect("an answer").err(), Some(Refusal::NoApproval));
 
     perform(subject, &requeue).await.expect("approved");
     let read = Worker::alone(subject).await.read(later.lane).await;
@@ -119,50 +89,28 @@ pub async fn bulk_requeue_takes_unverified_events_only_by_name(subject: &dyn Sto
     append_under(subject, Authority::PollingV2).await;
     let select = |state| {
         OperatorAction::Select(Selection {
-            filter: Filter {
-                state,
-                ..Filter::default()
-            },
+            filter: Filter { state, ..Filter::default() },
             disposition: Disposition::Requeue,
             canary: 0,
             rate: 0,
         })
     };
-    assert_eq!(
-        perform(subject, &select(None)).await.err(),
-        Some(Refusal::NoEvent)
-    );
+    assert_eq!(perform(subject, &select(None)).await.err(), Some(Refusal::NoEvent));
 
     let (bulk, step) = (command(), BulkStep::Apply);
-    let selected = subject
-        .operator()
-        .perform(&bulk, &action_context(), &select(Some(UNVERIFIED)))
-        .await;
+    let selected =
+        subject.operator().perform(&bulk, &action_context(), &select(Some(UNVERIFIED))).await;
     selected.expect("an answer").expect("selected");
-    perform(subject, &OperatorAction::Bulk { bulk, step })
-        .await
-        .expect("started");
+    perform(subject, &OperatorAction::Bulk { bulk, step }).await.expect("started");
     assert_eq!(subject.operator().advance(10).await.expect("an answer"), 1);
-    assert_eq!(
-        event_details(subject, &event.id).await.standing.state,
-        State::Ready
-    );
+    assert_eq!(event_details(subject, &event.id).await.standing.state, State::Ready);
 }
 
 /// Switches the publication authority, then appends one event. All such events share an ordering key.
 async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Stored {
     let (expected, wait) = (epoch(subject).await.number, Duration::from_secs(20));
     freeze(subject, true, wait).await.expect("frozen");
-    perform(
-        subject,
-        &OperatorAction::Epoch {
-            expected,
-            authority,
-            wait,
-        },
-    )
-    .await
-    .expect("switched");
+    perform(subject, &OperatorAction::Epoch { expected, authority, wait }).await.expect("switched");
     freeze(subject, false, wait).await.expect("resumed");
     commit_one(subject, Append::order("a")).await
 }
@@ -170,13 +118,6 @@ async fn append_under(subject: &dyn StoreSubject, authority: Authority) -> Store
 /// Lets the retention period pass and returns how many events are deleted.
 async fn expire(subject: &dyn StoreSubject) -> u64 {
     subject.pass(KEEP * 2).await;
-    let retention = Retention {
-        older_than: KEEP,
-        limit: 100,
-    };
-    subject
-        .operator()
-        .remove_old(&retention)
-        .await
-        .expect("retention runs")
+    let retention = Retention { older_than: KEEP, limit: 100 };
+    subject.operator().remove_old(&retention).await.expect("retention runs")
 }

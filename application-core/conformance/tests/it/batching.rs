@@ -73,10 +73,7 @@ impl RelayStore for LaneLimitedStore {
 
 /// The batches in flight after three bursts of one aggregate's events. A full batch has ten events.
 fn batch_sizes_in_flight(lanes: usize, burst: usize) -> Vec<usize> {
-    let (time, broker) = (
-        Arc::new(ManualTime::default()),
-        Arc::new(UnresponsiveBroker::default()),
-    );
+    let (time, broker) = (Arc::new(ManualTime::default()), Arc::new(UnresponsiveBroker::default()));
     let store = FakeStore::new(time.clone(), None);
     let mut relay = relay(&time, broker.clone(), broker.clone());
     relay.store = Arc::new(LaneLimitedStore(store.clone(), lanes));

@@ -30,10 +30,7 @@ impl DeadLetters for DeadLetterTopic {
         if self.failures.fetch_update(order, order, failing).is_ok() {
             return Err("not acknowledged".to_owned());
         }
-        self.sent
-            .lock()
-            .expect("nobody panicked")
-            .push(record.offset);
+        self.sent.lock().expect("nobody panicked").push(record.offset);
         Ok(())
     }
 }
@@ -75,13 +72,7 @@ impl ConsumeHarness {
             timer: time,
             observer: waits.clone(),
         };
-        Self {
-            inboxes,
-            letters,
-            waits,
-            passed: AtomicI64::new(0),
-            consume,
-        }
+        Self { inboxes, letters, waits, passed: AtomicI64::new(0), consume }
     }
 
     fn process(&self, events: impl IntoIterator<Item = Received>) -> Result<(), StoreError> {
@@ -147,10 +138,7 @@ fn holds_only_the_poison_record() {
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-3", "e-7"]);
     assert_eq!(harness.next_offset(), 9);
     let holds = harness.inboxes.holds(None);
-    let held: Vec<_> = holds
-        .iter()
-        .map(|hold| (hold.record.offset, hold.behind))
-        .collect();
+    let held: Vec<_> = holds.iter().map(|hold| (hold.record.offset, hold.behind)).collect();
     // Offsets 2 and 5 are held, each with one later record of its key behind it.
     assert_eq!(held, [(2, 1), (5, 1)]);
 }
@@ -168,11 +156,7 @@ fn unsubscribed_records_count_as_progress() {
 fn commits_past_a_dead_letter_only_after_its_acknowledgement() {
     let harness = ConsumeHarness::new(true, 100);
     harness.letters.failures.store(3, Ordering::Relaxed);
-    let batch = [
-        event("bad", "k", 1),
-        event("e-2", "k", 2),
-        malformed("k", 3),
-    ];
+    let batch = [event("bad", "k", 1), event("e-2", "k", 2), malformed("k", 3)];
     harness.process(batch).expect("taken");
     assert_eq!(*harness.letters.sent.lock().expect("fine"), [1, 3]);
     assert_eq!(harness.waits.0.load(Ordering::Relaxed), 3);
@@ -191,9 +175,7 @@ fn waits_for_an_unavailable_store_without_holding_records() {
     let harness = ConsumeHarness::new(false, 100);
     // The next 50 calls find the database unavailable.
     harness.inboxes.go_away(50);
-    harness
-        .process([event("e-1", "k", 1), event("e-2", "k", 2)])
-        .expect("taken");
+    harness.process([event("e-1", "k", 1), event("e-2", "k", 2)]).expect("taken");
     assert_eq!(harness.waits.0.load(Ordering::Relaxed), 50);
     assert_eq!(harness.inboxes.effects(), ["e-1", "e-2"]);
     assert!(harness.inboxes.holds(None).is_empty());
@@ -219,18 +201,11 @@ fn one_postponed_event_does_not_block_others() {
     let others =
         (2..=8).map(|offset| event(&format!("e-{offset}"), &format!("k{}", offset % 4), offset));
     let first = event("late-1", "k0", 1);
-    harness
-        .process([first].into_iter().chain(others))
-        .expect("taken");
+    harness.process([first].into_iter().chain(others)).expect("taken");
     let holds = harness.inboxes.holds(None);
-    let [held] = &holds[..] else {
-        panic!("{holds:?}")
-    };
+    let [held] = &holds[..] else { panic!("{holds:?}") };
     assert_eq!((held.record.offset, held.behind), (1, 2));
-    assert_eq!(
-        harness.inboxes.effects(),
-        ["e-2", "e-3", "e-5", "e-6", "e-7"]
-    );
+    assert_eq!(harness.inboxes.effects(), ["e-2", "e-3", "e-5", "e-6", "e-7"]);
     assert_eq!(harness.next_offset(), 9);
 }
 
@@ -249,9 +224,7 @@ fn several_postponed_events_do_not_block_others() {
             let kind = if offset < 4 + good { "e" } else { "tag" };
             event(&format!("{kind}-{offset}"), &format!("o{offset}"), offset)
         });
-        harness
-            .process(late.into_iter().chain(others))
-            .expect("taken");
+        harness.process(late.into_iter().chain(others)).expect("taken");
         let held = harness.inboxes.holds(None);
         let held: Vec<_> = held.iter().map(|hold| hold.record.offset).collect();
         assert_eq!(held, [1, 2, 3]);
@@ -320,16 +293,9 @@ fn released_records_wait_for_an_unavailable_dependency() {
     harness.release();
     let poll = || block_on(harness.consume.released("shop.events", 0)).expect("an answer");
     let polls = std::iter::repeat_with(poll).take(30);
-    assert_eq!(
-        polls.filter(|done| *done).count(),
-        1,
-        "a failure is not progress"
-    );
+    assert_eq!(polls.filter(|done| *done).count(), 1, "a failure is not progress");
     assert!(harness.inboxes.holds(None).is_empty());
-    assert_eq!(
-        harness.inboxes.effects(),
-        ["bad", "e-2", "e-3", "e-4", "e-5"]
-    );
+    assert_eq!(harness.inboxes.effects(), ["bad", "e-2", "e-3", "e-4", "e-5"]);
 }
 
 /// Records behind a released one that cannot be applied yet do not count as progress, or the partition would spin.
@@ -345,9 +311,7 @@ fn blocked_records_do_not_count_as_progress() {
         event("e-6", "m", 6),
         event("e-7", "n", 7),
     ];
-    harness
-        .process([event("late-1", "k", 1)].into_iter().chain(others))
-        .expect("taken");
+    harness.process([event("late-1", "k", 1)].into_iter().chain(others)).expect("taken");
     harness.release();
     let done = block_on(harness.consume.released("shop.events", 0)).expect("an answer");
     assert!(!done, "the partition would spin during the outage");

@@ -41,10 +41,7 @@ impl Broker for RejectingBroker {
             PublishResult::nothing(BatchOutcome::Refused(failure))
         } else {
             let offsets = vec![-1; batch.events.len()];
-            PublishResult {
-                offsets,
-                ..PublishResult::nothing(BatchOutcome::Complete)
-            }
+            PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) }
         };
         Box::pin(std::future::ready(published))
     }
@@ -71,10 +68,7 @@ impl Outcomes {
     async fn wait_for(&self, count: usize) -> Option<String> {
         std::future::poll_fn(|_| {
             let outcomes = self.0.lock().expect("one thread");
-            outcomes
-                .get(count - 1)
-                .cloned()
-                .map_or(Poll::Pending, Poll::Ready)
+            outcomes.get(count - 1).cloned().map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
@@ -124,10 +118,7 @@ fn a_requeued_event_has_both_tries_again() {
     writer.append(&Append::order("order-1")).expect("appended");
     writer.commit().expect("committed");
     // The event fails after two checks. The third check is the first after its requeue.
-    let broker = RejectingBroker {
-        checks: AtomicU32::new(0),
-        until: 3,
-    };
+    let broker = RejectingBroker { checks: AtomicU32::new(0), until: 3 };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(broker), outcomes.clone());
     relay.store = store.clone();
@@ -184,10 +175,7 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     let (mut writer, order) = (store.begin(), Append::order("order-1"));
     let event = writer.append(&order).expect("appended");
     writer.commit().expect("committed");
-    let takes_all = RejectingBroker {
-        checks: AtomicU32::new(0),
-        until: 0,
-    };
+    let takes_all = RejectingBroker { checks: AtomicU32::new(0), until: 0 };
     let outcomes = Arc::new(Outcomes::default());
     let mut relay = relay(&time, Arc::new(takes_all), outcomes.clone());
     let lossy_store = Arc::new(LostReplyStore {
@@ -199,11 +187,7 @@ fn does_not_send_an_event_held_during_an_indeterminate_commit() {
     relay.store = lossy_store.clone();
     // The relay runs one turn before it sees the stop signal, and finishes the work that it began.
     futures_executor::block_on(relay.run(std::future::ready(())));
-    assert_eq!(
-        lossy_store.writes.load(Ordering::Relaxed),
-        3,
-        "opened twice, and settled"
-    );
+    assert_eq!(lossy_store.writes.load(Ordering::Relaxed), 3, "opened twice, and settled");
     assert_eq!(*outcomes.0.lock().expect("one thread"), []);
     assert_eq!(store.under_way(), 0);
 }

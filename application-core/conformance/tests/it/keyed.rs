@@ -19,9 +19,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Events that cycle through the keys at a fixed interval.
 fn plan(events: u32, keys: u32, interval: Duration, receiver: Receiver) -> Plan {
     Plan {
-        events: (0..events)
-            .map(|index| ((index % keys) as usize, interval * index))
-            .collect(),
+        events: (0..events).map(|index| ((index % keys) as usize, interval * index)).collect(),
         receiver,
         latency: SECOND / 5,
         slow_key: None,
@@ -80,17 +78,8 @@ fn finds_planted_bugs() {
         Bug::BackoffIsNotDurable,
         Bug::SuccessorsOvertakeBackoff,
     ] {
-        let found = |seed| {
-            !play(
-                seed,
-                Plan {
-                    bug: Some(bug),
-                    ..chaos(seed)
-                },
-            )
-            .violations
-            .is_empty()
-        };
+        let found =
+            |seed| !play(seed, Plan { bug: Some(bug), ..chaos(seed) }).violations.is_empty();
         assert!((0..20).any(found), "{bug:?}");
     }
 }
@@ -100,12 +89,7 @@ fn uses_the_whole_concurrency_and_obeys_the_rate_limit() {
     let last = |rate| {
         let mut plan = plan(320, 320, Duration::ZERO, Box::new(|_, _, _| None));
         plan.policy.rate_limit = NonZeroU32::new(rate);
-        run_expecting_accepted(1, plan, 320)
-            .accepted
-            .into_values()
-            .max()
-            .unwrap()
-            .as_secs()
+        run_expecting_accepted(1, plan, 320).accepted.into_values().max().unwrap().as_secs()
     };
     // 320 requests of 200 ms take 2 s with 32 in flight, and 32 s at 10 a second. A rate of 0 is no limit.
     assert_eq!((last(0), last(10)), (2, 32));
@@ -114,14 +98,7 @@ fn uses_the_whole_concurrency_and_obeys_the_rate_limit() {
 #[test]
 fn buffers_a_bounded_part_of_a_backlog_if_the_feed_cannot_read_ahead() {
     let backlog = plan(20_000, 1, Duration::ZERO, Box::new(|_, _, _| None));
-    let history = run_expecting_accepted(
-        1,
-        Plan {
-            duration: SECOND,
-            ..backlog
-        },
-        5,
-    );
+    let history = run_expecting_accepted(1, Plan { duration: SECOND, ..backlog }, 5);
     // The buffer holds 1,024 records, and was refilled after each of the first four deliveries.
     assert_eq!(history.fetched, 1_024 + 4);
 }
@@ -138,48 +115,20 @@ fn recovers_from_an_outage_with_any_status_without_an_operator() {
                 Box::new(move |_, _, now| (now < SECOND * 600).then_some(kind)),
             );
             plan.policy.retry_schedule = vec![SECOND; 2];
-            let history = run_expecting_accepted(
-                1,
-                Plan {
-                    duration: SECOND * 620,
-                    ..plan
-                },
-                40,
-            );
-            assert!(
-                history
-                    .pauses
-                    .iter()
-                    .any(|reason| reason.contains("circuit breaker"))
-            );
-            assert!(
-                history.requests.len() < 160,
-                "{kind:?}: {}",
-                history.requests.len()
-            );
+            let history = run_expecting_accepted(1, Plan { duration: SECOND * 620, ..plan }, 40);
+            assert!(history.pauses.iter().any(|reason| reason.contains("circuit breaker")));
+            assert!(history.requests.len() < 160, "{kind:?}: {}", history.requests.len());
         }
     }
 }
 
 #[test]
 fn poison_messages_neither_delay_others_nor_keep_the_circuit_open() {
-    let mut plan = plan(
-        500,
-        200,
-        Duration::ZERO,
-        Box::new(|_, key, _| (key < 200).then_some(Rejected)),
-    );
-    plan.events
-        .extend((1..=40).map(|index| (200 + index as usize, SECOND / 2 * index)));
+    let mut plan =
+        plan(500, 200, Duration::ZERO, Box::new(|_, key, _| (key < 200).then_some(Rejected)));
+    plan.events.extend((1..=40).map(|index| (200 + index as usize, SECOND / 2 * index)));
     let events = plan.events.clone();
-    let history = run_expecting_accepted(
-        1,
-        Plan {
-            latency: SECOND / 50,
-            ..plan
-        },
-        40,
-    );
+    let history = run_expecting_accepted(1, Plan { latency: SECOND / 50, ..plan }, 40);
     assert_eq!(history.holds, 200);
     for (index, at) in history.accepted {
         assert!(at - events[index].1 < SECOND * 3, "event {index} at {at:?}");
@@ -190,10 +139,7 @@ fn poison_messages_neither_delay_others_nor_keep_the_circuit_open() {
 fn a_success_from_before_an_outage_does_not_blame_the_other_events() {
     let receiver: Receiver =
         Box::new(|_, key, now| (key != 0 && now < SECOND * 60).then_some(Rejected));
-    let plan = Plan {
-        slow_key: Some(0),
-        ..plan(20, 20, Duration::ZERO, receiver)
-    };
+    let plan = Plan { slow_key: Some(0), ..plan(20, 20, Duration::ZERO, receiver) };
     assert_eq!(run_expecting_accepted(1, plan, 20).holds, 0);
 }
 
@@ -204,15 +150,8 @@ fn holds_nothing_while_some_replicas_reject_everything() {
         let receiver: Receiver = Box::new(move |env, _, now| {
             (now < SECOND * 80 && env.draw(10) < broken_of_ten).then_some(Rejected)
         });
-        let plan = Plan {
-            duration: SECOND * 4_000,
-            ..plan(300, 100, SECOND / 20, receiver)
-        };
-        assert_eq!(
-            run_expecting_accepted(seed, plan, 300).holds,
-            0,
-            "seed {seed}"
-        );
+        let plan = Plan { duration: SECOND * 4_000, ..plan(300, 100, SECOND / 20, receiver) };
+        assert_eq!(run_expecting_accepted(seed, plan, 300).holds, 0, "seed {seed}");
     }
 }
 
@@ -220,10 +159,7 @@ fn holds_nothing_while_some_replicas_reject_everything() {
 fn an_unanswered_event_stalls_its_partition_only_until_another_succeeds() {
     for (events, stalled) in [(1, true), (2, false)] {
         let receiver: Receiver = Box::new(|_, key, _| (key == 0).then_some(Transient));
-        let mut plan = Plan {
-            responds: false,
-            ..plan(events, 2, SECOND * 10, receiver)
-        };
+        let mut plan = Plan { responds: false, ..plan(events, 2, SECOND * 10, receiver) };
         plan.policy.retry_schedule = vec![SECOND * 3_600];
         let history = run_expecting_accepted(1, plan, events as usize - 1);
         assert_eq!(history.stalled.contains(&0), stalled);
@@ -234,12 +170,7 @@ fn an_unanswered_event_stalls_its_partition_only_until_another_succeeds() {
 fn sends_nothing_during_retry_after() {
     let throttle: Receiver = Box::new(|_, _, now| (now < SECOND).then_some(Throttled(SECOND * 20)));
     let history = run_expecting_accepted(1, plan(100, 100, Duration::ZERO, throttle), 100);
-    assert!(
-        !history
-            .requests
-            .iter()
-            .any(|(_, at)| (SECOND / 5..SECOND * 20).contains(at))
-    );
+    assert!(!history.requests.iter().any(|(_, at)| (SECOND / 5..SECOND * 20).contains(at)));
 }
 
 /// Accepts 50 requests a second: from a token bucket of this size, or in fixed windows of a second.
@@ -299,12 +230,7 @@ fn delivers_the_first_800_events_at_30_of_50_per_second_despite_stalls() {
             latency: SECOND / 200,
             stall: SECOND / 4,
             duration: SECOND * 800 / 30,
-            ..plan(
-                800,
-                200,
-                Duration::ZERO,
-                limited(bucket, SECOND * retry_after),
-            )
+            ..plan(800, 200, Duration::ZERO, limited(bucket, SECOND * retry_after))
         };
         run_expecting_accepted(1, plan, 800);
     }
@@ -336,10 +262,7 @@ fn returns_to_full_speed_when_the_receiver_stops_throttling() {
         Box::new(move |env, key, now| limited(env, key, now).filter(|_| now < SECOND * 5));
     let history = run_expecting_accepted(1, plan(3_000, 1_500, Duration::ZERO, receiver), 3_000);
     let last = *history.accepted.values().max().unwrap();
-    let recent = history
-        .accepted
-        .values()
-        .filter(|at| **at + SECOND * 2 > last);
+    let recent = history.accepted.values().filter(|at| **at + SECOND * 2 > last);
     // 32 requests in flight allow 160 a second.
     assert!(recent.count() > 280, "{last:?}");
 }
@@ -362,24 +285,10 @@ fn occasional_throttling_neither_slows_delivery_nor_uses_the_retry_schedule() {
 fn holds_an_event_only_after_its_schedule_which_survives_restarts() {
     let mut plan = plan(1, 1, Duration::ZERO, Box::new(|_, _, _| Some(Transient)));
     plan.policy.retry_schedule = vec![SECOND * 100, SECOND * 200];
-    let history = run_expecting_accepted(
-        3,
-        Plan {
-            faults: 4,
-            duration: SECOND * 1_000,
-            ..plan
-        },
-        0,
-    );
-    let times: Vec<_> = history
-        .requests
-        .iter()
-        .map(|(_, at)| at.as_secs())
-        .collect();
-    assert!(
-        matches!(times[..], [.., 0..=16, 100..=140, 300..=380]),
-        "{times:?}"
-    );
+    let history =
+        run_expecting_accepted(3, Plan { faults: 4, duration: SECOND * 1_000, ..plan }, 0);
+    let times: Vec<_> = history.requests.iter().map(|(_, at)| at.as_secs()).collect();
+    assert!(matches!(times[..], [.., 0..=16, 100..=140, 300..=380]), "{times:?}");
     assert_eq!(history.holds, 1);
 }
 

@@ -67,11 +67,7 @@ fn reader() -> Arc<Reader> {
 }
 
 fn range(begin: i64, end: i64) -> OffsetRange {
-    OffsetRange {
-        partition: 0,
-        begin,
-        end,
-    }
+    OffsetRange { partition: 0, begin, end }
 }
 
 fn between(since: i64, until: i64) -> ReplayScope {
@@ -102,11 +98,7 @@ impl ReplayHarness {
         Self {
             inboxes: FakeInboxes::new(time.clone()),
             time,
-            state: Mutex::new(State {
-                log: 2..10,
-                replay: Some(replay),
-                ..State::default()
-            }),
+            state: Mutex::new(State { log: 2..10, replay: Some(replay), ..State::default() }),
         }
     }
 
@@ -194,10 +186,7 @@ fn warns_if_records_since_the_start_time_may_be_deleted() {
 
 #[test]
 fn cancels_a_request_for_deleted_offsets() {
-    let scope = ReplayScope {
-        part: Some(range(1, 4)),
-        ..ReplayScope::default()
-    };
+    let scope = ReplayScope { part: Some(range(1, 4)), ..ReplayScope::default() };
     let report = ReplayHarness::new(scope).next_report();
     assert!(
         matches!(&report, ReplayReport::Lost { running: false, what } if what.contains("begins at offset 2")),
@@ -219,10 +208,8 @@ fn reports_a_broker_error_and_counts_again() {
 #[test]
 fn applies_only_the_counted_events_and_stops_when_the_replay_ends() {
     let events = ["e3", "e7", "e11"].map(|id| EventId::parse(id).unwrap());
-    let harness = ReplayHarness::new(ReplayScope {
-        events: events.into(),
-        ..ReplayScope::default()
-    });
+    let harness =
+        ReplayHarness::new(ReplayScope { events: events.into(), ..ReplayScope::default() });
     harness.begin(0);
     harness.state().log.end = 14;
     harness.run_until(|state| {
@@ -254,10 +241,7 @@ fn reports_a_stall_and_cancels_once_the_next_record_is_deleted() {
     harness.begin(0);
     harness.state().stall = Some("database unavailable");
     harness.state().committed = Some(4);
-    assert_eq!(
-        harness.next_report(),
-        records_left(6, Some("database unavailable"))
-    );
+    assert_eq!(harness.next_report(), records_left(6, Some("database unavailable")));
     harness.state().log.start = 5;
     let report = harness.next_report();
     assert!(matches!(report, ReplayReport::Lost { running: true, .. }));
@@ -279,10 +263,7 @@ impl Broker for ReplayHarness {
     async fn identify(&self, _: &str) -> Result<TopicIdentity, String> {
         let state = self.state();
         state.broker_error.map_or(Ok(()), Err)?;
-        Ok(TopicIdentity {
-            cluster_id: None,
-            topic_id: Some(state.topic_id.to_owned()),
-        })
+        Ok(TopicIdentity { cluster_id: None, topic_id: Some(state.topic_id.to_owned()) })
     }
 
     fn open(&self, replay: &Replay) -> Result<Box<dyn Session + '_>, String> {

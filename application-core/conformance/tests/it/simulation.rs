@@ -56,10 +56,8 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
         }
     }
     println!("{seeds} histories: {met:?}");
-    let missing: Vec<_> = REQUIRED_COVERAGE
-        .iter()
-        .filter(|what| !met.contains_key(*what))
-        .collect();
+    let missing: Vec<_> =
+        REQUIRED_COVERAGE.iter().filter(|what| !met.contains_key(*what)).collect();
     assert!(seeds < 100 || missing.is_empty(), "never met: {missing:?}");
 }
 
@@ -68,10 +66,7 @@ fn nothing_is_lost_invented_stuck_or_out_of_order() {
 #[test]
 fn invariants_hold_with_single_record_batches() {
     for seed in seeds(250) {
-        assert_passes(Plan {
-            records: 1,
-            ..Plan::with_faults(seed)
-        });
+        assert_passes(Plan { records: 1, ..Plan::with_faults(seed) });
     }
 }
 
@@ -94,16 +89,10 @@ fn resumes_after_store_calls_have_waited_for_each_other() {
 #[test]
 fn sends_every_event_once_without_faults() {
     for seed in 0..50 {
-        let met = assert_passes(Plan {
-            fault_free: true,
-            ..Plan::with_faults(seed)
-        });
+        let met = assert_passes(Plan { fault_free: true, ..Plan::with_faults(seed) });
         assert_eq!(met.get("repeated record"), None, "seed {seed}: {met:?}");
         // Fetches are bounded by the number of batches, plus an allowance for idle polls.
-        assert!(
-            met["reading"] < 3 * met["window"] + 1_000,
-            "seed {seed}: {met:?}"
-        );
+        assert!(met["reading"] < 3 * met["window"] + 1_000, "seed {seed}: {met:?}");
     }
 }
 
@@ -113,19 +102,12 @@ fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
     let Some(finding) = report.finding else {
         return report.counts;
     };
-    let again = play(Plan {
-        traced: true,
-        ..plan
-    });
+    let again = play(Plan { traced: true, ..plan });
     for step in &again.steps {
         eprintln!("{step}");
     }
     let seed = plan.seed;
-    assert_eq!(
-        again.finding.as_ref(),
-        Some(&finding),
-        "seed {seed} does not replay"
-    );
+    assert_eq!(again.finding.as_ref(), Some(&finding), "seed {seed} does not replay");
     panic!(
         "seed {seed}: {finding}; COUNTERSIGN_SIM_FIRST={seed} COUNTERSIGN_SIM_SEEDS=1 replays it"
     );
@@ -134,10 +116,7 @@ fn assert_passes(plan: Plan) -> BTreeMap<&'static str, u64> {
 /// Asserts that the simulation detects the bug by one of the expected symptoms.
 fn assert_detected(bug: Bug, expected: &[&str]) {
     for seed in 0..SEEDS_FOR_A_BUG {
-        let plan = Plan {
-            bug: Some(bug),
-            ..Plan::with_faults(seed)
-        };
+        let plan = Plan { bug: Some(bug), ..Plan::with_faults(seed) };
         if let Some(finding) = play(plan).finding {
             println!("{bug:?}, seed {seed}: {finding}");
             let found = expected.iter().any(|text| finding.contains(text));

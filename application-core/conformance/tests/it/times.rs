@@ -112,9 +112,7 @@ fn reports_wait_send_acknowledge_and_record_times() {
         let begun = time.now();
         relay.run(std::future::ready(())).await;
         let times = notes.0.lock().expect("one thread").clone();
-        let [times] = times[..] else {
-            panic!("{times:?}")
-        };
+        let [times] = times[..] else { panic!("{times:?}") };
         assert_eq!((times.send, times.acknowledge), (SEND, ACKNOWLEDGE));
         assert_eq!(times.wait, WAITED);
         // The relay's own delay is not attributed to the broker.
@@ -133,30 +131,21 @@ struct TimingOutBroker {
 #[async_trait::async_trait]
 impl Broker for TimingOutBroker {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
-        let (time, window) = (
-            self.time.clone(),
-            self.windows.fetch_add(1, Ordering::Relaxed),
-        );
+        let (time, window) = (self.time.clone(), self.windows.fetch_add(1, Ordering::Relaxed));
         Box::pin(async move {
             for _ in 0..100 {
                 time.sleep(SEND).await;
             }
             if window == 3 {
                 let offsets = vec![-1; batch.events.len()];
-                return PublishResult {
-                    offsets,
-                    ..PublishResult::nothing(BatchOutcome::Complete)
-                };
+                return PublishResult { offsets, ..PublishResult::nothing(BatchOutcome::Complete) };
             }
             let failure = Failure::new(
                 Certainty::Indeterminate,
                 FailureClass::DeadlineExceeded,
                 "nobody answers",
             );
-            PublishResult::nothing(BatchOutcome::Failed(SendFailure {
-                failure,
-                lane_only: false,
-            }))
+            PublishResult::nothing(BatchOutcome::Failed(SendFailure { failure, lane_only: false }))
         })
     }
 
@@ -192,10 +181,7 @@ impl Observer for LaneObservations {
 #[test]
 fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let time = Arc::new(ManualTime::default());
-    let mute = TimingOutBroker {
-        time: time.clone(),
-        windows: AtomicU32::new(0),
-    };
+    let mute = TimingOutBroker { time: time.clone(), windows: AtomicU32::new(0) };
     let observed = Arc::new(LaneObservations::default());
     let relay = relay(&time, Arc::new(mute), observed.clone());
     let recorded = std::future::poll_fn(|_| {
@@ -235,12 +221,9 @@ impl RelayStore for SlowStore {
         token: ClaimToken,
         entries: &[LaneWrite],
     ) -> Result<Vec<WriteOutcome>, StoreError> {
-        let failed = entries
-            .iter()
-            .filter(|entry| matches!(entry, LaneWrite::Trouble { .. }));
+        let failed = entries.iter().filter(|entry| matches!(entry, LaneWrite::Trouble { .. }));
         let failed = u32::try_from(failed.count()).expect("a few");
-        self.most_failed_at_once
-            .fetch_max(failed, Ordering::Relaxed);
+        self.most_failed_at_once.fetch_max(failed, Ordering::Relaxed);
         self.store.write(token, entries).await
     }
 }
@@ -278,11 +261,8 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     let until = time.now().plus(Duration::from_hours(24));
     let broker = Arc::new(SlowBroker(time.clone()));
     let mut relay = relay(&time, broker, counts.clone());
-    let busy = Arc::new(SlowStore {
-        store,
-        time: time.clone(),
-        most_failed_at_once: AtomicU32::new(0),
-    });
+    let busy =
+        Arc::new(SlowStore { store, time: time.clone(), most_failed_at_once: AtomicU32::new(0) });
     (relay.store, relay.settings.limits.records) = (busy.clone(), 10_000);
     let done = std::future::poll_fn(|_| {
         let counted = [&counts.recorded, &counts.given_up].map(|one| one.load(Ordering::Relaxed));
@@ -292,12 +272,9 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
         }
     });
     futures_executor::block_on(relay.run(done));
-    let [recorded, given_up, at_once] = [
-        &counts.recorded,
-        &counts.given_up,
-        &busy.most_failed_at_once,
-    ]
-    .map(|one| one.load(Ordering::Relaxed));
+    let [recorded, given_up, at_once] =
+        [&counts.recorded, &counts.given_up, &busy.most_failed_at_once]
+            .map(|one| one.load(Ordering::Relaxed));
     (recorded, given_up, at_once)
 }
 

@@ -16,28 +16,16 @@ fn a_key_names_one_operation_until_retention_ends() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let id = harness.start("inspect", site_input());
     harness.set_crew(&[], &[]);
-    assert_eq!(
-        harness.start("inspect", json!({"site": "hall 7", "crew": "north"})),
-        id
-    );
+    assert_eq!(harness.start("inspect", json!({"site": "hall 7", "crew": "north"})), id);
     assert!(
         harness
             .rejection("inspect", json!({"crew": "north", "site": "hall 8"}))
             .starts_with("RUN_KEY_REUSED")
     );
-    assert!(
-        harness
-            .rejection("notify", site_input())
-            .starts_with("RUN_KEY_REUSED")
-    );
+    assert!(harness.rejection("notify", site_input()).starts_with("RUN_KEY_REUSED"));
     assert_eq!(harness.show_after(590_000, &id).state(), "SUCCEEDED");
     harness.pass(80_000);
-    assert!(
-        harness
-            .call(async move |executor| executor.show(&id).await)
-            .unwrap()
-            .is_none()
-    );
+    assert!(harness.call(async move |executor| executor.show(&id).await).unwrap().is_none());
 }
 
 #[test]
@@ -45,17 +33,11 @@ fn a_purged_key_publishes_again_while_the_stream_remembers_it() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let record = || Invocation::new("sendRecord", "record", json!({"approvals": 1}));
     for round in 1..=2 {
-        let ids = [
-            harness.start("inspect", site_input()),
-            harness.try_start(record()).unwrap(),
-        ];
+        let ids = [harness.start("inspect", site_input()), harness.try_start(record()).unwrap()];
         for id in ids {
             assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         }
-        assert_eq!(
-            ["ask", "record"].map(|kind| harness.published(kind).len()),
-            [3 * round, round]
-        );
+        assert_eq!(["ask", "record"].map(|kind| harness.published(kind).len()), [3 * round, round]);
         harness.pass(670_000);
         // The checker knows one operation per id.
         let mut checker = lock(&harness.shared.checker);
@@ -74,51 +56,23 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             site_input(),
             "RUN_NAME: urn:example:planner has no interaction, pipeline or sending operation `inspct`; it has: inspect",
         ),
-        (
-            "repair",
-            site_input(),
-            "RUN_UNSUPPORTED: `repair` is a workflow",
-        ),
-        (
-            "inspect",
-            json!([]),
-            "RUN_INPUT: the input is not an object",
-        ),
-        (
-            "inspect",
-            json!({"crew": "north"}),
-            "RUN_INPUT: argument `site` is missing",
-        ),
-        (
-            "inspect",
-            json!({"crew": "north", "site": 7}),
-            "RUN_INPUT: argument `site` is invalid",
-        ),
-        (
-            "inspect",
-            json!({"crew": "a.>", "site": ""}),
-            "RUN_INPUT: argument `crew` is invalid",
-        ),
+        ("repair", site_input(), "RUN_UNSUPPORTED: `repair` is a workflow"),
+        ("inspect", json!([]), "RUN_INPUT: the input is not an object"),
+        ("inspect", json!({"crew": "north"}), "RUN_INPUT: argument `site` is missing"),
+        ("inspect", json!({"crew": "north", "site": 7}), "RUN_INPUT: argument `site` is invalid"),
+        ("inspect", json!({"crew": "a.>", "site": ""}), "RUN_INPUT: argument `crew` is invalid"),
         (
             "inspect",
             json!({"crew": "north", "site": "", "operationId": ""}),
             "RUN_INPUT: unknown argument",
         ),
-        (
-            "inspect",
-            json!({"crew": "north", "site": deep}),
-            "RUN_INPUT: the input exceeds",
-        ),
+        ("inspect", json!({"crew": "north", "site": deep}), "RUN_INPUT: the input exceeds"),
         (
             "inspect",
             json!({"crew": "south", "site": ""}),
             "RUN_AUDIENCE: audience \"south\" is unknown or has no peers; check argument `crew`, or list its peers in nats.groups.south.peers",
         ),
-        (
-            "notify",
-            json!({"crew": "south", "site": ""}),
-            "RUN_AUDIENCE",
-        ),
+        ("notify", json!({"crew": "south", "site": ""}), "RUN_AUDIENCE"),
     ] {
         let message = harness.rejection(name, input);
         assert!(message.starts_with(expected), "{message}");
@@ -128,11 +82,7 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
         (&["ada", "bob", "bob", "planner"][..], &[][..], "RUN_QUORUM"),
         (&CREW, &["bob"], "RUN_QUORUM"),
         (&CREW, &["planner"], "RUN_AUDIENCE"),
-        (
-            &["ada", "bob", "Cyd"],
-            &[],
-            "RUN_INPUT: cannot build the request for peer \"Cyd\"",
-        ),
+        (&["ada", "bob", "Cyd"], &[], "RUN_INPUT: cannot build the request for peer \"Cyd\""),
         (
             &many.iter().map(String::as_str).collect::<Vec<_>>(),
             &[],
@@ -145,11 +95,7 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
     }
     harness.set_crew(&CREW, &[]);
     harness.shared.attested.store(false, Relaxed);
-    assert!(
-        harness
-            .rejection("inspect", site_input())
-            .starts_with("RUN_EVIDENCE")
-    );
+    assert!(harness.rejection("inspect", site_input()).starts_with("RUN_EVIDENCE"));
     harness.setup.adapters.verifiers.clear();
     harness.restart(0);
     assert!(
@@ -157,11 +103,5 @@ fn invalid_invocations_are_rejected_and_leave_nothing() {
             .rejection("inspect", site_input())
             .starts_with("RUN_UNSUPPORTED: adapter version `accept.v1`")
     );
-    assert_eq!(
-        (
-            harness.published("ask").len(),
-            lock(&harness.shared.checker).commits
-        ),
-        (0, 0)
-    );
+    assert_eq!((harness.published("ask").len(), lock(&harness.shared.checker).commits), (0, 0));
 }

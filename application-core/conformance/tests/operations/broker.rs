@@ -115,14 +115,7 @@ impl Transport for Client {
     async fn request(&self, subject: &str, payload: &[u8], timeout: Duration) -> Response {
         self.0.send(subject, String::from_utf8_lossy(payload));
         let response = lock(&self.0.broker).response.clone();
-        self.0
-            .time
-            .pass(if response.is_some() {
-                1
-            } else {
-                timeout.as_millis() as u64
-            })
-            .await;
+        self.0.time.pass(if response.is_some() { 1 } else { timeout.as_millis() as u64 }).await;
         response.unwrap_or(Response::Unknown("no response in time".into()))
     }
 
@@ -135,12 +128,7 @@ impl Transport for Client {
                 Some(lock(&self.0.broker).messages.len()),
             ),
         };
-        Ok(Box::new(Reader {
-            shared: self.0.clone(),
-            kind,
-            cursor,
-            batch: Vec::new(),
-        }))
+        Ok(Box::new(Reader { shared: self.0.clone(), kind, cursor, batch: Vec::new() }))
     }
 
     async fn is_drained(&self, consumer: &Consumer, time_ms: u64) -> Result<bool, Cause> {
@@ -186,11 +174,7 @@ impl Reader {
             message.visible_ms.is_some_and(|visible| visible <= now) && message.kind() == self.kind
         };
         let core = self.cursor.is_some();
-        let messages = broker
-            .messages
-            .iter_mut()
-            .enumerate()
-            .skip(self.cursor.unwrap_or(0));
+        let messages = broker.messages.iter_mut().enumerate().skip(self.cursor.unwrap_or(0));
         let mut incoming = Vec::new();
         self.batch.clear();
         for (index, message) in messages.filter(available).take(limit) {

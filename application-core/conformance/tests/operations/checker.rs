@@ -48,25 +48,16 @@ impl Checker {
 
     pub(crate) fn committed(&mut self, now: Operation, messages: &[Message]) {
         let before = self.operations.insert(now.id.clone(), now.clone());
-        let decision = |it: &Operation| {
-            (
-                it.outcome,
-                it.decided_ms,
-                it.output.clone(),
-                it.votes.clone(),
-            )
-        };
+        let decision =
+            |it: &Operation| (it.outcome, it.decided_ms, it.output.clone(), it.votes.clone());
         match before.as_ref().filter(|before| before.outcome.is_some()) {
-            Some(before) => self.require(
-                decision(before) == decision(&now),
-                "one decision per operation",
-            ),
+            Some(before) => {
+                self.require(decision(before) == decision(&now), "one decision per operation")
+            }
             None => self.check_votes(&now),
         }
         for (index, branch) in now.branches.iter().enumerate() {
-            let old = before
-                .as_ref()
-                .and_then(|before| before.branches.get(index));
+            let old = before.as_ref().and_then(|before| before.branches.get(index));
             if let Some(old) = old {
                 self.require(old.fence <= branch.fence, "fences only grow");
                 let lost_lease = old.state == BranchState::Dispatched
@@ -80,15 +71,10 @@ impl Checker {
                 );
                 let same = (old.state, &old.result, old.fence)
                     == (branch.state, &branch.result, branch.fence);
-                self.require(
-                    old.state.is_open() || same,
-                    "a terminal branch never changes",
-                );
+                self.require(old.state.is_open() || same, "a terminal branch never changes");
             }
-            if let Some(result) = branch
-                .result
-                .as_ref()
-                .filter(|_| old.is_none_or(|old| old.result.is_none()))
+            if let Some(result) =
+                branch.result.as_ref().filter(|_| old.is_none_or(|old| old.result.is_none()))
             {
                 // `serial` is the answer's position in the broker's log.
                 let sent = &messages[result["serial"].as_u64().expect("a serial") as usize];
@@ -117,29 +103,22 @@ impl Checker {
         };
         let by_peer = self.rule.unit == Unit::Peer;
         let units = |wanted: &dyn Fn(BranchState) -> bool| {
-            let branches = operation
-                .branches
-                .iter()
-                .filter(|branch| wanted(branch.state));
+            let branches = operation.branches.iter().filter(|branch| wanted(branch.state));
             branches
                 .map(|branch| if by_peer { &branch.peer } else { &branch.id })
                 .collect::<BTreeSet<_>>()
                 .len() as u64
         };
-        let (all, succeeded) = (
-            units(&|_| true),
-            units(&|state| state == BranchState::Succeeded),
-        );
+        let (all, succeeded) = (units(&|_| true), units(&|state| state == BranchState::Succeeded));
         let possible = units(&|state| state == BranchState::Succeeded || state.is_open());
         let enough = |count: u64| match self.rule.mode {
             CompletionMode::AllTerminal => units(&BranchState::is_open) == 0,
             CompletionMode::FirstSuccess => count >= 1,
             CompletionMode::None | CompletionMode::AllSuccessful => count == all,
             CompletionMode::Quorum(Quorum::Count(needed)) => count >= needed,
-            CompletionMode::Quorum(Quorum::Fraction {
-                numerator,
-                denominator,
-            }) => count * denominator >= all * numerator,
+            CompletionMode::Quorum(Quorum::Fraction { numerator, denominator }) => {
+                count * denominator >= all * numerator
+            }
         };
         let timed_out = operation.decided_ms >= operation.deadline_ms;
         let justified = match operation.outcome {
@@ -157,19 +136,13 @@ impl Checker {
             }
             Some(Outcome::Cancelled) => true,
         };
-        self.require(
-            (votes.units, votes.succeeded) == (all, succeeded),
-            "one vote per unit",
-        );
+        self.require((votes.units, votes.succeeded) == (all, succeeded), "one vote per unit");
         self.require(justified, "the decision follows from the votes");
     }
 
     /// Checks a finished history of durable operations.
     pub(crate) fn finished(&mut self, messages: &[Message]) {
-        let parsed: Vec<_> = messages
-            .iter()
-            .map(|message| (message, message.json()))
-            .collect();
+        let parsed: Vec<_> = messages.iter().map(|message| (message, message.json())).collect();
         let mut seen = BTreeSet::new();
         for (message, value) in &parsed {
             match message.kind() {

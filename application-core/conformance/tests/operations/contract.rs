@@ -11,10 +11,8 @@ pub(crate) const DEADLINE_MS: u64 = 6_000;
 pub(crate) const RECOVERY_MS: u64 = 40_000;
 pub(crate) const SETTLEMENT_MS: u64 = 3_000;
 pub(crate) const LEASE_MS: u64 = 900;
-pub(crate) const TWO_THIRDS: CompletionMode = CompletionMode::Quorum(Quorum::Fraction {
-    numerator: 2,
-    denominator: 3,
-});
+pub(crate) const TWO_THIRDS: CompletionMode =
+    CompletionMode::Quorum(Quorum::Fraction { numerator: 2, denominator: 3 });
 
 /// Schemas by name: `string`, `answer` and `verdict` check their main property.
 pub(crate) struct PlainSchemas;
@@ -27,19 +25,13 @@ impl Schemas for PlainSchemas {
             "verdict" => value["approvals"].is_u64(),
             _ => true,
         };
-        valid
-            .then_some(())
-            .ok_or_else(|| format!("not a valid {schema}"))
+        valid.then_some(()).ok_or_else(|| format!("not a valid {schema}"))
     }
 }
 
 fn peer_type() -> Domain {
-    let shape = Shape {
-        prefix: "",
-        alphabet: Alphabet::Lower,
-        first: First::Letter,
-        length: 2..=20,
-    };
+    let shape =
+        Shape { prefix: "", alphabet: Alphabet::Lower, first: First::Letter, length: 2..=20 };
     Domain::tokens(&shape).expect("a valid shape")
 }
 
@@ -52,23 +44,12 @@ fn address(text: &str) -> Address {
 }
 
 pub(crate) fn adapter(version: &str) -> Adapter {
-    Adapter {
-        version: version.into(),
-        ..Adapter::default()
-    }
+    Adapter { version: version.into(), ..Adapter::default() }
 }
 
 fn sender(subject: &str, payload: &str, stored: bool) -> Sender {
-    let stream = stored.then(|| Stream {
-        name: "CREW".into(),
-        duplicate_window_ms: 60_000,
-    });
-    Sender {
-        address: address(subject),
-        payloads: vec![payload.into()],
-        stream,
-        reply: None,
-    }
+    let stream = stored.then(|| Stream { name: "CREW".into(), duplicate_window_ms: 60_000 });
+    Sender { address: address(subject), payloads: vec![payload.into()], stream, reply: None }
 }
 
 /// The consumer's name is the subject's last token.
@@ -79,19 +60,13 @@ fn receiver(kind: &str) -> Receiver {
         peer_parameter: "peer".into(),
         attested: true,
         payload: kind.into(),
-        consumer: Some(Consumer {
-            stream: "CREW".into(),
-            name: kind.into(),
-        }),
+        consumer: Some(Consumer { stream: "CREW".into(), name: kind.into() }),
     }
 }
 
 fn bindings(subject: Value, payload: Value) -> Bindings {
     let map = |value| serde_json::from_value(value).expect("valid bindings");
-    Bindings {
-        subject: map(subject),
-        payload: map(payload),
-    }
+    Bindings { subject: map(subject), payload: map(payload) }
 }
 
 /// Asks every peer of a crew, durably and once.
@@ -118,10 +93,7 @@ pub(crate) fn inspect(mode: CompletionMode) -> Interaction {
     let gathers = mode != CompletionMode::None;
     Interaction {
         request: Some(sender("crew.{peer}.ask", "ask", true)),
-        peer_consumer: Some(PeerConsumer {
-            stream: "CREW".into(),
-            name: "{1}".into(),
-        }),
+        peer_consumer: Some(PeerConsumer { stream: "CREW".into(), name: "{1}".into() }),
         results: gathers.then_some(results),
         inputs: [
             ("operationId".into(), Input::Generated),
@@ -207,34 +179,24 @@ pub(crate) trait Vary: Sized {
         self.declared().with(|it| {
             (it.dispatch, it.request, it.peer_consumer) =
                 (Dispatch::None("work".into()), None, None);
-            it.inputs
-                .insert("operationId".into(), Input::Value("string".into()));
+            it.inputs.insert("operationId".into(), Input::Value("string".into()));
         })
     }
 
     /// Peers with open branches are asked to stop, and confirm it.
     fn cooperative(self) -> Interaction {
-        let (request, result) = (
-            sender("crew.{peer}.cancel", "any", true),
-            receiver("cancelled"),
-        );
+        let (request, result) = (sender("crew.{peer}.cancel", "any", true), receiver("cancelled"));
         self.with_results(|it| {
-            it.cancellation = Some(Cancellation {
-                request,
-                result,
-                timeout_ms: 2_500,
-            })
+            it.cancellation = Some(Cancellation { request, result, timeout_ms: 2_500 })
         })
     }
 
     /// Uses Core NATS, and keeps no durable state.
     fn in_memory(self) -> Interaction {
-        self.with_results(|it| it.receiver.consumer = None)
-            .with(|it| {
-                (it.request, it.peer_consumer) =
-                    (Some(sender("crew.{peer}.ask", "ask", false)), None);
-                (it.delivery.durable, it.audience.include_offline) = (false, false);
-            })
+        self.with_results(|it| it.receiver.consumer = None).with(|it| {
+            (it.request, it.peer_consumer) = (Some(sender("crew.{peer}.ask", "ask", false)), None);
+            (it.delivery.durable, it.audience.include_offline) = (false, false);
+        })
     }
 }
 
@@ -253,21 +215,10 @@ pub(crate) fn contract(inspect: Interaction) -> Contract {
             json!({}),
             json!({"/approvals": {"stageInput": "/approvals"}, "/run": {"context": "operationId"}}),
         );
-        let actions = [
-            Action::Interaction("inspect".into()),
-            Action::Send(sender.into(), verdict),
-        ];
-        actions
-            .map(|action| Step {
-                input_adapter: None,
-                action,
-            })
-            .to_vec()
+        let actions = [Action::Interaction("inspect".into()), Action::Send(sender.into(), verdict)];
+        actions.map(|action| Step { input_adapter: None, action }).to_vec()
     };
-    let reply = Some(Reply {
-        timeout_ms: 1_000,
-        payloads: vec!["verdict".into()],
-    });
+    let reply = Some(Reply { timeout_ms: 1_000, payloads: vec!["verdict".into()] });
     Contract {
         id: "urn:example:planner".into(),
         version: "1.0.0".into(),
@@ -280,18 +231,9 @@ pub(crate) fn contract(inspect: Interaction) -> Contract {
         ]
         .into(),
         senders: [
-            (
-                "sendNotice".into(),
-                sender("sites.notice", "verdict", false),
-            ),
+            ("sendNotice".into(), sender("sites.notice", "verdict", false)),
             ("sendRecord".into(), sender("sites.record", "verdict", true)),
-            (
-                "quote".into(),
-                Sender {
-                    reply,
-                    ..sender("crew.{peer}.quote", "string", false)
-                },
-            ),
+            ("quote".into(), Sender { reply, ..sender("crew.{peer}.quote", "string", false) }),
         ]
         .into(),
         workflows: ["repair".into()].into(),

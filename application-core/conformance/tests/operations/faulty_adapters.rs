@@ -41,10 +41,7 @@ impl Faulty {
     }
 
     fn call(&self, place: &str, context: &Context) {
-        assert!(
-            !self.strikes(place, context),
-            "the adapter panics on purpose"
-        );
+        assert!(!self.strikes(place, context), "the adapter panics on purpose");
     }
 
     async fn call_async(&self, place: &str, context: &Context) {
@@ -78,9 +75,7 @@ impl Authorizer for Faulty {
         input: &Value,
     ) -> Result<Allowed, Cause> {
         self.call_async(&format!("{action:?}"), context).await;
-        self.directory
-            .authorize(context, action, peers, input)
-            .await
+        self.directory.authorize(context, action, peers, input).await
     }
 }
 
@@ -94,18 +89,12 @@ impl LeaseRenewer for Faulty {
 
 fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
     let adapters = &mut harness.setup.adapters;
-    adapters
-        .audiences
-        .insert("directory.v1".into(), faulty.clone());
-    adapters
-        .authorizers
-        .insert("directory.v1".into(), faulty.clone());
+    adapters.audiences.insert("directory.v1".into(), faulty.clone());
+    adapters.authorizers.insert("directory.v1".into(), faulty.clone());
     adapters.owners.insert("faulty.v1".into(), faulty.clone());
     let [a, b, c, d] = [(); 4].map(|()| Arc::clone(faulty));
-    let (select, count) = (
-        adapters.selectors["least.v1"].clone(),
-        adapters.aggregators["count.v1"].clone(),
-    );
+    let (select, count) =
+        (adapters.selectors["least.v1"].clone(), adapters.aggregators["count.v1"].clone());
     adapters.selectors.insert(
         "least.v1".into(),
         Arc::new(move |context, peers, tried| {
@@ -134,12 +123,7 @@ fn install(harness: &mut ExecutorHarness, faulty: &Arc<Faulty>) {
             Ok(value.clone())
         }),
     );
-    let steps = harness
-        .setup
-        .contract
-        .pipelines
-        .get_mut("notify")
-        .expect("a pipeline");
+    let steps = harness.setup.contract.pipelines.get_mut("notify").expect("a pipeline");
     steps[1].input_adapter = Some(adapter("same.v1"));
 }
 
@@ -164,14 +148,9 @@ fn run(harness: &mut ExecutorHarness, key: &str, ms: u64) -> Option<String> {
 fn a_faulty_adapter_affects_only_its_own_operation() {
     for (place, ways) in FAULTS {
         for &hangs in ways {
-            let interaction = inspect(CompletionMode::FirstSuccess)
-                .one_eligible()
-                .with(|it| {
-                    it.delivery
-                        .ownership
-                        .iter_mut()
-                        .for_each(|it| it.adapter = adapter("faulty.v1"));
-                });
+            let interaction = inspect(CompletionMode::FirstSuccess).one_eligible().with(|it| {
+                it.delivery.ownership.iter_mut().for_each(|it| it.adapter = adapter("faulty.v1"));
+            });
             let mut harness = ExecutorHarness::seeded(0, None, interaction);
             let faulty = Arc::new(Faulty {
                 directory: harness.directory.clone(),
@@ -192,11 +171,7 @@ fn a_faulty_adapter_affects_only_its_own_operation() {
             }
             for key in ["beside it", "after a restart"] {
                 let state = run(&mut harness, key, 35_000);
-                assert_eq!(
-                    state.as_deref(),
-                    Some("SUCCEEDED"),
-                    "{place}, hangs: {hangs}, {key}"
-                );
+                assert_eq!(state.as_deref(), Some("SUCCEEDED"), "{place}, hangs: {hangs}, {key}");
                 harness.restart(0);
             }
         }

@@ -68,14 +68,10 @@ impl Shared {
             subject = format!("crew.{peer}.{}", message.kind());
         } else if self.bug == Some(Bug::NoFenceCheck) {
             let (mut value, checker) = (message.json(), lock(&self.checker));
-            let operation = value["op"]
-                .as_str()
-                .and_then(|id| checker.operations.get(id));
-            if let Some(branch) = operation.and_then(|it| {
-                it.branches
-                    .iter()
-                    .find(|branch| value["branch"] == branch.id)
-            }) {
+            let operation = value["op"].as_str().and_then(|id| checker.operations.get(id));
+            if let Some(branch) = operation
+                .and_then(|it| it.branches.iter().find(|branch| value["branch"] == branch.id))
+            {
                 (value["attempt"], value["fence"]) = (branch.attempt.into(), branch.fence.into());
                 payload = value.to_string();
             }
@@ -96,10 +92,7 @@ impl Evidence for Shared {
     }
 
     fn request_reply(&self, _: &str, _: u64) -> Result<(), String> {
-        self.attested
-            .load(Relaxed)
-            .then_some(())
-            .ok_or_else(|| "the evidence has expired".into())
+        self.attested.load(Relaxed).then_some(()).ok_or_else(|| "the evidence has expired".into())
     }
 }
 
@@ -122,9 +115,7 @@ impl FaultyStore {
     async fn reach(&self) -> Result<&dyn InteractionStore, StoreError> {
         self.shared.delay().await;
         if self.shared.store_down.load(Relaxed) || self.shared.fault(3) {
-            return Err(StoreError::Unavailable(
-                "the database is unreachable".into(),
-            ));
+            return Err(StoreError::Unavailable("the database is unreachable".into()));
         }
         Ok(self.direct.store.as_ref())
     }
@@ -159,11 +150,7 @@ impl InteractionStore for FaultyStore {
                 .for_each(|operation| checker.committed(operation, &broker.messages));
         }
         shared.delay().await;
-        if shared.fault(5) {
-            Err(unknown())
-        } else {
-            Ok(outcome)
-        }
+        if shared.fault(5) { Err(unknown()) } else { Ok(outcome) }
     }
 
     async fn take_due(
@@ -172,10 +159,7 @@ impl InteractionStore for FaultyStore {
         limit: u32,
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
-        self.reach()
-            .await?
-            .take_due(digest, limit, postpone_ms)
-            .await
+        self.reach().await?.take_due(digest, limit, postpone_ms).await
     }
 
     async fn list(&self, filter: &ListFilter) -> Result<Vec<Summary>, StoreError> {
@@ -264,10 +248,7 @@ impl ExecutorHarness {
             observer: shared.clone(),
             retention: Duration::from_secs(600),
         };
-        setup.store = Arc::new(FaultyStore {
-            shared: shared.clone(),
-            direct: setup.clone(),
-        });
+        setup.store = Arc::new(FaultyStore { shared: shared.clone(), direct: setup.clone() });
         let harness = Self {
             shared,
             scheduler: Scheduler::new(time),
@@ -281,16 +262,10 @@ impl ExecutorHarness {
     }
 
     pub(crate) fn set_crew(&self, peers: &[&str], revoked: &[&str]) {
-        let owned = |names: &[&str]| {
-            names
-                .iter()
-                .map(|name| (*name).to_owned())
-                .collect::<Vec<_>>()
-        };
-        self.directory.replace(
-            [("north".into(), owned(peers))].into(),
-            owned(revoked).into_iter().collect(),
-        );
+        let owned =
+            |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        self.directory
+            .replace([("north".into(), owned(peers))].into(), owned(revoked).into_iter().collect());
     }
 
     /// Kills the process if it is running, and starts it with an empty memory.
@@ -298,13 +273,9 @@ impl ExecutorHarness {
         self.scheduler.kill(process);
         let time = &self.shared.time;
         let memory = Arc::new(MemoryStore::new(time.clone(), time.now_ms()));
-        let executor = Arc::new(Executor::new(Setup {
-            memory,
-            ..self.setup.clone()
-        }));
+        let executor = Arc::new(Executor::new(Setup { memory, ..self.setup.clone() }));
         self.executors.insert(process, executor.clone());
-        self.scheduler
-            .spawn(process, async move { executor.run().await });
+        self.scheduler.spawn(process, async move { executor.run().await });
     }
 
     pub(crate) fn pass(&mut self, ms: u64) {
@@ -318,8 +289,7 @@ impl ExecutorHarness {
         call: impl AsyncFnOnce(&Executor) -> T + 'static,
     ) -> T {
         let executor = self.executors[&0].clone();
-        self.scheduler
-            .block_on(async move { call(&executor).await })
+        self.scheduler.block_on(async move { call(&executor).await })
     }
 
     pub(crate) fn try_start(&mut self, invocation: Invocation) -> Result<String, Error> {
@@ -327,24 +297,19 @@ impl ExecutorHarness {
     }
 
     pub(crate) fn start(&mut self, name: &str, input: Value) -> String {
-        self.try_start(Invocation::new(name, "key", input))
-            .expect("admitted")
+        self.try_start(Invocation::new(name, "key", input)).expect("admitted")
     }
 
     /// The message of the error that rejects an invocation.
     pub(crate) fn rejection(&mut self, name: &str, input: Value) -> String {
-        let error = self
-            .try_start(Invocation::new(name, "key", input))
-            .expect_err("rejected");
+        let error = self.try_start(Invocation::new(name, "key", input)).expect_err("rejected");
         assert!(error.is_rejection(), "{error}");
         error.to_string()
     }
 
     pub(crate) fn wait(&mut self, id: &str) -> Operation {
         let id = id.to_owned();
-        self.call(async move |executor| executor.wait(&id).await)
-            .expect("readable")
-            .expect("known")
+        self.call(async move |executor| executor.wait(&id).await).expect("readable").expect("known")
     }
 
     pub(crate) fn cancel(&mut self, id: &str) -> Operation {
@@ -358,29 +323,19 @@ impl ExecutorHarness {
     pub(crate) fn show_after(&mut self, ms: u64, id: &str) -> Operation {
         self.pass(ms);
         let id = id.to_owned();
-        self.call(async move |executor| executor.show(&id).await)
-            .expect("readable")
-            .expect("known")
+        self.call(async move |executor| executor.show(&id).await).expect("readable").expect("known")
     }
 
     /// The published payloads whose subject ends with this token.
     pub(crate) fn published(&self, kind: &str) -> Vec<Value> {
         let broker = lock(&self.shared.broker);
-        broker
-            .messages
-            .iter()
-            .filter(|message| message.kind() == kind)
-            .map(Message::json)
-            .collect()
+        broker.messages.iter().filter(|message| message.kind() == kind).map(Message::json).collect()
     }
 
     /// Answers the request that was published at this position.
     pub(crate) fn answer_request(&self, request: usize, approved: bool) {
         let request = &self.published("ask")[request];
-        self.shared.answer_as(
-            request["peer"].as_str().expect("a peer"),
-            answer(request, approved),
-        );
+        self.shared.answer_as(request["peer"].as_str().expect("a peer"), answer(request, approved));
     }
 
     pub(crate) fn set_offline(&self, peers: &[&str]) {
@@ -399,9 +354,5 @@ impl Drop for ExecutorHarness {
 }
 
 pub(crate) fn states(operation: &Operation) -> Vec<BranchState> {
-    operation
-        .branches
-        .iter()
-        .map(|branch| branch.state)
-        .collect()
+    operation.branches.iter().map(|branch| branch.state).collect()
 }

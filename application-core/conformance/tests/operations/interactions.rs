@@ -26,9 +26,10 @@ fn with_work(work: &[(&str, &str)]) -> Value {
 
 #[test]
 fn the_memory_store_passes_the_conformance_suite() {
-    block_on(conformance::suite::interaction_store::check(
-        &MemoryStore::new(Arc::new(Time::new(0)), EPOCH_MS),
-    ));
+    block_on(conformance::suite::interaction_store::check(&MemoryStore::new(
+        Arc::new(Time::new(0)),
+        EPOCH_MS,
+    )));
 }
 
 /// Both deliveries are durable and in-memory. `None` is a peer that never answers.
@@ -40,24 +41,12 @@ fn each_completion_mode_decides_in_both_deliveries() {
         (TWO_THIRDS, [no, no, None], true, "FAILED", false),
         (TWO_THIRDS, [yes, no, None], false, "FAILED", true),
         (TWO_THIRDS, [yes, no, None], true, "PARTIAL", true),
-        (
-            Mode::FirstSuccess,
-            [no, yes, None],
-            false,
-            "SUCCEEDED",
-            false,
-        ),
+        (Mode::FirstSuccess, [no, yes, None], false, "SUCCEEDED", false),
         (Mode::FirstSuccess, [None; 3], true, "FAILED", true),
         (Mode::AllTerminal, [no, yes, no], false, "SUCCEEDED", false),
         (Mode::AllTerminal, [yes, yes, None], false, "FAILED", true),
         (Mode::AllSuccessful, [yes; 3], false, "SUCCEEDED", false),
-        (
-            Mode::AllSuccessful,
-            [no, None, None],
-            false,
-            "FAILED",
-            false,
-        ),
+        (Mode::AllSuccessful, [no, None, None], false, "FAILED", false),
         (Mode::None, [None; 3], false, "SUCCEEDED", false),
     ] {
         for interaction in [inspect(mode), inspect(mode).in_memory()] {
@@ -65,9 +54,7 @@ fn each_completion_mode_decides_in_both_deliveries() {
                 ExecutorHarness::new(interaction.with(|it| it.rule.partial_on_timeout = partial));
             let id = harness.start("inspect", site_input());
             answers.iter().zip(0..).for_each(|(approved, n)| {
-                approved
-                    .iter()
-                    .for_each(|it| harness.answer_request(n, *it))
+                approved.iter().for_each(|it| harness.answer_request(n, *it))
             });
             let done = harness.wait(&id);
             assert_eq!(
@@ -89,9 +76,7 @@ fn each_completion_mode_decides_in_both_deliveries() {
 fn bad_results_are_counted_and_do_not_vote() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS));
     let id = harness.start("inspect", site_input());
-    let [ada, bob, _] = &harness.published("ask")[..] else {
-        panic!("three requests")
-    };
+    let [ada, bob, _] = &harness.published("ask")[..] else { panic!("three requests") };
     let edited = |field: &str, value: Value| {
         let mut answer = answer(bob, true);
         answer[field] = value;
@@ -106,10 +91,7 @@ fn bad_results_are_counted_and_do_not_vote() {
     shared.answer_as("bob", edited("approved", "true".into()));
     shared.answer_as("bob", edited("branch", "zed".into()));
     shared.answer_as("bob", edited("op", "op\0".into()));
-    shared.answer_as(
-        "bob",
-        edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))),
-    );
+    shared.answer_as("bob", edited("job", (0..120).fold(json!(0), |inner, _| json!([inner]))));
     shared.send("crew.bob.answer", "{");
     let running = harness.show_after(200, &id);
     assert_eq!(states(&running), [Succeeded, Dispatched, Dispatched]);
@@ -140,17 +122,12 @@ fn results_stored_by_the_deadline_count_after_a_long_outage() {
 #[test]
 fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::AllSuccessful)
-            .leased(2)
-            .with(|it| it.deadline_ms = 60_000),
+        inspect(Mode::AllSuccessful).leased(2).with(|it| it.deadline_ms = 60_000),
     );
     lock(&harness.shared.broker).down = true;
     let id = harness.start("inspect", site_input());
     let waiting = harness.show_after(5_000, &id);
-    assert_eq!(
-        (states(&waiting), waiting.last_error.is_some()),
-        (vec![Claimed; 3], true)
-    );
+    assert_eq!((states(&waiting), waiting.last_error.is_some()), (vec![Claimed; 3], true));
     lock(&harness.shared.broker).down = false;
     assert_eq!(states(&harness.show_after(4_000, &id)), [Dispatched; 3]);
     harness.shared.store_down.store(true, Relaxed);
@@ -161,10 +138,7 @@ fn outages_of_nats_the_store_and_the_evidence_cost_no_attempt() {
     (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(states(&harness.show_after(10_000, &id)), [Dispatched; 3]);
     harness.shared.attested.store(true, Relaxed);
-    assert_eq!(
-        (harness.wait(&id).state(), harness.published("ask").len()),
-        ("SUCCEEDED", 3)
-    );
+    assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), ("SUCCEEDED", 3));
 }
 
 #[test]
@@ -190,11 +164,7 @@ fn direct_dispatch_addresses_one_peer_and_offline_peers_can_be_excluded() {
     harness.set_offline(&["bob"]);
     harness.start("inspect", site_input());
     assert_eq!(
-        harness
-            .published("ask")
-            .iter()
-            .map(|ask| ask["peer"].clone())
-            .collect::<Value>(),
+        harness.published("ask").iter().map(|ask| ask["peer"].clone()).collect::<Value>(),
         json!(["ada", "cyd"])
     );
 }
@@ -211,15 +181,9 @@ fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
     harness.set_offline(&["ada"]);
     harness.set_crew(&CREW, &["bob"]);
     let moved = harness.show_after(2 * LEASE_MS, &id).branches.remove(0);
-    assert_eq!(
-        (&*moved.id, &*moved.peer, moved.attempt, moved.fence),
-        ("ada", "cyd", 2, 2)
-    );
+    assert_eq!((&*moved.id, &*moved.peer, moved.attempt, moved.fence), ("ada", "cyd", 2, 2));
     harness.answer_request(0, true);
-    assert_eq!(
-        json!(harness.show_after(100, &id).ignored),
-        json!({"stale": 1})
-    );
+    assert_eq!(json!(harness.show_after(100, &id).ignored), json!({"stale": 1}));
     harness.answer_request(1, true);
     assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
 }
@@ -228,41 +192,30 @@ fn an_expired_lease_moves_the_branch_and_fences_the_old_peer() {
 fn a_verifier_can_reject_a_result_or_use_up_the_attempts() {
     let mut harness = ExecutorHarness::new(inspect(Mode::AllTerminal).leased(2));
     let verdict = |peer: &str| {
-        if peer == "ada" {
-            Verdict::Retry
-        } else {
-            Verdict::Reject
-        }
+        if peer == "ada" { Verdict::Retry } else { Verdict::Reject }
     };
-    harness.setup.adapters.verifiers.insert(
-        "accept.v1".into(),
-        Arc::new(move |_, claim, _, _| verdict(claim.peer_id)),
-    );
+    harness
+        .setup
+        .adapters
+        .verifiers
+        .insert("accept.v1".into(), Arc::new(move |_, claim, _, _| verdict(claim.peer_id)));
     harness.restart(0);
     let id = harness.start("inspect", site_input());
     (0..2).for_each(|request| harness.answer_request(request, true));
-    assert_eq!(
-        states(&harness.show_after(100, &id)),
-        [Waiting, Dispatched, Dispatched]
-    );
+    assert_eq!(states(&harness.show_after(100, &id)), [Waiting, Dispatched, Dispatched]);
     harness.pass(400);
     harness.answer_request(3, true);
     let operation = harness.show_after(100, &id);
     assert_eq!(
         (states(&operation), json!(operation.ignored)),
-        (
-            vec![Exhausted, Dispatched, Dispatched],
-            json!({"rejected": 1})
-        )
+        (vec![Exhausted, Dispatched, Dispatched], json!({"rejected": 1}))
     );
 }
 
 #[test]
 fn renewals_do_not_grow_the_log_without_bound() {
     let mut harness = ExecutorHarness::new(
-        inspect(Mode::AllSuccessful)
-            .leased(1)
-            .with(|it| it.deadline_ms = 600_000),
+        inspect(Mode::AllSuccessful).leased(1).with(|it| it.deadline_ms = 600_000),
     );
     let id = harness.start("inspect", site_input());
     harness.answer_request(0, true);
@@ -291,10 +244,7 @@ fn revocation_ends_open_branches_and_keeps_accepted_results() {
         "membership is a snapshot"
     );
     harness.set_crew(&CREW, &["ada", "bob"]);
-    assert_eq!(
-        states(&harness.show_after(300, &id)),
-        [Succeeded, Revoked, Dispatched]
-    );
+    assert_eq!(states(&harness.show_after(300, &id)), [Succeeded, Revoked, Dispatched]);
     harness.set_crew(&CREW, &["cyd"]);
     (1..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(states(&harness.wait(&id)), [Succeeded, Revoked, Revoked]);
@@ -310,31 +260,17 @@ fn declared_branches_carry_their_input_and_a_peer_votes_once() {
         (&[][..], "RUN_INPUT"),
         (&[("x", "ada"), ("x", "bob")], "RUN_INPUT: /work/1/branchId"),
         (&[("x\r\n", "ada")], "RUN_INPUT: /work/0/branchId"),
-        (
-            &[("x", "ada"), ("y", "eve")],
-            "RUN_AUDIENCE: /work/1/peerId",
-        ),
+        (&[("x", "ada"), ("y", "eve")], "RUN_AUDIENCE: /work/1/peerId"),
         (&[("x", "ada"), ("y", "ada")], "RUN_QUORUM"),
     ] {
-        assert!(
-            harness
-                .rejection("inspect", with_work(work))
-                .starts_with(expected),
-            "{work:?}"
-        );
+        assert!(harness.rejection("inspect", with_work(work)).starts_with(expected), "{work:?}");
     }
-    let id = harness.start(
-        "inspect",
-        with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]),
-    );
+    let id = harness.start("inspect", with_work(&[("z", "ada"), ("y", "ada"), ("x", "bob")]));
     (0..2).for_each(|request| harness.answer_request(request, true));
     assert_eq!(harness.show_after(200, &id).state(), "RUNNING");
     harness.answer_request(2, true);
     let output = harness.wait(&id).output.unwrap();
-    assert_eq!(
-        [0, 1, 2].map(|n| output[n]["job"]["part"].clone()),
-        ["do x", "do y", "do z"]
-    );
+    assert_eq!([0, 1, 2].map(|n| output[n]["job"]["part"].clone()), ["do x", "do y", "do z"]);
 }
 
 #[test]
@@ -345,12 +281,7 @@ fn gathering_counts_results_that_arrived_before_it_started() {
     harness.shared.answer_as("ada", result("y", "ada"));
     harness.pass(200);
     let listed = harness.call(async |executor| {
-        executor
-            .list(&ListFilter {
-                limit: 9,
-                ..ListFilter::default()
-            })
-            .await
+        executor.list(&ListFilter { limit: 9, ..ListFilter::default() }).await
     });
     assert!(listed.unwrap().is_empty());
     let mut input = with_work(&[("x", "ada"), ("y", "bob")]);
@@ -358,27 +289,19 @@ fn gathering_counts_results_that_arrived_before_it_started() {
     let id = harness.start("inspect", input.clone());
     assert_eq!(states(&harness.show_after(0, &id)), [Succeeded, Dispatched]);
     harness.shared.answer_as("bob", result("y", "bob"));
-    assert_eq!(
-        (harness.wait(&id).state(), harness.published("ask").len()),
-        ("SUCCEEDED", 0)
-    );
+    assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), ("SUCCEEDED", 0));
     assert!(matches!(
         harness.try_start(Invocation::new("inspect", "other", input.clone())),
         Err(Error::KeyReused(_))
     ));
     input["operationId"] = "job-2".into();
-    assert!(
-        harness
-            .rejection("inspect", input)
-            .starts_with("RUN_KEY_REUSED")
-    );
+    assert!(harness.rejection("inspect", input).starts_with("RUN_KEY_REUSED"));
 }
 
 #[test]
 fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
-    let settling = inspect(Mode::FirstSuccess)
-        .cooperative()
-        .with_results(|it| it.wait_for_settled = true);
+    let settling =
+        inspect(Mode::FirstSuccess).cooperative().with_results(|it| it.wait_for_settled = true);
     let mut harness = ExecutorHarness::new(settling);
     let id = harness.start("inspect", site_input());
     harness.answer_request(0, true);
@@ -388,14 +311,11 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
         requests[0],
         json!({"operationId": id, "branchId": "bob", "peerId": "bob", "attempt": 1, "fence": 1})
     );
-    for (request, (peer, state)) in requests
-        .iter_mut()
-        .zip([("bob", "stopped"), ("cyd", "unknown")])
+    for (request, (peer, state)) in
+        requests.iter_mut().zip([("bob", "stopped"), ("cyd", "unknown")])
     {
         request["state"] = state.into();
-        harness
-            .shared
-            .send(&format!("crew.{peer}.cancelled"), request);
+        harness.shared.send(&format!("crew.{peer}.cancelled"), request);
     }
     let done = harness.wait(&id);
     assert_eq!(
@@ -403,10 +323,7 @@ fn cooperative_cancellation_stops_only_the_peers_that_confirm() {
         ("SUCCEEDED", vec![Succeeded, Stopped, Indeterminate])
     );
     assert_eq!(
-        (
-            done.branches[2].cancellation.as_deref(),
-            harness.published("cancel").len()
-        ),
+        (done.branches[2].cancellation.as_deref(), harness.published("cancel").len()),
         (Some("unknown"), 2)
     );
     assert_eq!(harness.cancel(&id).state(), "SUCCEEDED");
@@ -424,13 +341,7 @@ fn cancelling_is_final_and_starts_no_further_attempt() {
         (settled.state(), states(&settled)),
         ("CANCELLED", vec![Succeeded, Indeterminate, Indeterminate])
     );
-    assert_eq!(
-        (
-            harness.published("ask").len(),
-            harness.published("cancel").len()
-        ),
-        (3, 0)
-    );
+    assert_eq!((harness.published("ask").len(), harness.published("cancel").len()), (3, 0));
 }
 
 #[test]
@@ -438,18 +349,9 @@ fn an_in_memory_operation_is_unknown_after_a_restart() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).in_memory());
     let id = harness.start("inspect", site_input());
     assert!(!harness.show_after(100, &id).durable);
-    assert!(
-        harness
-            .rejection("notify", site_input())
-            .starts_with("RUN_KEY_REUSED")
-    );
+    assert!(harness.rejection("notify", site_input()).starts_with("RUN_KEY_REUSED"));
     harness.restart(0);
-    assert!(
-        harness
-            .call(async move |executor| executor.wait(&id).await)
-            .unwrap()
-            .is_none()
-    );
+    assert!(harness.call(async move |executor| executor.wait(&id).await).unwrap().is_none());
 }
 
 #[test]
@@ -465,11 +367,7 @@ fn an_operation_resumes_only_under_its_own_bundle() {
         harness.call(async move |executor| executor.cancel(&cancelled).await),
         Err(Error::ContractChanged(_))
     ));
-    assert!(
-        harness
-            .rejection("inspect", site_input())
-            .starts_with("RUN_CONTRACT_CHANGED")
-    );
+    assert!(harness.rejection("inspect", site_input()).starts_with("RUN_CONTRACT_CHANGED"));
     harness.setup.contract.closure_digest = original;
     harness.restart(1);
     harness.scheduler.kill(0);
@@ -494,20 +392,14 @@ fn stored_bytes_grow_linearly_with_the_audience() {
         let id = harness.start("inspect", site_input());
         for batch in harness.published("ask").chunks(50) {
             batch.iter().for_each(|ask| {
-                harness
-                    .shared
-                    .answer_as(ask["peer"].as_str().unwrap(), answer(ask, true))
+                harness.shared.answer_as(ask["peer"].as_str().unwrap(), answer(ask, true))
             });
             harness.pass(30);
         }
         assert_eq!(harness.wait(&id).state(), "SUCCEEDED");
         assert_eq!(lock(&harness.shared.broker).publish_calls, 1);
         let checker = lock(&harness.shared.checker);
-        assert!(
-            checker.commits <= 2 + peers / 50,
-            "{} commits",
-            checker.commits
-        );
+        assert!(checker.commits <= 2 + peers / 50, "{} commits", checker.commits);
         checker.committed_bytes
     };
     let (hundred, thousand) = (cost(100), cost(1000));
@@ -518,9 +410,7 @@ fn stored_bytes_grow_linearly_with_the_audience() {
 fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices() {
     for reconnects in [true, false] {
         let mut harness = ExecutorHarness::new(
-            inspect(Mode::FirstSuccess)
-                .one_eligible()
-                .with(|it| it.deadline_ms = 60_000),
+            inspect(Mode::FirstSuccess).one_eligible().with(|it| it.deadline_ms = 60_000),
         );
         let id = harness.start("inspect", site_input());
         harness.pass(2 * LEASE_MS);
@@ -533,10 +423,6 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
         (broker.down, broker.reconnections) = (false, reconnects.into());
         broker.peers_return_ms = harness.shared.time.now_ms() + LEASE_MS - 1;
         drop(broker);
-        assert_eq!(
-            harness.show_after(4 * LEASE_MS, &id).branches[0].attempt,
-            1,
-            "{reconnects}"
-        );
+        assert_eq!(harness.show_after(4 * LEASE_MS, &id).branches[0].attempt, 1, "{reconnects}");
     }
 }

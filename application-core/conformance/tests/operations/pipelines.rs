@@ -14,11 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 fn steps(operation: &Operation) -> Vec<&str> {
-    operation
-        .steps
-        .iter()
-        .map(|step| step.state.as_str())
-        .collect()
+    operation.steps.iter().map(|step| step.state.as_str()).collect()
 }
 
 fn quote(key: &str) -> Invocation {
@@ -37,10 +33,7 @@ fn a_pipeline_passes_its_output_on_across_a_restart() {
     assert_eq!(harness.start("notify", site_input()), id);
     harness.answer_request(2, true);
     assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED"; 2]);
-    assert_eq!(
-        harness.published("notice"),
-        [json!({"approvals": 2, "run": id})]
-    );
+    assert_eq!(harness.published("notice"), [json!({"approvals": 2, "run": id})]);
     assert_eq!(harness.published("ask").len(), 3);
 }
 
@@ -82,25 +75,18 @@ fn a_transform_feeds_the_next_step_and_an_invalid_payload_fails_it() {
         harness.setup.contract.pipelines.get_mut("notify").unwrap()[1].input_adapter =
             Some(adapter("scale.v1"));
         harness.restart(0);
-        assert!(
-            harness
-                .rejection("notify", site_input())
-                .starts_with("RUN_UNSUPPORTED")
-        );
-        harness.setup.adapters.transforms.insert(
-            "scale.v1".into(),
-            Arc::new(move |_, _| Ok(json!({"approvals": approvals}))),
-        );
+        assert!(harness.rejection("notify", site_input()).starts_with("RUN_UNSUPPORTED"));
+        harness
+            .setup
+            .adapters
+            .transforms
+            .insert("scale.v1".into(), Arc::new(move |_, _| Ok(json!({"approvals": approvals}))));
         harness.restart(0);
         let id = harness.start("notify", site_input());
         harness.answer_request(0, true);
         assert_eq!(steps(&harness.wait(&id)), ["SUCCEEDED", state]);
         assert_eq!(
-            harness
-                .published("notice")
-                .iter()
-                .filter(|it| it["approvals"] == 10)
-                .count(),
+            harness.published("notice").iter().filter(|it| it["approvals"] == 10).count(),
             usize::from(state == "SUCCEEDED")
         );
     }
@@ -111,23 +97,15 @@ fn a_jetstream_step_outlasts_an_outage_and_a_core_step_does_not() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     lock(&harness.shared.broker).down = true;
     let [stored, core] = ["sendRecord", "sendNotice"].map(|name| {
-        harness
-            .try_start(Invocation::new(name, name, json!({"approvals": 1})))
-            .unwrap()
+        harness.try_start(Invocation::new(name, name, json!({"approvals": 1}))).unwrap()
     });
     assert_eq!(
-        [
-            harness.show_after(5_000, &stored).state(),
-            harness.wait(&core).state()
-        ],
+        [harness.show_after(5_000, &stored).state(), harness.wait(&core).state()],
         ["RUNNING", "FAILED"]
     );
     lock(&harness.shared.broker).down = false;
     assert_eq!(
-        (
-            harness.wait(&stored).state(),
-            harness.published("record").len()
-        ),
+        (harness.wait(&stored).state(), harness.published("record").len()),
         ("SUCCEEDED", 1)
     );
 }
@@ -137,24 +115,13 @@ fn cancelling_a_pipeline_cancels_its_interaction() {
     let mut harness = ExecutorHarness::new(inspect(TWO_THIRDS).cooperative());
     let id = harness.start("notify", site_input());
     let cancelled = harness.cancel(&id);
-    assert_eq!(
-        (cancelled.state(), steps(&cancelled)),
-        ("CANCELLED", vec!["CANCELLED"])
-    );
+    assert_eq!((cancelled.state(), steps(&cancelled)), ("CANCELLED", vec!["CANCELLED"]));
     (0..3).for_each(|request| harness.answer_request(request, true));
     assert_eq!(
-        harness
-            .show_after(5_000, cancelled.steps[0].operation.as_ref().unwrap())
-            .state(),
+        harness.show_after(5_000, cancelled.steps[0].operation.as_ref().unwrap()).state(),
         "CANCELLED"
     );
-    assert_eq!(
-        (
-            harness.published("cancel").len(),
-            harness.published("notice").len()
-        ),
-        (3, 0)
-    );
+    assert_eq!((harness.published("cancel").len(), harness.published("notice").len()), (3, 0));
 }
 
 #[test]
@@ -168,10 +135,7 @@ fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
             harness.restart(0);
         }
         harness.answer_request(0, true);
-        assert_eq!(
-            (harness.wait(&id).state(), harness.published("ask").len()),
-            (state, 3)
-        );
+        assert_eq!((harness.wait(&id).state(), harness.published("ask").len()), (state, 3));
     }
 }
 
@@ -179,18 +143,10 @@ fn an_in_memory_step_belongs_to_its_process_and_is_never_repeated() {
 fn the_first_response_decides_a_request() {
     let received = |text: &str| Some(Response::Received(text.into()));
     for (response, state, output) in [
-        (
-            received(r#"{"approvals":4}"#),
-            "SUCCEEDED",
-            Some(json!({"approvals": 4})),
-        ),
+        (received(r#"{"approvals":4}"#), "SUCCEEDED", Some(json!({"approvals": 4}))),
         (received(r#"{"approvals":"4"}"#), "FAILED", None),
         (received("<html>"), "FAILED", None),
-        (
-            Some(Response::Refused("no responders".into())),
-            "FAILED",
-            None,
-        ),
+        (Some(Response::Refused("no responders".into())), "FAILED", None),
         (None, "INDETERMINATE", None),
     ] {
         let mut harness = ExecutorHarness::new(inspect(Mode::None));
@@ -210,19 +166,9 @@ fn a_request_needs_its_parameters_a_valid_payload_and_evidence() {
         harness.rejection("quote", json!("")),
         "RUN_INPUT: subject parameter `peer` has no value"
     );
-    assert!(
-        harness
-            .rejection("quote", json!(7))
-            .starts_with("RUN_INPUT: the payload is invalid")
-    );
+    assert!(harness.rejection("quote", json!(7)).starts_with("RUN_INPUT: the payload is invalid"));
     harness.shared.attested.store(false, Relaxed);
-    assert!(
-        harness
-            .try_start(quote("key"))
-            .unwrap_err()
-            .to_string()
-            .starts_with("RUN_EVIDENCE")
-    );
+    assert!(harness.try_start(quote("key")).unwrap_err().to_string().starts_with("RUN_EVIDENCE"));
     assert!(harness.published("quote").is_empty());
 }
 
@@ -230,16 +176,11 @@ fn a_request_needs_its_parameters_a_valid_payload_and_evidence() {
 fn a_request_interrupted_by_a_crash_is_indeterminate() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     let executor = harness.executors[&0].clone();
-    harness
-        .scheduler
-        .spawn(0, async move { drop(executor.start(&quote("key")).await) });
+    harness.scheduler.spawn(0, async move { drop(executor.start(&quote("key")).await) });
     harness.pass(500);
     harness.restart(0);
     let id = harness.try_start(quote("key")).unwrap();
-    assert_eq!(
-        (harness.wait(&id).state(), harness.published("quote").len()),
-        ("INDETERMINATE", 1)
-    );
+    assert_eq!((harness.wait(&id).state(), harness.published("quote").len()), ("INDETERMINATE", 1));
 }
 
 #[test]
@@ -247,9 +188,7 @@ fn a_reply_survives_a_short_store_outage() {
     let mut harness = ExecutorHarness::new(inspect(Mode::None));
     lock(&harness.shared.broker).response = Some(Response::Received(r#"{"approvals":4}"#.into()));
     let executor = harness.executors[&0].clone();
-    harness
-        .scheduler
-        .spawn(0, async move { drop(executor.start(&quote("key")).await) });
+    harness.scheduler.spawn(0, async move { drop(executor.start(&quote("key")).await) });
     while harness.published("quote").is_empty() {
         harness.pass(1);
     }
@@ -314,10 +253,7 @@ fn a_transform_and_its_request_get_the_deadline_of_the_reply() {
         action: Action::Send("quote".into(), bindings),
     };
     let transforms = &mut harness.setup.adapters.transforms;
-    transforms.insert(
-        "deadline.v1".into(),
-        Arc::new(|context, _| Ok(json!(context.deadline_ms))),
-    );
+    transforms.insert("deadline.v1".into(), Arc::new(|context, _| Ok(json!(context.deadline_ms))));
     harness.restart(0);
     let id = harness.start("notify", site_input());
     harness.answer_request(0, true);

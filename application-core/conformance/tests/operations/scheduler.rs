@@ -28,10 +28,7 @@ pub(crate) struct Time {
 
 impl Time {
     pub(crate) fn new(seed: u64) -> Self {
-        Self {
-            random: seed.into(),
-            ..Self::default()
-        }
+        Self { random: seed.into(), ..Self::default() }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -57,10 +54,7 @@ impl Time {
                 return Poll::Ready(());
             }
             if !std::mem::replace(&mut registered, true) {
-                lock(&self.timers)
-                    .entry(until)
-                    .or_default()
-                    .push(context.waker().clone());
+                lock(&self.timers).entry(until).or_default().push(context.waker().clone());
             }
             Poll::Pending
         })
@@ -107,11 +101,7 @@ impl Scheduler {
     pub(crate) const OUTSIDE: usize = usize::MAX;
 
     pub(crate) fn new(time: Arc<Time>) -> Self {
-        Self {
-            time,
-            tasks: Vec::new(),
-            frozen_until: BTreeMap::new(),
-        }
+        Self { time, tasks: Vec::new(), frozen_until: BTreeMap::new() }
     }
 
     pub(crate) fn spawn(&mut self, process: usize, future: impl Future<Output = ()> + 'static) {
@@ -138,30 +128,20 @@ impl Scheduler {
     pub(crate) fn block_on<T: 'static>(&mut self, future: impl Future<Output = T> + 'static) -> T {
         let output = Rc::new(RefCell::new(None));
         let slot = output.clone();
-        self.spawn(
-            Self::OUTSIDE,
-            future.map(move |value| *slot.borrow_mut() = Some(value)),
-        );
+        self.spawn(Self::OUTSIDE, future.map(move |value| *slot.borrow_mut() = Some(value)));
         let (started, mut steps_without_time) = (self.time.now_ms(), 0);
         loop {
             if let Some(value) = output.take() {
                 return value;
             }
             let now = self.time.now_ms();
-            assert!(
-                now - started < 3_600_000,
-                "no progress for an hour of simulated time"
-            );
+            assert!(now - started < 3_600_000, "no progress for an hour of simulated time");
             let runs = |task: &Task| {
                 task.woken.0.load(Relaxed)
-                    && self
-                        .frozen_until
-                        .get(&task.process)
-                        .is_none_or(|until| *until <= now)
+                    && self.frozen_until.get(&task.process).is_none_or(|until| *until <= now)
             };
-            let ready: Vec<_> = (0..self.tasks.len())
-                .filter(|index| runs(&self.tasks[*index]))
-                .collect();
+            let ready: Vec<_> =
+                (0..self.tasks.len()).filter(|index| runs(&self.tasks[*index])).collect();
             if ready.is_empty() {
                 let (time, wakers) = lock(&self.time.timers).pop_first().expect("no deadlock");
                 self.time.elapsed_ms.store(time - EPOCH_MS, Relaxed);
@@ -175,11 +155,7 @@ impl Scheduler {
             let task = &mut self.tasks[index];
             task.woken.0.store(false, Relaxed);
             let waker = Waker::from(task.woken.clone());
-            if task
-                .future
-                .poll_unpin(&mut Context::from_waker(&waker))
-                .is_ready()
-            {
+            if task.future.poll_unpin(&mut Context::from_waker(&waker)).is_ready() {
                 drop(self.tasks.swap_remove(index));
             }
         }

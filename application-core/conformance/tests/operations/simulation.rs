@@ -88,22 +88,17 @@ impl History {
 
     /// NATS is down for longer than a lease, and the peers return less than a lease after the executors.
     fn plan_outage(&mut self) {
-        let (shared, dice) = (
-            self.harness.shared.clone(),
-            self.harness.shared.time.clone(),
-        );
+        let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
         lock(&shared.checker).has_reliable_peers = true;
-        self.harness
-            .scheduler
-            .spawn(Scheduler::OUTSIDE, async move {
-                dice.pass(dice.below(2_000)).await;
-                lock(&shared.broker).down = true;
-                dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
-                let mut broker = lock(&shared.broker);
-                broker.down = false;
-                broker.reconnections += 1;
-                broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
-            });
+        self.harness.scheduler.spawn(Scheduler::OUTSIDE, async move {
+            dice.pass(dice.below(2_000)).await;
+            lock(&shared.broker).down = true;
+            dice.pass(LEASE_MS + dice.below(DEADLINE_MS)).await;
+            let mut broker = lock(&shared.broker);
+            broker.down = false;
+            broker.reconnections += 1;
+            broker.peers_return_ms = dice.now_ms() + dice.below(LEASE_MS);
+        });
     }
 
     /// Clients repeat their calls on any executor, and processes and peers come and go.
@@ -115,10 +110,9 @@ impl History {
         let peer = CREW[dice.below(3) as usize];
         if dice.chance(if tick < 15 { 70 } else { 3 }) {
             let (executor, invocation) = (executor.clone(), invocation.clone());
-            harness.scheduler.spawn(
-                process,
-                async move { drop(executor.start(&invocation).await) },
-            );
+            harness
+                .scheduler
+                .spawn(process, async move { drop(executor.start(&invocation).await) });
         }
         let has_reliable_peers = lock(&harness.shared.checker).has_reliable_peers;
         match dice.below(200) {
@@ -130,9 +124,7 @@ impl History {
             25..28 => harness.set_crew(&CREW, &[]),
             28 => {
                 let id = operation_id("planner", &harness.setup.contract.digest, &invocation.key);
-                harness
-                    .scheduler
-                    .spawn(process, async move { drop(executor.cancel(&id).await) });
+                harness.scheduler.spawn(process, async move { drop(executor.cancel(&id).await) });
             }
             _ => {}
         }
@@ -143,44 +135,26 @@ impl History {
         self.harness.pass(TICK_MS);
         let new = lock(&self.harness.shared.broker).messages[self.seen..].to_vec();
         self.seen += new.len();
-        for message in new
-            .into_iter()
-            .filter(|message| matches!(message.kind(), "ask" | "cancel"))
+        for message in new.into_iter().filter(|message| matches!(message.kind(), "ask" | "cancel"))
         {
-            let (shared, dice) = (
-                self.harness.shared.clone(),
-                self.harness.shared.time.clone(),
-            );
-            self.harness
-                .scheduler
-                .spawn(Scheduler::OUTSIDE, async move {
-                    let mut request = message.json();
-                    if message.kind() == "cancel" {
-                        dice.pass(dice.below(3_000)).await;
-                        request["state"] = ["stopped", "already-completed", "unknown"]
-                            [dice.below(3) as usize]
-                            .into();
-                        return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
-                    }
-                    for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
-                        dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize]))
-                            .await;
-                        let publisher = if dice.chance(10) {
-                            CREW[dice.below(3) as usize]
-                        } else {
-                            message.peer()
-                        };
-                        let valid = answer(&request, dice.chance(75));
-                        shared.answer_as(
-                            publisher,
-                            if dice.chance(5) {
-                                request.clone()
-                            } else {
-                                valid
-                            },
-                        );
-                    }
-                });
+            let (shared, dice) = (self.harness.shared.clone(), self.harness.shared.time.clone());
+            self.harness.scheduler.spawn(Scheduler::OUTSIDE, async move {
+                let mut request = message.json();
+                if message.kind() == "cancel" {
+                    dice.pass(dice.below(3_000)).await;
+                    request["state"] =
+                        ["stopped", "already-completed", "unknown"][dice.below(3) as usize].into();
+                    return shared.send(&format!("crew.{}.cancelled", message.peer()), request);
+                }
+                for _ in 0..[0, 1, 1, 1, 1, 2, 3][dice.below(7) as usize] {
+                    dice.pass(dice.below([300, 2_500, 7_000][dice.below(3) as usize])).await;
+                    let publisher =
+                        if dice.chance(10) { CREW[dice.below(3) as usize] } else { message.peer() };
+                    let valid = answer(&request, dice.chance(75));
+                    shared
+                        .answer_as(publisher, if dice.chance(5) { request.clone() } else { valid });
+                }
+            });
         }
     }
 
@@ -190,42 +164,29 @@ impl History {
         for tick in 0..900 {
             self.tick();
             if tick >= 40
-                && lock(&shared.checker)
-                    .operations
-                    .values()
-                    .all(|operation| operation.settled)
+                && lock(&shared.checker).operations.values().all(|operation| operation.settled)
             {
                 break;
             }
         }
         let (broker, mut checker) = (lock(&shared.broker), lock(&shared.checker));
         checker.finished(&broker.messages);
-        if self.harness.setup.contract.interactions["inspect"]
-            .delivery
-            .ownership
-            .is_none()
-        {
+        if self.harness.setup.contract.interactions["inspect"].delivery.ownership.is_none() {
             let requests = broker.messages.iter().filter(|it| it.kind() == "ask");
             for request in requests.map(|it| it.json()) {
-                let mut branches = checker.operations[request["op"].as_str().expect("an id")]
-                    .branches
-                    .iter();
+                let mut branches =
+                    checker.operations[request["op"].as_str().expect("an id")].branches.iter();
                 let is_exhausted = branches
                     .any(|it| request["branch"] == it.id && it.state == BranchState::Exhausted);
                 checker.require(!is_exhausted, "a stored request never counts as refused");
             }
         }
-        (
-            std::mem::take(&mut checker.violations),
-            checker.operations.values().cloned().collect(),
-        )
+        (std::mem::take(&mut checker.violations), checker.operations.values().cloned().collect())
     }
 }
 
 fn variable(name: &str) -> Option<u64> {
-    std::env::var(name)
-        .ok()
-        .map(|text| text.parse().expect("a number"))
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
 #[test]
@@ -243,24 +204,15 @@ fn histories_keep_the_invariants() {
         for operation in operations {
             reached.insert(operation.state().to_owned());
             reached.extend(
-                operation
-                    .branches
-                    .iter()
-                    .map(|branch| format!("branch {}", branch.state.as_str())),
+                operation.branches.iter().map(|branch| format!("branch {}", branch.state.as_str())),
             );
             reached.extend(operation.ignored.into_keys());
         }
     }
     let expected = "SUCCEEDED,PARTIAL,FAILED,CANCELLED,INDETERMINATE,branch SUCCEEDED,branch UNSUCCESSFUL,branch EXHAUSTED,\
         branch REVOKED,branch STOPPED,branch INDETERMINATE,invalid,wrong-peer,late,stale,duplicate,branch-ended";
-    let missed: Vec<_> = expected
-        .split(',')
-        .filter(|case| !reached.contains(*case))
-        .collect();
-    assert!(
-        count < HISTORIES || missed.is_empty(),
-        "no history reached {missed:?}"
-    );
+    let missed: Vec<_> = expected.split(',').filter(|case| !reached.contains(*case)).collect();
+    assert!(count < HISTORIES || missed.is_empty(), "no history reached {missed:?}");
 }
 
 #[test]

@@ -26,27 +26,19 @@ impl Mapping {
     pub fn check_change(&self, next: &Self, columns: &[String]) -> Result<(), String> {
         let format = |key: &Field| Field {
             column: String::new(),
-            kind: if key.kind == Kind::Number && !key.json {
-                Kind::Text
-            } else {
-                key.kind
-            },
+            kind: if key.kind == Kind::Number && !key.json { Kind::Text } else { key.kind },
             ..key.clone()
         };
         let moved = self.key.column != next.key.column && columns.contains(&self.key.column);
         if moved || format(&self.key) != format(&next.key) {
             return Err(
-                "the record key cannot change, because that would reorder its events".to_owned(),
+                "the record key cannot change, because that would reorder its events".to_owned()
             );
         }
-        match self
-            .renames(next, columns)
-            .into_iter()
-            .find(|(_, new)| !columns.contains(new))
-        {
-            Some((old, new)) => Err(format!(
-                "the plan replaces column {old} with {new}, which does not exist"
-            )),
+        match self.renames(next, columns).into_iter().find(|(_, new)| !columns.contains(new)) {
+            Some((old, new)) => {
+                Err(format!("the plan replaces column {old} with {new}, which does not exist"))
+            }
             None => Ok(()),
         }
     }
@@ -69,22 +61,14 @@ impl Mapping {
             pairs.extend(new.map(|new| (&old.field, &new.field)));
         }
         pairs.retain(|(old, new)| old.column != new.column && !columns.contains(&old.column));
-        pairs
-            .into_iter()
-            .map(|(old, new)| (old.column.clone(), new.column.clone()))
-            .collect()
+        pairs.into_iter().map(|(old, new)| (old.column.clone(), new.column.clone())).collect()
     }
 
     pub(super) fn fields_mut(&mut self) -> impl Iterator<Item = &mut Field> {
-        [
-            &mut self.id,
-            &mut self.key,
-            &mut self.payload,
-            &mut self.route.field,
-        ]
-        .into_iter()
-        .chain(self.headers.iter_mut().map(|header| &mut header.field))
-        .chain(&mut self.timestamp)
-        .chain(&mut self.envelope)
+        [&mut self.id, &mut self.key, &mut self.payload, &mut self.route.field]
+            .into_iter()
+            .chain(self.headers.iter_mut().map(|header| &mut header.field))
+            .chain(&mut self.timestamp)
+            .chain(&mut self.envelope)
     }
 }

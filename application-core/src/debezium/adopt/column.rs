@@ -100,12 +100,7 @@ impl Column {
             _ if self.labels.is_some() => (Kind::Text, "string", "data.Enum", ""),
             "text" | "varchar" | "bpchar" => (Kind::Text, "string", "", ""),
             "json" | "jsonb" => (Kind::Text, "string", "data.Json", "{}"),
-            "uuid" => (
-                Kind::Text,
-                "string",
-                "data.Uuid",
-                "00000000-0000-0000-0000-000000000000",
-            ),
+            "uuid" => (Kind::Text, "string", "data.Uuid", "00000000-0000-0000-0000-000000000000"),
             "int2" => (Kind::Number, "int16", "", "0"),
             "int4" => (Kind::Number, "int32", "", "0"),
             "int8" => (Kind::Number, "int64", "", "0"),
@@ -117,12 +112,9 @@ impl Column {
             },
             "timestamp" => match time {
                 TimeMode::Connect => (Kind::Millis, "int64", "data.Timestamp", "0"),
-                TimeMode::IsoString => (
-                    Kind::Zoned,
-                    "string",
-                    "time.IsoTimestamp",
-                    "1970-01-01T00:00:00Z",
-                ),
+                TimeMode::IsoString => {
+                    (Kind::Zoned, "string", "time.IsoTimestamp", "1970-01-01T00:00:00Z")
+                }
                 TimeMode::Nanoseconds => (Kind::Micros, "int64", "time.NanoTimestamp", "0"),
                 TimeMode::Adaptive if digits <= 3 => (Kind::Millis, "int64", "time.Timestamp", "0"),
                 _ => (Kind::Micros, "int64", "time.MicroTimestamp", "0"),
@@ -156,10 +148,7 @@ impl Column {
             schema += &format!(r#","name":"{package}.{name}","version":1"#);
         }
         if let Some(labels) = &self.labels {
-            schema += &format!(
-                r#","parameters":{{"allowed":{}}}"#,
-                quote(&labels.join(","))
-            );
+            schema += &format!(r#","parameters":{{"allowed":{}}}"#, quote(&labels.join(",")));
         }
         match &default {
             Some(text) if kind.is_string() => schema += &format!(r#","default":{}"#, quote(text)),
@@ -179,10 +168,7 @@ impl Column {
     }
 
     pub(super) fn is_temporal(&self) -> bool {
-        matches!(
-            self.type_name.as_str(),
-            "date" | "timestamp" | "timestamptz"
-        )
+        matches!(self.type_name.as_str(), "date" | "timestamp" | "timestamptz")
     }
 }
 

@@ -53,10 +53,7 @@ impl Published {
 /// aligned, so none starts one byte earlier, and Debezium cannot mistake one for the last that it processed.
 pub(super) fn offset_at(barrier: u64) -> Map<String, Value> {
     let position = |name: &str| (name.to_owned(), Value::from(barrier.saturating_sub(1)));
-    ["lsn", "lsn_proc", "lsn_commit"]
-        .map(position)
-        .into_iter()
-        .collect()
+    ["lsn", "lsn_proc", "lsn_commit"].map(position).into_iter().collect()
 }
 
 pub(super) fn step_error(error: ConnectError) -> StepError {
@@ -79,12 +76,8 @@ mod tests {
     fn only_an_insert_offset_covers_the_row_at_its_position() {
         for (kind, rows_at_lsn) in [("INSERT", 1), ("BEGIN", 0), ("DELETE", 0)] {
             let offset = json!({ "messageType": kind, "lsn_commit": 8, "lsn": 64, "txId": 7 });
-            let expected = Published {
-                commit_lsn: Some(8),
-                transaction: Some(7),
-                lsn: Some(64),
-                rows_at_lsn,
-            };
+            let expected =
+                Published { commit_lsn: Some(8), transaction: Some(7), lsn: Some(64), rows_at_lsn };
             assert_eq!(read(&offset), Ok(expected));
         }
     }

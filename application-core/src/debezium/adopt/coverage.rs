@@ -45,26 +45,13 @@ impl TableLists {
         let Some(source) = plan.source.as_ref().filter(|_| !config.0.is_empty()) else {
             return Ok(None);
         };
-        let reader = Reader {
-            replication,
-            table: &plan.table,
-            source,
-            config,
-        };
+        let reader = Reader { replication, table: &plan.table, source, config };
         let Coverage { others, unread, .. } = reader.coverage().await?;
         let [schemas, tables] =
             ["schema", "table"].map(|kind| reader.filter(kind).unwrap_or_default());
-        let mut warn = |text| {
-            remarks.push(Remark {
-                blocking: false,
-                ..Remark::blocking(TABLES, text)
-            })
-        };
-        if reader
-            .setting(TABLES)
-            .replace(r"\.", ".")
-            .contains(['*', '+', '?', '[', '|', '\\'])
-        {
+        let mut warn =
+            |text| remarks.push(Remark { blocking: false, ..Remark::blocking(TABLES, text) });
+        if reader.setting(TABLES).replace(r"\.", ".").contains(['*', '+', '?', '[', '|', '\\']) {
             warn(format!(
                 "it can match tables that are created later, but only {} and its partitions are adopted. Adopt each new \
                  table before its first insert; `countersign status` reports those that are left out",
@@ -77,11 +64,7 @@ impl TableLists {
                 list(&unread)
             ));
         }
-        Ok(Some(Self {
-            schemas,
-            tables,
-            known: [others, unread].concat(),
-        }))
+        Ok(Some(Self { schemas, tables, known: [others, unread].concat() }))
     }
 }
 
@@ -105,11 +88,7 @@ impl Reader<'_> {
             );
             gaps.push(Remark::blocking(TABLES, text));
         }
-        if self
-            .setting("skipped.operations")
-            .split(',')
-            .any(|operation| operation.trim() == "c")
-        {
+        if self.setting("skipped.operations").split(',').any(|operation| operation.trim() == "c") {
             gaps.push(Remark::blocking(
                 "skipped.operations",
                 "the connector skips inserts; remove c from skipped.operations",
@@ -122,12 +101,7 @@ impl Reader<'_> {
     pub(super) async fn extras(&self, has_message_topic: bool) -> Result<Vec<Remark>, StoreError> {
         let filters = ["schema", "table", "message.prefix"].map(|kind| self.filter(kind));
         let mut extras: Vec<_> = filters.into_iter().filter_map(Result::err).collect();
-        let Coverage {
-            included,
-            excluded,
-            mut others,
-            ..
-        } = self.coverage().await?;
+        let Coverage { included, excluded, mut others, .. } = self.coverage().await?;
         others.retain(|name| !self.is_own_table(name));
         if !others.is_empty() {
             let text = format!(
@@ -157,22 +131,14 @@ impl Reader<'_> {
         let filter = self.filter("message.prefix").unwrap_or_default();
         let sample = self.replication.message_prefixes(self.source, &filter);
         let is_event = |prefix: &String| {
-            !self
-                .setting("heartbeat.action.query")
-                .contains(&format!("'{prefix}'"))
+            !self.setting("heartbeat.action.query").contains(&format!("'{prefix}'"))
         };
-        has_topic
-            || sample
-                .await
-                .is_ok_and(|prefixes| prefixes.iter().any(is_event))
+        has_topic || sample.await.is_ok_and(|prefixes| prefixes.iter().any(is_event))
     }
 
     /// Whether a table holds the connector's signals or heartbeats.
     fn is_own_table(&self, name: &str) -> bool {
-        let query = self
-            .setting("heartbeat.action.query")
-            .replace('"', "")
-            .replace('(', " ");
+        let query = self.setting("heartbeat.action.query").replace('"', "").replace('(', " ");
         let is_keyword =
             |word: &&str| ["insert", "into", "update"].contains(&word.to_lowercase().as_str());
         let target = query.split_whitespace().find(|word| !is_keyword(word));
@@ -186,9 +152,7 @@ impl Reader<'_> {
     async fn coverage(&self) -> Result<Coverage, StoreError> {
         let [schemas, tables] =
             ["schema", "table"].map(|kind| self.filter(kind).unwrap_or_default());
-        self.replication
-            .coverage(self.table, &self.source.publication, &schemas, &tables)
-            .await
+        self.replication.coverage(self.table, &self.source.publication, &schemas, &tables).await
     }
 
     fn filter(&self, kind: &str) -> Result<Filter, Remark> {
@@ -231,10 +195,7 @@ fn any_of(list: &str) -> Result<String, PatternError> {
         false
     };
     let entries: Vec<_> = list.split(is_separator).map(str::trim).collect();
-    Ok(format!(
-        "^(?:{})$",
-        Pattern::translate(&entries.join("|"))?.text
-    ))
+    Ok(format!("^(?:{})$", Pattern::translate(&entries.join("|"))?.text))
 }
 
 fn list(names: &[String]) -> String {

@@ -86,19 +86,12 @@ impl Planner<'_> {
                 if let (Some(replication), Some(source)) =
                     (self.tables.replication(), &translation.source)
                 {
-                    let reader = Reader {
-                        replication,
-                        table: &table.name,
-                        source,
-                        config,
-                    };
+                    let reader = Reader { replication, table: &table.name, source, config };
                     let mut found = reader.gaps().await?;
                     if config.get("connector.class").is_some() {
                         let messages = format!("{}.message", translation.topic_prefix);
                         found.extend(
-                            reader
-                                .extras(request.active_topics.contains(&messages))
-                                .await?,
+                            reader.extras(request.active_topics.contains(&messages)).await?,
                         );
                     }
                     // The translation checked only the text of the table list; use the database's answer instead.
@@ -122,15 +115,9 @@ impl Planner<'_> {
                 }
                 if translation.remarks.iter().any(|remark| remark.blocking) {
                     let remarks = translation.remarks;
-                    return Ok(Draft {
-                        plan: None,
-                        remarks,
-                    });
+                    return Ok(Draft { plan: None, remarks });
                 }
-                let routed = self
-                    .tables
-                    .routed_topics(&table, &translation.mapping.route)
-                    .await?;
+                let routed = self.tables.routed_topics(&table, &translation.mapping.route).await?;
                 let prefix = &translation.topic_prefix;
                 let active = request.active_topics.into_iter();
                 let active = active.filter(|topic| !is_connectors_own(topic, prefix));
@@ -152,13 +139,8 @@ impl Planner<'_> {
         for topic in topics {
             if !contracts.contains_key(&topic) {
                 let is_free = |name: &str| {
-                    !contracts
-                        .values()
-                        .any(|contract| destination_of(contract) == name)
-                        && request
-                            .destinations
-                            .get(name)
-                            .is_none_or(|other| *other == topic)
+                    !contracts.values().any(|contract| destination_of(contract) == name)
+                        && request.destinations.get(name).is_none_or(|other| *other == topic)
                 };
                 let contract = format!("{CONTRACT_PREFIX}{}", destination_name(&topic, is_free));
                 contracts.insert(topic, contract);
@@ -185,10 +167,8 @@ fn is_topic(name: &str) -> bool {
 
 /// Whether a topic carries the connector's heartbeats, transaction metadata or logical decoding messages.
 fn is_connectors_own(topic: &str, prefix: &str) -> bool {
-    matches!(
-        topic.strip_prefix(prefix),
-        Some(".transaction" | ".message")
-    ) || topic.contains("heartbeat") && topic.ends_with(&format!(".{prefix}"))
+    matches!(topic.strip_prefix(prefix), Some(".transaction" | ".message"))
+        || topic.contains("heartbeat") && topic.ends_with(&format!(".{prefix}"))
 }
 
 /// A destination name that resembles the topic. Topics that differ only in case or punctuation get a hash as well.
@@ -201,10 +181,7 @@ fn destination_name(topic: &str, is_free: impl Fn(&str) -> bool) -> String {
     if is_free(&name) {
         return name;
     }
-    format!(
-        "{name}-{}",
-        &Sha256Digest::of(topic.as_bytes()).to_hex()[..8]
-    )
+    format!("{name}-{}", &Sha256Digest::of(topic.as_bytes()).to_hex()[..8])
 }
 
 #[cfg(test)]
@@ -218,10 +195,7 @@ mod tests {
             destination_name("outbox.event.Order_Line", |_| true),
             "outbox-event-order-line"
         );
-        assert_ne!(
-            destination_name("Order", |_| false),
-            destination_name("order", |_| false)
-        );
+        assert_ne!(destination_name("Order", |_| false), destination_name("order", |_| false));
         for topic in ["_a", "1", &"x".repeat(249)] {
             let name = destination_name(topic, |_| false);
             ContractId::parse(format!("{CONTRACT_PREFIX}{name}")).unwrap();

@@ -96,12 +96,7 @@ impl PollerTakeover {
 
     /// A takeover of the plan's table through the plan's view.
     pub fn new(ports: Ports, rows: Arc<dyn PolledRows>, handover: Handover) -> Self {
-        Self {
-            ports,
-            rows,
-            handover,
-            silence: Mutex::default(),
-        }
+        Self { ports, rows, handover, silence: Mutex::default() }
     }
 
     async fn import(&self, pass: Pass, cx: &Context<'_>) -> Result<Outcome, StepError> {
@@ -110,12 +105,9 @@ impl PollerTakeover {
         for batch in 0..total.div_ceil(BATCH) {
             let last = total.min((batch + 1) * BATCH);
             let numbers = batch * BATCH + 1..=last;
-            self.rows
-                .import_rows(plan, pass, numbers, cx.ticket())
-                .await?;
+            self.rows.import_rows(plan, pass, numbers, cx.ticket()).await?;
             if batch % REPORT_EVERY == 0 || last == total {
-                cx.progress(format!("imported {last} of {total} rows"))
-                    .await?;
+                cx.progress(format!("imported {last} of {total} rows")).await?;
             }
         }
         Ok(Outcome::Done)
@@ -128,14 +120,12 @@ impl PollerTakeover {
         let seconds = mapping.view.as_ref().map_or(0, |view| view.quiet_seconds);
         let (now, activity) = self.rows.activity(table).await?;
         let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(
-            match silence.observe(now, activity).as_secs() >= u64::from(seconds) {
-                true => Outcome::Done,
-                false => Outcome::NeedsPlatform(format!(
-                    "stop the poller and any cleanup job now; this continues once {table} has had no update or delete for {seconds} s"
-                )),
-            },
-        )
+        Ok(match silence.observe(now, activity).as_secs() >= u64::from(seconds) {
+            true => Outcome::Done,
+            false => Outcome::NeedsPlatform(format!(
+                "stop the poller and any cleanup job now; this continues once {table} has had no update or delete for {seconds} s"
+            )),
+        })
     }
 
     async fn clear(&self, cx: &Context<'_>) -> Result<Outcome, StepError> {
@@ -165,26 +155,17 @@ impl Procedure for PollerTakeover {
 
     fn steps(&self) -> Vec<Step> {
         let Handover { plan, deadline, .. } = &self.handover;
-        let fence = format!(
-            "lock {}, reject the poller's updates and queue new rows",
-            plan.table
-        );
+        let fence = format!("lock {}, reject the poller's updates and queue new rows", plan.table);
         vec![
             Step::new("await-relay", "check that a relay is running"),
-            Step::new(
-                "import-history",
-                "import the PUBLISHED rows while the poller runs",
-            ),
+            Step::new("import-history", "import the PUBLISHED rows while the poller runs"),
             Step::new("stop-poller", "wait until the poller has stopped")
                 .timeout(Duration::from_hours(2)),
             Step::new("fence", fence).timeout(*deadline),
             Step::new("import-rest", "import all other rows"),
             Step::new("switch", "compare counts and hashes, and start publishing")
                 .point_of_no_return(),
-            Step::new(
-                "release-rows",
-                "append the rows that were queued during the import",
-            ),
+            Step::new("release-rows", "append the rows that were queued during the import"),
             Step::new("clean-up", "delete the import's working data"),
         ]
     }
@@ -215,10 +196,7 @@ impl Procedure for PollerTakeover {
             }),
             "import-history" => self.import(Pass::History, cx).await,
             "stop-poller" => self.await_silence().await,
-            "fence" => Ok(locked(
-                self.rows.set_fence(plan, true, cx.ticket()).await?,
-                &plan.table,
-            )),
+            "fence" => Ok(locked(self.rows.set_fence(plan, true, cx.ticket()).await?, &plan.table)),
             "import-rest" => self.import(Pass::Final, cx).await,
             "switch" => {
                 let counts = self.rows.switch(plan, cx.ticket()).await?;
@@ -244,10 +222,9 @@ impl Procedure for PollerTakeover {
     async fn undo(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let plan = &self.handover.plan;
         match step {
-            "fence" => Ok(locked(
-                self.rows.set_fence(plan, false, cx.ticket()).await?,
-                &plan.table,
-            )),
+            "fence" => {
+                Ok(locked(self.rows.set_fence(plan, false, cx.ticket()).await?, &plan.table))
+            }
             "import-history" => self.clear(cx).await,
             _ => Ok(Outcome::Done),
         }
@@ -261,11 +238,8 @@ mod tests {
     #[test]
     fn any_update_restarts_the_silence() {
         let mut silence = Silence::default();
-        let lengths = [(100, 7), (110, 7), (111, 8), (125, 8)].map(|(now, activity)| {
-            silence
-                .observe(Duration::from_secs(now), activity)
-                .as_secs()
-        });
+        let lengths = [(100, 7), (110, 7), (111, 8), (125, 8)]
+            .map(|(now, activity)| silence.observe(Duration::from_secs(now), activity).as_secs());
         assert_eq!(lengths, [0, 10, 0, 14]);
     }
 }

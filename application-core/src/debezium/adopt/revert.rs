@@ -31,31 +31,20 @@ impl Revert {
         if let (Some(replication), Some(_)) =
             (self.ports.slots.replication(), &self.handover.plan.source)
         {
-            if self
-                .ports
-                .status(name)
-                .await?
-                .is_some_and(|status| !status.trigger_enabled)
-            {
+            if self.ports.status(name).await?.is_some_and(|status| !status.trigger_enabled) {
                 problems.push(format!(
                     "the trigger on {name} is missing or disabled, and the connector would not publish the rows that it \
                      missed; run `countersign adopt apply` first"
                 ));
             }
             let config = self.ports.config(&self.handover).await?;
-            match (
-                replication.describe(name).await?,
-                self.ports.connector(&self.handover),
-            ) {
+            match (replication.describe(name).await?, self.ports.connector(&self.handover)) {
                 (None, _) => problems.push(format!(
                     "no table is named {name} now; rename it back, or pass --without-connector"
                 )),
                 (Some(table), Some((connect, connector))) if !config.0.is_empty() => {
                     self.source_partition(connect, connector).await?;
-                    for field in translate(&table, Settings::new(config))
-                        .mapping
-                        .fields_mut()
-                    {
+                    for field in translate(&table, Settings::new(config)).mapping.fields_mut() {
                         let column = &field.column;
                         if !has_reference("", column)
                             && table.columns.iter().all(|one| one.name != *column)
@@ -77,9 +66,7 @@ impl Revert {
         name: &str,
     ) -> Result<Map<String, Value>, StepError> {
         let config = self.ports.config(&self.handover).await?;
-        let server = config
-            .get("topic.prefix")
-            .or(config.get("database.server.name"));
+        let server = config.get("topic.prefix").or(config.get("database.server.name"));
         if !server.is_some_and(|server| has_reference("topic.prefix", server)) {
             return Ok(Map::from_iter([("server".to_owned(), json!(server))]));
         }
@@ -99,10 +86,7 @@ impl Revert {
                 missing.then(|| format!("replication slot {slot} was dropped; revert again"));
             self.check_connector(problem.into_iter().collect()).await?;
         }
-        Ok(locked(
-            self.ports.capture.retire(&plan.table, cx.ticket()).await?,
-            &plan.table,
-        ))
+        Ok(locked(self.ports.capture.retire(&plan.table, cx.ticket()).await?, &plan.table))
     }
 
     async fn position_connector(
@@ -110,20 +94,14 @@ impl Revert {
         source: &Source,
         cx: &Context<'_>,
     ) -> Result<Outcome, StepError> {
-        let barrier = self
-            .ports
-            .slots
-            .advance_slot(&source.slot, &self.handover.plan.table)
-            .await?;
+        let barrier =
+            self.ports.slots.advance_slot(&source.slot, &self.handover.plan.table).await?;
         let offset = offset_at(barrier);
         cx.set("offset", &offset).await?;
         if let Some((connect, name)) = self.ports.connector(&self.handover) {
             let partition = self.source_partition(connect, name).await?;
             let offset = SourceOffset { partition, offset };
-            connect
-                .set_offset(name, &offset)
-                .await
-                .map_err(step_error)?;
+            connect.set_offset(name, &offset).await.map_err(step_error)?;
         }
         Ok(Outcome::Done)
     }
@@ -138,11 +116,7 @@ impl Revert {
             let offset = cx.get::<Value>("offset")?.unwrap_or_default();
             let instruction =
                 format!("set the connector's source offset to {offset}, then start it");
-            return Ok(if streams {
-                Outcome::Done
-            } else {
-                Outcome::NeedsPlatform(instruction)
-            });
+            return Ok(if streams { Outcome::Done } else { Outcome::NeedsPlatform(instruction) });
         };
         let status = connect.status(name).await.map_err(step_error)?;
         if let Some(failure) = status.as_ref().and_then(|status| status.failure()) {
@@ -154,10 +128,7 @@ impl Revert {
             return Ok(Outcome::Done);
         }
         if status.is_none_or(|status| status.is_stopped()) {
-            connect
-                .apply(name, ConnectorAction::Resume)
-                .await
-                .map_err(step_error)?;
+            connect.apply(name, ConnectorAction::Resume).await.map_err(step_error)?;
         }
         Ok(Outcome::Waiting(format!("connector {name} is starting")))
     }
@@ -175,16 +146,11 @@ impl Procedure for Revert {
 
     fn steps(&self) -> Vec<Step> {
         let Handover { plan, deadline, .. } = &self.handover;
-        let remove = Step::new(
-            "remove-trigger",
-            format!("lock {} and remove the trigger", plan.table),
-        );
+        let remove =
+            Step::new("remove-trigger", format!("lock {} and remove the trigger", plan.table));
         let remove = remove.point_of_no_return();
-        let drain = Step::new(
-            "drain",
-            "wait until the relay has delivered the earlier rows",
-        )
-        .timeout(OPERATOR_WAIT);
+        let drain = Step::new("drain", "wait until the relay has delivered the earlier rows")
+            .timeout(OPERATOR_WAIT);
         let forget = Step::new("finish", "delete the adoption");
         let Some(Source { slot, .. }) = &plan.source else {
             return vec![remove.blocking(*deadline), drain, forget];
@@ -232,10 +198,7 @@ impl Procedure for Revert {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;
                 if stopped == Outcome::Done && slots.slot(&source.slot).await? == Slot::Missing {
-                    let failover = self
-                        .ports
-                        .lacks_failover(&self.handover, &source.slot)
-                        .await?;
+                    let failover = self.ports.lacks_failover(&self.handover, &source.slot).await?;
                     match slots.replication().filter(|_| failover) {
                         Some(replication) => replication.create_failover_slot(&source.slot).await?,
                         None => slots.create_slot(&source.slot).await?,

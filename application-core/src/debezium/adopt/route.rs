@@ -54,11 +54,7 @@ impl Pattern {
                     };
                     rest = &rest[1..];
                     text.pop();
-                    text += &if in_class {
-                        class.to_owned()
-                    } else {
-                        format!("[{class}]")
-                    };
+                    text += &if in_class { class.to_owned() } else { format!("[{class}]") };
                 }
                 '[' if in_class => return unsupported("nested character classes are"),
                 '&' if in_class && rest.starts_with('&') => {
@@ -67,9 +63,7 @@ impl Pattern {
                 '[' | ']' => in_class = next == '[',
                 _ if in_class => {}
                 '(' => {
-                    let named = rest
-                        .strip_prefix("?<")
-                        .and_then(|named| named.split_once('>'));
+                    let named = rest.strip_prefix("?<").and_then(|named| named.split_once('>'));
                     let named =
                         named.filter(|(name, _)| name.chars().all(|c| c.is_ascii_alphanumeric()));
                     if let Some((name, after)) = named {
@@ -100,17 +94,11 @@ impl Pattern {
         let (mut text, mut constant) = (String::new(), true);
         let mut rest = java;
         while let Some((literal, reference)) = rest.split_once('$') {
-            let named = reference
-                .strip_prefix('{')
-                .and_then(|named| named.split_once('}'));
+            let named = reference.strip_prefix('{').and_then(|named| named.split_once('}'));
             let (number, after) = match named {
-                Some((name, after)) => (
-                    self.groups
-                        .iter()
-                        .position(|group| group == name)
-                        .map(|at| at + 1),
-                    after,
-                ),
+                Some((name, after)) => {
+                    (self.groups.iter().position(|group| group == name).map(|at| at + 1), after)
+                }
                 None => {
                     let (digit, after) = reference.split_at_checked(1).unwrap_or_default();
                     (digit.parse().ok(), after)
@@ -139,14 +127,8 @@ mod tests {
         let pattern = Pattern::translate(r"(?:v\d\.)?(\w+)[(\d]-(?<rest>.*)").unwrap();
         assert_eq!(pattern.text, r"(?:v[0-9]\.)?([A-Za-z0-9_]+)[(0-9]-(.*)");
         let replacement = pattern.replacement(r"a\.${rest}.$1.$0").unwrap();
-        assert_eq!(
-            (replacement.text.as_str(), replacement.constant),
-            (r"a.\2.\1.\&", None)
-        );
-        assert_eq!(
-            pattern.replacement("orders").unwrap().constant.as_deref(),
-            Some("orders")
-        );
+        assert_eq!((replacement.text.as_str(), replacement.constant), (r"a.\2.\1.\&", None));
+        assert_eq!(pattern.replacement("orders").unwrap().constant.as_deref(), Some("orders"));
         for missing in ["${other}", "$3", "a$"] {
             assert!(pattern.replacement(missing).is_err(), "{missing}");
         }
@@ -154,9 +136,8 @@ mod tests {
 
     #[test]
     fn rejects_what_postgresql_reads_differently() {
-        for java in [
-            ".*?x", "a++", "(?i)a", "(?<=a>)b", r"\p{L}", r"\b", "[a[b]]", "[a&&b]", "\\",
-        ] {
+        for java in [".*?x", "a++", "(?i)a", "(?<=a>)b", r"\p{L}", r"\b", "[a[b]]", "[a&&b]", "\\"]
+        {
             assert!(Pattern::translate(java).is_err(), "{java}");
         }
     }

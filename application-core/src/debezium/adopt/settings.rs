@@ -52,36 +52,16 @@ const VERDICTS: [(&str, bool, &str); 8] = [
         true,
         "records are partitioned by the murmur2 hash of their key; if --partitioner offers the same rule, pass it with --ignore",
     ),
-    (
-        "producer.override.interceptor.",
-        true,
-        "producer interceptors are not run",
-    ),
-    (
-        "producer.override.compression.type",
-        false,
-        "set kafka.compression in the profile instead",
-    ),
+    ("producer.override.interceptor.", true, "producer interceptors are not run"),
+    ("producer.override.compression.type", false, "set kafka.compression in the profile instead"),
     (
         "producer.override.max.request.size",
         false,
         "set record-bytes on the destinations in the profile instead",
     ),
-    (
-        "errors.tolerance",
-        false,
-        "a row that cannot be published is quarantined, never skipped",
-    ),
-    (
-        "exactly.once.support",
-        false,
-        "the relay delivers at least once, without Kafka transactions",
-    ),
-    (
-        "heartbeat.",
-        false,
-        "no heartbeats are published, and there is no slot that needs them",
-    ),
+    ("errors.tolerance", false, "a row that cannot be published is quarantined, never skipped"),
+    ("exactly.once.support", false, "the relay delivers at least once, without Kafka transactions"),
+    ("heartbeat.", false, "no heartbeats are published, and there is no slot that needs them"),
     (
         "topic.creation.",
         false,
@@ -91,11 +71,7 @@ const VERDICTS: [(&str, bool, &str); 8] = [
 
 impl Remark {
     pub(super) fn blocking(setting: &str, text: impl Into<String>) -> Self {
-        Self {
-            setting: setting.to_owned(),
-            blocking: true,
-            text: text.into(),
-        }
+        Self { setting: setting.to_owned(), blocking: true, text: text.into() }
     }
 
     pub(super) fn unresolved(setting: &str) -> Self {
@@ -110,10 +86,7 @@ impl Remark {
 
 /// Whether a value has a placeholder, such as `${env:NAME}`. In a replacement, `${name}` is a group of the expression.
 pub(super) fn has_reference(key: &str, value: &str) -> bool {
-    let mut references = value
-        .split("${")
-        .skip(1)
-        .filter_map(|rest| rest.split_once('}'));
+    let mut references = value.split("${").skip(1).filter_map(|rest| rest.split_once('}'));
     references.any(|(name, _)| {
         !key.ends_with("route.topic.replacement")
             || !name.chars().all(|letter| letter.is_ascii_alphanumeric())
@@ -123,10 +96,7 @@ pub(super) fn has_reference(key: &str, value: &str) -> bool {
 impl Settings {
     /// Starts reading a configuration.
     pub fn new(config: ConnectorConfig) -> Self {
-        Self {
-            unread: config.0,
-            remarks: Vec::new(),
-        }
+        Self { unread: config.0, remarks: Vec::new() }
     }
 
     /// Reads a property. An empty one counts as absent.
@@ -144,18 +114,12 @@ impl Settings {
 
     /// Whether a property has this value, in any case.
     pub(super) fn take_is(&mut self, key: &str, value: &str) -> bool {
-        self.take(key)
-            .is_some_and(|found| found.eq_ignore_ascii_case(value))
+        self.take(key).is_some_and(|found| found.eq_ignore_ascii_case(value))
     }
 
     /// Marks the properties with this prefix as read, and returns their keys.
     pub(super) fn take_all(&mut self, prefix: &str) -> Vec<String> {
-        let keys = self
-            .unread
-            .keys()
-            .filter(|key| key.starts_with(prefix))
-            .cloned()
-            .collect();
+        let keys = self.unread.keys().filter(|key| key.starts_with(prefix)).cloned().collect();
         self.unread.retain(|key, _| !key.starts_with(prefix));
         keys
     }
@@ -173,11 +137,7 @@ impl Settings {
         if self.remarks.contains(&Remark::unresolved(setting)) {
             return;
         }
-        self.remarks.push(Remark {
-            setting: setting.to_owned(),
-            blocking,
-            text: text.into(),
-        });
+        self.remarks.push(Remark { setting: setting.to_owned(), blocking, text: text.into() });
     }
 
     /// All remarks, including one for each unread property that may matter. A connector runs in spite of an unknown
@@ -189,10 +149,7 @@ impl Settings {
                 Some((_, blocking, text)) => self.remark(&key, *blocking, *text),
                 None if HARMLESS.split(' ').any(covers) => {}
                 None if is_connector && !UNSUPPORTED.split(' ').any(covers) => {
-                    self.note(
-                        &key,
-                        "Debezium 3.6 ignores this setting, and so does the plan",
-                    );
+                    self.note(&key, "Debezium 3.6 ignores this setting, and so does the plan");
                 }
                 None => self.block(&key, "this setting is not reproduced"),
             }

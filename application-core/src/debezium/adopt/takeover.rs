@@ -86,11 +86,7 @@ impl Ports {
         let Some((connect, name)) = self.connector(handover) else {
             return Ok(ConnectorConfig::default());
         };
-        Ok(connect
-            .config(name)
-            .await
-            .map_err(step_error)?
-            .unwrap_or_default())
+        Ok(connect.config(name).await.map_err(step_error)?.unwrap_or_default())
     }
 
     /// Whether the slot should be synchronized to standbys, and is missing or is not.
@@ -106,9 +102,7 @@ impl Ports {
         let configured = config
             .get("slot.failover")
             .is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-        Ok(replication
-            .lacks_failover(&handover.plan.table, slot, configured)
-            .await?)
+        Ok(replication.lacks_failover(&handover.plan.table, slot, configured).await?)
     }
 
     /// Checks what both directions need, and adds the problems that the caller found.
@@ -131,17 +125,11 @@ impl Ports {
         if let (Some(replication), Some(source)) = (self.slots.replication(), &handover.plan.source)
         {
             let (table, config) = (handover.plan.table.as_str(), &self.config(handover).await?);
-            let reader = Reader {
-                replication,
-                table,
-                source,
-                config,
-            };
+            let reader = Reader { replication, table, source, config };
             problems.extend(reader.gaps().await?.into_iter().map(|gap| gap.text));
-            for (key, planned) in [
-                ("slot.name", &source.slot),
-                ("publication.name", &source.publication),
-            ] {
+            for (key, planned) in
+                [("slot.name", &source.slot), ("publication.name", &source.publication)]
+            {
                 if config
                     .get(key)
                     .is_some_and(|value| value.trim() != planned && !has_reference(key, value))
@@ -167,14 +155,8 @@ impl Ports {
         let connector = self.connector(handover);
         if let Some((connect, name)) = connector {
             let status = connect.status(name).await.map_err(step_error)?;
-            if status
-                .as_ref()
-                .is_none_or(|status| status.connector != RunState::Stopped)
-            {
-                connect
-                    .apply(name, ConnectorAction::Stop)
-                    .await
-                    .map_err(step_error)?;
+            if status.as_ref().is_none_or(|status| status.connector != RunState::Stopped) {
+                connect.apply(name, ConnectorAction::Stop).await.map_err(step_error)?;
             }
             if !status.is_some_and(|status| status.is_stopped()) {
                 return Ok(Outcome::Waiting(format!("connector {name} is stopping")));
@@ -239,12 +221,8 @@ impl Takeover {
                 replication.copy_slot(&copy, &source.slot).await?;
                 // PostgreSQL does not copy `failover`, and sets it only over the replication protocol.
                 // A failure to report that must not keep the connector stopped.
-                if matches!(
-                    self.ports
-                        .lacks_failover(&self.handover, &source.slot)
-                        .await,
-                    Ok(true)
-                ) {
+                if matches!(self.ports.lacks_failover(&self.handover, &source.slot).await, Ok(true))
+                {
                     let warning = format!(
                         "slot {0} lacks the failover option, so a standby does not get it. While no connector reads it, run \
                          `ALTER_REPLICATION_SLOT {0} (FAILOVER true)` in psql with replication=database",
@@ -256,10 +234,7 @@ impl Takeover {
             }
         }
         if let Some((connect, name)) = connector {
-            connect
-                .apply(name, ConnectorAction::Resume)
-                .await
-                .map_err(step_error)?;
+            connect.apply(name, ConnectorAction::Resume).await.map_err(step_error)?;
         }
         Ok(Outcome::Done)
     }
@@ -272,10 +247,7 @@ impl Takeover {
     ) -> Result<Outcome, StepError> {
         if self.handover.connector().is_some() {
             let config = self.ports.config(&self.handover).await?;
-            if config
-                .get("slot.drop.on.stop")
-                .is_none_or(|value| value == "false")
-            {
+            if config.get("slot.drop.on.stop").is_none_or(|value| value == "false") {
                 return Ok(Outcome::Done);
             }
             let stopped = self.ports.stop_connector(&self.handover, source).await?;
@@ -303,9 +275,7 @@ impl Takeover {
             };
         }
         if let Some(replication) = slots.replication() {
-            slots
-                .drop_slot(&replication.copy_name(&source.slot).await?)
-                .await?;
+            slots.drop_slot(&replication.copy_name(&source.slot).await?).await?;
         }
         let stopped = self.ports.stop_connector(&self.handover, source).await?;
         if stopped == Outcome::Done {
@@ -361,14 +331,9 @@ impl Procedure for Takeover {
     fn steps(&self) -> Vec<Step> {
         let Handover { plan, deadline, .. } = &self.handover;
         let relay = Step::new("await-relay", "check that a relay is running");
-        let install = Step::new(
-            "install-trigger",
-            format!("lock {} and install the trigger", plan.table),
-        );
-        let Some(Source {
-            slot, connector, ..
-        }) = &plan.source
-        else {
+        let install =
+            Step::new("install-trigger", format!("lock {} and install the trigger", plan.table));
+        let Some(Source { slot, connector, .. }) = &plan.source else {
             return vec![relay, install.blocking(*deadline).point_of_no_return()];
         };
         let stop = Step::new("stop-connector", "stop the connector");
@@ -381,19 +346,10 @@ impl Procedure for Takeover {
             relay,
             stop,
             install,
-            Step::new(
-                "catch-up",
-                format!("read the unpublished rows from slot {slot}"),
-            )
-            .point_of_no_return(),
-            Step::new(
-                "drop-slot",
-                format!("drop slot {slot}, so that it retains no WAL"),
-            ),
-            Step::new(
-                "release-rows",
-                "append the rows that were queued during the handover",
-            ),
+            Step::new("catch-up", format!("read the unpublished rows from slot {slot}"))
+                .point_of_no_return(),
+            Step::new("drop-slot", format!("drop slot {slot}, so that it retains no WAL")),
+            Step::new("release-rows", "append the rows that were queued during the handover"),
         ]
     }
 
@@ -419,9 +375,7 @@ impl Procedure for Takeover {
                 ));
             }
         }
-        self.ports
-            .check(&self.handover, plan.source.is_some(), problems)
-            .await
+        self.ports.check(&self.handover, plan.source.is_some(), problems).await
     }
 
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
@@ -435,23 +389,19 @@ impl Procedure for Takeover {
                 }
                 self.ports.stop_connector(&self.handover, source).await
             }
-            ("install-trigger", _) => Ok(locked(
-                capture.install(plan, cx.ticket()).await?,
-                &plan.table,
-            )),
+            ("install-trigger", _) => {
+                Ok(locked(capture.install(plan, cx.ticket()).await?, &plan.table))
+            }
             ("catch-up", _) => {
                 self.ports.check(&self.handover, false, Vec::new()).await?;
                 if let waiting @ Outcome::Waiting(_) = self.await_relay().await? {
                     return Ok(waiting);
                 }
-                let rows = capture
-                    .activate(&plan.table, self.published().await?, cx.ticket())
-                    .await?;
+                let rows =
+                    capture.activate(&plan.table, self.published().await?, cx.ticket()).await?;
                 cx.set("unpublishedRows", &rows).await?;
-                cx.progress(format!(
-                    "queued {rows} rows that the connector had not published"
-                ))
-                .await?;
+                cx.progress(format!("queued {rows} rows that the connector had not published"))
+                    .await?;
                 Ok(Outcome::Done)
             }
             ("drop-slot", Some(source)) => self.drop_slots(source, cx).await,

@@ -48,24 +48,14 @@ struct Translator<'a> {
 /// default to strings.
 pub fn translate(table: &Table, mut settings: Settings) -> Translation {
     let class = settings.take("connector.class");
-    if class
-        .as_ref()
-        .is_some_and(|class| !class.ends_with("PostgresConnector"))
-    {
-        settings.block(
-            "connector.class",
-            "only Debezium's PostgreSQL connector can be replaced",
-        );
+    if class.as_ref().is_some_and(|class| !class.ends_with("PostgresConnector")) {
+        settings.block("connector.class", "only Debezium's PostgreSQL connector can be replaced");
     }
     let is_connector = class.is_some();
     let time = settings.take_or("time.precision.mode", "adaptive");
     let mut translator = Translator {
         table,
-        router: if is_connector {
-            find_router(&mut settings)
-        } else {
-            String::new()
-        },
+        router: if is_connector { find_router(&mut settings) } else { String::new() },
         time: TimeMode::parse(&time),
         settings,
     };
@@ -93,15 +83,8 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
 fn find_router(settings: &mut Settings) -> String {
     let mut router = None;
     let aliases = settings.take("transforms").unwrap_or_default();
-    for alias in aliases
-        .split(',')
-        .map(str::trim)
-        .filter(|alias| !alias.is_empty())
-    {
-        let (prefix, key) = (
-            format!("transforms.{alias}."),
-            format!("transforms.{alias}.type"),
-        );
+    for alias in aliases.split(',').map(str::trim).filter(|alias| !alias.is_empty()) {
+        let (prefix, key) = (format!("transforms.{alias}."), format!("transforms.{alias}.type"));
         if router.is_none() && settings.take_is(&key, "io.debezium.transforms.outbox.EventRouter") {
             router = Some(prefix);
         } else {
@@ -113,10 +96,7 @@ fn find_router(settings: &mut Settings) -> String {
         }
     }
     router.unwrap_or_else(|| {
-        settings.block(
-            "transforms",
-            "the connector does not use the outbox event router",
-        );
+        settings.block("transforms", "the connector does not use the outbox event router");
         String::new()
     })
 }
@@ -175,21 +155,16 @@ impl Translator<'_> {
         let name = settings.take_or("publication.name", "dbz_publication");
         let publication = table.publications.iter().find(|one| one.name == name);
         match publication {
-            None => settings.block(
-                "publication.name",
-                "the publication does not carry this table's inserts",
-            ),
-            Some(one) if one.filtered => settings.block(
-                "publication.name",
-                "the publication's row filter is not reproduced",
-            ),
+            None => settings
+                .block("publication.name", "the publication does not carry this table's inserts"),
+            Some(one) if one.filtered => {
+                settings.block("publication.name", "the publication's row filter is not reproduced")
+            }
             Some(_) => {}
         }
         let included = settings.take("table.include.list");
-        let only_this = included.is_some_and(|list| {
-            list.replace('\\', "")
-                .eq_ignore_ascii_case(&table.debezium_name)
-        });
+        let only_this = included
+            .is_some_and(|list| list.replace('\\', "").eq_ignore_ascii_case(&table.debezium_name));
         if is_connector && !only_this && publication.is_some_and(|one| one.other_tables) {
             let text = format!(
                 "the connector may capture other tables, which stopping it would cut off; restrict it to {} and its partitions",
@@ -206,16 +181,11 @@ impl Translator<'_> {
 
     fn converter(&mut self, key: &str, is_connector: bool) -> Converter {
         let class = self.settings.take(key);
-        let schemas = !self
-            .settings
-            .take_is(&format!("{key}.schemas.enable"), "false");
+        let schemas = !self.settings.take_is(&format!("{key}.schemas.enable"), "false");
         // The router has replaced nulls before a converter sees them, and no supported type is a decimal.
-        for unused in [
-            "replace.null.with.default",
-            "decimal.format",
-            "schemas.cache.size",
-            "plugin.version",
-        ] {
+        for unused in
+            ["replace.null.with.default", "decimal.format", "schemas.cache.size", "plugin.version"]
+        {
             self.settings.take(&format!("{key}.{unused}"));
         }
         let name = class.as_deref().and_then(|class| class.rsplit('.').next());
@@ -223,18 +193,14 @@ impl Translator<'_> {
             let encoding = format!("{key}.converter.encoding");
             let charset = self.settings.take_or(&encoding, "UTF8").replace('-', "");
             if !charset.eq_ignore_ascii_case("UTF8") {
-                self.settings
-                    .block(&encoding, "records are always encoded in UTF-8");
+                self.settings.block(&encoding, "records are always encoded in UTF-8");
             }
             for unused in self.settings.take_all(&format!("{key}.")) {
                 match unused.ends_with(".encoding") {
-                    true => self
+                    true => self.settings.block(&unused, "records are always encoded in UTF-8"),
+                    false => self
                         .settings
-                        .block(&unused, "records are always encoded in UTF-8"),
-                    false => self.settings.note(
-                        &unused,
-                        "the converter ignores this setting, and so does the plan",
-                    ),
+                        .note(&unused, "the converter ignores this setting, and so does the plan"),
                 }
             }
         }
@@ -305,14 +271,8 @@ impl Translator<'_> {
         let regex = self.take("route.topic.regex");
         let regex = regex.as_deref().unwrap_or("(?<routedByValue>.*)");
         let replacement = self.take("route.topic.replacement");
-        let replacement = replacement
-            .as_deref()
-            .unwrap_or("outbox.event.${routedByValue}");
-        let mut route = Route {
-            field,
-            pattern: String::new(),
-            replacement: String::new(),
-        };
+        let replacement = replacement.as_deref().unwrap_or("outbox.event.${routedByValue}");
+        let mut route = Route { field, pattern: String::new(), replacement: String::new() };
         let mut constant = None;
         match Pattern::translate(regex) {
             Err(problem) => self.block("route.topic.regex", problem.to_string()),
@@ -363,10 +323,9 @@ impl Translator<'_> {
             }
             let (field, schema) = self.field(SETTING, column);
             match placement.as_str() {
-                "header" => headers.push(Header {
-                    name,
-                    field: self.convert((field, schema), converter),
-                }),
+                "header" => {
+                    headers.push(Header { name, field: self.convert((field, schema), converter) })
+                }
                 "envelope" => envelope.push((name, field, schema)),
                 _ => self.block(
                     SETTING,
@@ -469,19 +428,11 @@ impl Translator<'_> {
         set("converter", converter != Converter::String, json!("json"));
         set("schema", schemas, json!(schema));
         set("tombstone", tombstone, json!(true));
-        set(
-            "expand",
-            expand,
-            json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays }),
-        );
+        set("expand", expand, json!({ "name": name, "nulls": nulls, "emptyArrays": empty_arrays }));
         let field = |(name, field, schema): &(String, Field, String)| json!({ "name": name, "string": field.kind.is_string(), "schema": schemas.then_some(schema) });
         let fields: Vec<_> = envelope.iter().map(field).collect();
         let namespace = format!("{topic_prefix}.{}", self.table.debezium_name);
-        set(
-            "envelope",
-            !envelope.is_empty(),
-            json!({ "namespace": namespace, "fields": fields }),
-        );
+        set("envelope", !envelope.is_empty(), json!({ "namespace": namespace, "fields": fields }));
         if schemas && !envelope.is_empty() {
             if versioned {
                 self.block(
@@ -490,14 +441,10 @@ impl Translator<'_> {
                 );
             }
             if adjusted {
-                self.settings.block(
-                    "schema.name.adjustment.mode",
-                    "schema names are not adjusted",
-                );
+                self.settings.block("schema.name.adjustment.mode", "schema names are not adjusted");
             }
             let text = "the value's schema is named after each row's own route; Debezium reuses the first one that it saw";
-            self.settings
-                .note(&self.key("table.fields.additional.placement"), text);
+            self.settings.note(&self.key("table.fields.additional.placement"), text);
         }
         (payload, (!encoding.is_empty()).then(|| encoding.into()))
     }
@@ -505,11 +452,9 @@ impl Translator<'_> {
     fn convert(&mut self, (field, schema): (Field, String), converter: Converter) -> Field {
         self.check_date(&field, converter);
         match converter {
-            Converter::Json { schemas } => Field {
-                json: true,
-                schema: schemas.then_some(schema),
-                ..field
-            },
+            Converter::Json { schemas } => {
+                Field { json: true, schema: schemas.then_some(schema), ..field }
+            }
             Converter::SimpleHeader if self.is_java_date(&field) => Field {
                 digits: Some(3),
                 default: field.default.as_ref().map(|_| "00:00:00.000Z".to_owned()),

@@ -28,9 +28,7 @@ impl Planner<'_> {
             column.map(|column| column.type_name.clone())
         };
         view.name.clone_from(&declared.name);
-        view.row_column = type_in(&declared, "row_id")
-            .map_or("id", |_| "row_id")
-            .to_owned();
+        view.row_column = type_in(&declared, "row_id").map_or("id", |_| "row_id").to_owned();
 
         let mut problems = Vec::new();
         for (column, meaning) in [
@@ -59,18 +57,11 @@ impl Planner<'_> {
                 blocking: true,
             };
             let remarks = problems.into_iter().map(remark).collect();
-            return Ok(Draft {
-                plan: None,
-                remarks,
-            });
+            return Ok(Draft { plan: None, remarks });
         }
 
         for (key, value) in SETTINGS {
-            request
-                .config
-                .0
-                .entry(key.to_owned())
-                .or_insert_with(|| value.to_owned());
+            request.config.0.entry(key.to_owned()).or_insert_with(|| value.to_owned());
         }
         request.table = declared.name;
         let mut draft = self.plan(request).await?;

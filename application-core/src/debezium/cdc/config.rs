@@ -113,24 +113,15 @@ pub(super) fn generate(
     for key in ["name", "topic.prefix", "slot.name", "publication.name"] {
         set(key, name);
     }
-    set(
-        "predicates.events.pattern",
-        &format!(r"{name}\.countersign\.outbox_event"),
-    );
+    set("predicates.events.pattern", &format!(r"{name}\.countersign\.outbox_event"));
     // PostgreSQL does not stream transactions that miss the publication, so an idle outbox would retain WAL.
     set(
         "heartbeat.action.query",
         &format!("SELECT pg_logical_emit_message(true, '{MESSAGE_PREFIX}', '')"),
     );
     let request_bytes = u64::from(settings.record_bytes);
-    set(
-        "producer.override.max.request.size",
-        &request_bytes.to_string(),
-    );
-    set(
-        "producer.override.buffer.memory",
-        &(request_bytes * 2).max(64 << 20).to_string(),
-    );
+    set("producer.override.max.request.size", &request_bytes.to_string());
+    set("producer.override.buffer.memory", &(request_bytes * 2).max(64 << 20).to_string());
 
     let route = |(destination, topic): &(String, String)| {
         (format!(r"unrouted:\Q{destination}\E"), topic.clone())
@@ -139,10 +130,7 @@ pub(super) fn generate(
         ConnectorRole::Production => routes.iter().map(route).collect(),
         ConnectorRole::Shadow => vec![("unrouted:.*".to_owned(), settings.shadow_topic.clone())],
     };
-    routers.push((
-        format!(r"__debezium-heartbeat\.{name}"),
-        settings.heartbeat_topic.clone(),
-    ));
+    routers.push((format!(r"__debezium-heartbeat\.{name}"), settings.heartbeat_topic.clone()));
     let mut transforms = "outbox".to_owned();
     for (index, (regex, topic)) in routers.iter().enumerate() {
         transforms += &format!(",route{index}");
@@ -152,10 +140,7 @@ pub(super) fn generate(
     }
     set("transforms", &transforms);
 
-    let pinned = config
-        .0
-        .iter()
-        .map(|(key, value)| (key.clone(), Some(value.clone())));
+    let pinned = config.0.iter().map(|(key, value)| (key.clone(), Some(value.clone())));
     let mut expected: ExpectedConfig = pinned.collect();
     for (key, value) in &source.0 {
         if !expected.contains_key(key) {
@@ -177,9 +162,5 @@ pub(super) fn differences<'a>(
         None => true,
     });
     let added = live.0.keys().filter(|key| !expected.contains_key(*key));
-    changed
-        .map(|(key, _)| key)
-        .chain(added)
-        .map(String::as_str)
-        .collect()
+    changed.map(|(key, _)| key).chain(added).map(String::as_str).collect()
 }

@@ -26,10 +26,7 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
             (false, Some(_)) => "Run `countersign cdc backfill` to resend the missing events",
             (false, None) => "No production event is affected; remove the connector",
         };
-        found.push((
-            GAP,
-            format!("{} ({}). {remedy}", gap.cause.describe(), gap.cause),
-        ));
+        found.push((GAP, format!("{} ({}). {remedy}", gap.cause.describe(), gap.cause)));
     } else if !connector.retiring {
         found.extend(outage(status).map(|text| (DOWN, text)));
         if connector.lag.max(connector.offset_age) > settings.maximum_lag {
@@ -63,11 +60,7 @@ pub(crate) fn of(status: &CdcStatus, drift: &[String], settings: &Settings) -> V
 
 /// The topics cannot be compared with the outbox.
 pub(crate) fn unreadable(status: &CdcStatus, reason: &str) -> Finding {
-    finding(
-        status,
-        LAG,
-        &format!("its events cannot be confirmed: {reason}"),
-    )
+    finding(status, LAG, &format!("its events cannot be confirmed: {reason}"))
 }
 
 /// A connector is active, but this process has no settings to monitor it with.
@@ -110,11 +103,7 @@ fn finding(status: &CdcStatus, code: &'static str, text: &str) -> Finding {
             ConnectorRole::Production => "cdc",
             ConnectorRole::Shadow => "cdc shadow",
         }),
-        stops: if connector.active {
-            &[Role::Relay]
-        } else {
-            &[]
-        },
+        stops: if connector.active { &[Role::Relay] } else { &[] },
         text: format!("connector {}: {text}", connector.name),
     }
 }

@@ -135,10 +135,7 @@ impl Cdc {
             return Ok(before.comparison);
         }
         let pending = self.store.pending(&before);
-        let reconcile = Reconcile {
-            reader: self.topics.as_ref(),
-            expected: pending.as_ref(),
-        };
+        let reconcile = Reconcile { reader: self.topics.as_ref(), expected: pending.as_ref() };
         let still_overdue = |now: &Connector| {
             before.gap.is_none() && before.overdue.is_some() && now.overdue == before.overdue
         };
@@ -150,9 +147,7 @@ impl Cdc {
             reconcile.compare(true).await?;
             after = self.connector(role).await?;
             if still_overdue(&after) {
-                self.store
-                    .report_gap(&after, GapCause::EventsMissing)
-                    .await?;
+                self.store.report_gap(&after, GapCause::EventsMissing).await?;
             }
         }
         Ok(after.comparison)
@@ -174,22 +169,12 @@ impl Cdc {
             ));
         }
         let pending = self.store.pending(&connector);
-        let reconcile = Reconcile {
-            reader: self.topics.as_ref(),
-            expected: pending.as_ref(),
-        };
+        let reconcile = Reconcile { reader: self.topics.as_ref(), expected: pending.as_ref() };
         let Resent { resent, lost, .. } = reconcile.repair(context).await?;
         // A retired connector is no longer listed once its gap is resolved.
         let after = self.store.connector(ConnectorRole::Production).await?;
         let matched = after.unwrap_or(connector).comparison.matched;
-        Ok(Backfill {
-            comparison: Comparison {
-                matched,
-                ..Comparison::default()
-            },
-            resent,
-            lost,
-        })
+        Ok(Backfill { comparison: Comparison { matched, ..Comparison::default() }, resent, lost })
     }
 
     async fn connector(&self, role: ConnectorRole) -> Result<Connector, CdcError> {

@@ -43,19 +43,13 @@ impl CdcMonitor {
         let watch = async |role: &ConnectorRole| {
             let unreadable = Unreadable::default();
             // Separate loops, so that a long comparison does not delay a finding.
-            join(
-                self.verify(*role, &unreadable),
-                self.confirm(*role, &unreadable),
-            )
-            .await;
+            join(self.verify(*role, &unreadable), self.confirm(*role, &unreadable)).await;
         };
         join_all(ConnectorRole::ALL.iter().map(watch).collect::<Vec<_>>()).await;
     }
 
     async fn verify(&self, role: ConnectorRole, unreadable: &Unreadable) {
-        let job = self
-            .health
-            .job("CDC monitoring", Some(self.observer.as_ref()));
+        let job = self.health.job("CDC monitoring", Some(self.observer.as_ref()));
         job.allow_long_calls();
 
         let mut checks_since_restart = RESTART_CHECKS;
@@ -66,20 +60,14 @@ impl CdcMonitor {
                     (self.measure)(role, status.as_ref());
                     if role == ConnectorRole::Production {
                         self.health.set_cdc_active(
-                            status
-                                .as_ref()
-                                .is_some_and(|status| status.connector.active),
+                            status.as_ref().is_some_and(|status| status.connector.active),
                         );
                     }
                     if let Some(status) = &mut status {
-                        let reason = unreadable
-                            .lock()
-                            .unwrap_or_else(PoisonError::into_inner)
-                            .clone();
+                        let reason =
+                            unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone();
                         if let Some(reason) = reason {
-                            status
-                                .findings
-                                .insert(0, findings::unreadable(status, &reason));
+                            status.findings.insert(0, findings::unreadable(status, &reason));
                         }
                         checks_since_restart = checks_since_restart.saturating_add(1);
                         if checks_since_restart > RESTART_CHECKS
@@ -109,11 +97,7 @@ impl CdcMonitor {
     async fn restart_if_failed(&self, status: &CdcStatus) -> bool {
         let connector = &status.connector;
         let needed = connector.active || connector.role == ConnectorRole::Shadow;
-        let restart = || {
-            self.cdc
-                .connect
-                .apply(&connector.name, ConnectorAction::RestartFailed)
-        };
+        let restart = || self.cdc.connect.apply(&connector.name, ConnectorAction::RestartFailed);
         needed
             && connector.gap.is_none()
             && !connector.retiring
@@ -144,10 +128,7 @@ pub async fn watch_unconfigured(store: &dyn CdcStore, timer: &dyn Timer, health:
         if let Ok(connector) = store.connector(role).await {
             let active = connector.is_some_and(|connector| connector.active);
             health.set_cdc_active(active);
-            health.set_findings(
-                role.as_str(),
-                Vec::from_iter(active.then(findings::unmonitored)),
-            );
+            health.set_findings(role.as_str(), Vec::from_iter(active.then(findings::unmonitored)));
         }
         timer.sleep(UNCONFIGURED_INTERVAL).await;
     }

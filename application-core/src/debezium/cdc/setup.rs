@@ -28,10 +28,7 @@ impl Cdc {
     /// [`CdcError`].
     pub async fn blueprint(&self, role: ConnectorRole) -> Result<Blueprint, CdcError> {
         let survey = self.survey(role).await?;
-        Ok(Blueprint {
-            config: self.generate(role, &survey)?.1,
-            publication: survey.publication,
-        })
+        Ok(Blueprint { config: self.generate(role, &survey)?.1, publication: survey.publication })
     }
 
     /// Everything that rules out a connector of this role, each with its remedy. Changes nothing.
@@ -46,10 +43,7 @@ impl Cdc {
             blockers.extend_from_slice(&survey.blockers);
         }
         blockers.extend(self.security_blockers(&config));
-        let topics = self
-            .routes(role, &survey)
-            .into_iter()
-            .map(|(topic, _)| topic);
+        let topics = self.routes(role, &survey).into_iter().map(|(topic, _)| topic);
         for topic in topics.chain([self.settings.heartbeat_topic.clone()]) {
             match self.topics.end_offsets(&topic).await {
                 Err(error @ TopicReadError::Missing(_)) => {
@@ -113,10 +107,7 @@ impl Cdc {
             ));
         }
         self.put(&connector, &config).await?;
-        Ok(self
-            .connect
-            .apply(&connector.name, ConnectorAction::Resume)
-            .await?)
+        Ok(self.connect.apply(&connector.name, ConnectorAction::Resume).await?)
     }
 
     /// Applies the current settings to the connector, which also reverts changes made directly in Kafka Connect.
@@ -126,9 +117,7 @@ impl Cdc {
     pub async fn update(&self, role: ConnectorRole) -> Result<(), CdcError> {
         let connector = self.with_slot(role).await?;
         if connector.epoch.is_some() && !connector.active {
-            return Err(blocked(
-                "the connector's epoch has ended; run `countersign cdc remove`",
-            ));
+            return Err(blocked("the connector's epoch has ended; run `countersign cdc remove`"));
         }
         let (config, expected) = self.generate(role, &self.survey(role).await?)?;
         let mut problems = self.security_blockers(&config);
@@ -143,9 +132,7 @@ impl Cdc {
         if !problems.is_empty() {
             return Err(CdcError::Blocked(problems));
         }
-        self.store
-            .reconfigure(&connector, &expected, self.settings.policy)
-            .await?;
+        self.store.reconfigure(&connector, &expected, self.settings.policy).await?;
         self.put(&connector, &config).await
     }
 
@@ -170,9 +157,7 @@ impl Cdc {
             return Ok(());
         };
         self.store.begin_retirement(&connector).await?;
-        self.connect
-            .apply(&connector.name, ConnectorAction::Delete)
-            .await?;
+        self.connect.apply(&connector.name, ConnectorAction::Delete).await?;
         Ok(self.store.finish_retirement(&connector).await?)
     }
 
@@ -198,10 +183,7 @@ impl Cdc {
 
     async fn survey(&self, role: ConnectorRole) -> Result<Survey, CdcError> {
         let settings = &self.settings;
-        Ok(self
-            .store
-            .survey(&settings.prefix, role, settings.policy)
-            .await?)
+        Ok(self.store.survey(&settings.prefix, role, settings.policy).await?)
     }
 
     async fn usable(&self, role: ConnectorRole) -> Result<Connector, CdcError> {
@@ -221,9 +203,7 @@ impl Cdc {
         let connector = self.usable(role).await?;
         match connector.start_lsn {
             Some(_) => Ok(connector),
-            None => Err(blocked(
-                "the connector's replication slot has not been created yet",
-            )),
+            None => Err(blocked("the connector's replication slot has not been created yet")),
         }
     }
 
@@ -233,13 +213,7 @@ impl Cdc {
         survey: &Survey,
     ) -> Result<(ConnectorConfig, ExpectedConfig), CdcError> {
         let source = self.settings.source.as_ref().map_err(blocked)?;
-        Ok(config::generate(
-            &self.settings,
-            source,
-            role,
-            &survey.name,
-            &survey.routes,
-        ))
+        Ok(config::generate(&self.settings, source, role, &survey.name, &survey.routes))
     }
 
     /// The topics that receive events, each with its destination.
@@ -291,25 +265,17 @@ impl Cdc {
                 && !config.get(key).is_some_and(|value| values.contains(&value))
         });
         let blocker = |(key, values): (&str, &[&str])| {
-            format!(
-                "production requires {key}={} in cdc.properties",
-                values.join(" or ")
-            )
+            format!("production requires {key}={} in cdc.properties", values.join(" or "))
         };
         unmet.map(blocker).collect()
     }
 }
 
 pub(super) fn version_problem(versions: &ConnectVersions) -> Option<String> {
-    let installed = versions
-        .plugins
-        .iter()
-        .filter(|(class, _)| class == CONNECTOR_CLASS);
+    let installed = versions.plugins.iter().filter(|(class, _)| class == CONNECTOR_CLASS);
     let installed: Vec<_> = installed.map(|(_, version)| version.as_str()).collect();
     let supported = !installed.is_empty()
-        && installed
-            .iter()
-            .all(|version| version.starts_with(DEBEZIUM_SERIES));
+        && installed.iter().all(|version| version.starts_with(DEBEZIUM_SERIES));
     (!supported).then(|| {
         format!(
             "Kafka Connect must have only version {DEBEZIUM_SERIES}x of Debezium's \

@@ -124,10 +124,9 @@ impl Cdc {
 
     async fn live(&self, connector: &Connector) -> Result<Option<Live>, ConnectError> {
         let name = &connector.name;
-        let (Some(config), Some(status)) = (
-            self.connect.config(name).await?,
-            self.connect.status(name).await?,
-        ) else {
+        let (Some(config), Some(status)) =
+            (self.connect.config(name).await?, self.connect.status(name).await?)
+        else {
             return Ok(None);
         };
         let mut drift = Vec::from_iter(version_problem(&self.connect.versions().await?));
@@ -140,16 +139,9 @@ impl Cdc {
         }
         let mut offsets = self.connect.offsets(name).await?.into_iter();
         let offset = offsets.find(|offset| {
-            offset
-                .partition
-                .get("server")
-                .is_some_and(|server| server == name.as_str())
+            offset.partition.get("server").is_some_and(|server| server == name.as_str())
         });
-        Ok(Some(Live {
-            status,
-            offset,
-            drift,
-        }))
+        Ok(Some(Live { status, offset, drift }))
     }
 }
 

@@ -35,12 +35,7 @@ pub struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(super) fn new(runner: &'a Runner, action: &'a ActionContext, cutover: Cutover) -> Self {
-        Self {
-            runner,
-            action,
-            cutover: Mutex::new(cutover),
-            undoing: AtomicBool::new(false),
-        }
+        Self { runner, action, cutover: Mutex::new(cutover), undoing: AtomicBool::new(false) }
     }
 
     /// The cutover's id.

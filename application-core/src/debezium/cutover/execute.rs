@@ -27,11 +27,7 @@ enum Direction {
 impl<'a> Execution<'a> {
     pub(super) fn new(procedure: &'a dyn Procedure, cx: &'a Context<'a>) -> Self {
         let steps = procedure.steps();
-        Self {
-            procedure,
-            steps,
-            cx,
-        }
+        Self { procedure, steps, cx }
     }
 
     /// Runs the remaining steps.

@@ -100,10 +100,7 @@ impl Step {
     /// transaction, the runner treats it as done from that moment, even after a crash.
     #[must_use]
     pub fn point_of_no_return(self) -> Self {
-        Self {
-            point_of_no_return: true,
-            ..self
-        }
+        Self { point_of_no_return: true, ..self }
     }
 
     /// The step's name.

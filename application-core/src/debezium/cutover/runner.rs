@@ -18,8 +18,7 @@ impl Runner {
         procedure: &dyn Procedure,
         action: &ActionContext,
     ) -> Result<Cutover, Error> {
-        self.exclusively(async |current| self.record_plan(current, procedure, action).await)
-            .await
+        self.exclusively(async |current| self.record_plan(current, procedure, action).await).await
     }
 
     /// Approves a plan. The operator who planned it needs an approval reference; another operator does not.
@@ -92,8 +91,7 @@ impl Runner {
             let state = next(&cutover, Transition::Abort)?;
             let cx = Context::new(self, action, cutover);
             let details = json!({ "force": force });
-            cx.record("abort_cutover", details, |cutover| cutover.state = state)
-                .await?;
+            cx.record("abort_cutover", details, |cutover| cutover.state = state).await?;
             Execution::new(procedure, &cx).abort(force).await?;
             finish(&cx).await
         })
@@ -115,10 +113,7 @@ impl Runner {
             Err(error) => Err(error.into()),
         };
         lock.release().await;
-        result.map(|cutover| Cutover {
-            runner_alive: false,
-            ..cutover
-        })
+        result.map(|cutover| Cutover { runner_alive: false, ..cutover })
     }
 
     async fn record_plan(

@@ -36,16 +36,11 @@ pub async fn sample_topic(
     if ends.values().all(|end| *end == 0) {
         return Ok(Vec::new());
     }
-    let mut sample = Sample {
-        partitions: i32::try_from(ends.len()).unwrap_or(i32::MAX),
-        ..Sample::default()
-    };
-    let starts = ends
-        .into_iter()
-        .map(|(partition, end)| (partition, (end - SAMPLE_OFFSETS).max(0)));
-    let mut cursor = reader
-        .read(topic, ReadFrom::Offsets(starts.collect()))
-        .await?;
+    let mut sample =
+        Sample { partitions: i32::try_from(ends.len()).unwrap_or(i32::MAX), ..Sample::default() };
+    let starts =
+        ends.into_iter().map(|(partition, end)| (partition, (end - SAMPLE_OFFSETS).max(0)));
+    let mut cursor = reader.read(topic, ReadFrom::Offsets(starts.collect())).await?;
     while let Some(records) = cursor.next_batch().await? {
         for record in records {
             if outbox_record((&record, observed(&record)))
@@ -62,16 +57,11 @@ pub async fn sample_topic(
 impl Sample {
     fn add(&mut self, record: TopicRecord) {
         self.has_records = true;
-        self.has_envelopes |= record
-            .value
-            .is_some_and(|value| value.starts_with(ENVELOPE_START.as_bytes()));
+        self.has_envelopes |=
+            record.value.is_some_and(|value| value.starts_with(ENVELOPE_START.as_bytes()));
         // librdkafka places an empty key at random.
-        self.keys.extend(
-            record
-                .key
-                .filter(|key| !key.is_empty())
-                .map(|key| (key, record.partition)),
-        );
+        self.keys
+            .extend(record.key.filter(|key| !key.is_empty()).map(|key| (key, record.partition)));
     }
 
     fn warnings(
@@ -113,17 +103,14 @@ impl Sample {
         let fitting = Partitioner::ALL
             .iter()
             .filter(|other| moved(**other) < moving && moved(**other) * 10 <= keys);
-        let names: Vec<_> = fitting
-            .map(|other| format!("{:?}", other.as_str()))
-            .collect();
+        let names: Vec<_> = fitting.map(|other| format!("{:?}", other.as_str())).collect();
         let remedy = match names.is_empty() {
             true => "no other partitioner fits, so check for a custom partitioner, \
                      several kinds of producer or recently added partitions"
                 .to_owned(),
-            false => format!(
-                "set {table}.partitioner = {} before the first append",
-                names.join(" or ")
-            ),
+            false => {
+                format!("set {table}.partitioner = {} before the first append", names.join(" or "))
+            }
         };
         Some(format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",

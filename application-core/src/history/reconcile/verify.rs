@@ -88,10 +88,7 @@ impl Verifier {
         mut claimed: ClaimedVerification,
         heartbeat: Heartbeat<'_>,
     ) -> Result<(), StoreError> {
-        let error = match self
-            .verify(&claimed.topic, claimed.run.as_mut(), heartbeat)
-            .await
-        {
+        let error = match self.verify(&claimed.topic, claimed.run.as_mut(), heartbeat).await {
             Ok(topic_exists) => return claimed.run.end(RunEnd::Done { topic_exists }).await,
             Err(error) => error,
         };
@@ -119,21 +116,12 @@ impl Verifier {
         let before = self.describe(topic).await?;
         while let Some(page) = run.next_delivered().await? {
             heartbeat();
-            if page
-                .iter()
-                .filter_map(|one| one.format.as_ref())
-                .any(|format| format.lacks_pin())
-            {
+            if page.iter().filter_map(|one| one.format.as_ref()).any(|format| format.lacks_pin()) {
                 let what = "a delivered event has no pinned schema id; run `countersign contracts publish`".to_owned();
-                return Err(StoreError::Refused {
-                    what,
-                    unready: false,
-                }
-                .into());
+                return Err(StoreError::Refused { what, unready: false }.into());
             }
             let expected = |one: &DeliveredEvent| (one.event.position, expected_digest(one));
-            run.expect(&page.iter().map(expected).collect::<Vec<_>>())
-                .await?;
+            run.expect(&page.iter().map(expected).collect::<Vec<_>>()).await?;
         }
         run.locate().await?;
         let mut first_timestamps = BTreeMap::new();
@@ -145,14 +133,12 @@ impl Verifier {
             self.topics.wait_for_transactions(topic).await?;
             let recent = run.recent_from();
             if let Some(time) = recent {
-                self.read(topic, ReadFrom::Time(time), compacted, run, heartbeat)
-                    .await?;
+                self.read(topic, ReadFrom::Time(time), compacted, run, heartbeat).await?;
             }
             // Timestamps are only a shortcut: nothing is called missing without a complete read.
             if recent.is_none() || run.has_unmatched().await? {
-                first_timestamps = self
-                    .read(topic, ReadFrom::Beginning, compacted, run, heartbeat)
-                    .await?;
+                first_timestamps =
+                    self.read(topic, ReadFrom::Beginning, compacted, run, heartbeat).await?;
             }
         }
         // Retention may have advanced during the read.
@@ -181,9 +167,8 @@ impl Verifier {
             };
             // The run has observed the records' keys only if the topic was compacted from the start.
             if compacted {
-                let deletable = events
-                    .iter()
-                    .filter(|event| read.key_may_be_deleted(event, &rules));
+                let deletable =
+                    events.iter().filter(|event| read.key_may_be_deleted(event, &rules));
                 let positions: Vec<_> = deletable.map(|event| event.position).collect();
                 run.record_unknown(&positions).await?;
             }
@@ -209,9 +194,7 @@ impl Verifier {
             heartbeat();
             for record in &records {
                 let timestamp = record.timestamp.unwrap_or_default();
-                first_timestamps
-                    .entry(record.partition)
-                    .or_insert(timestamp);
+                first_timestamps.entry(record.partition).or_insert(timestamp);
             }
             let observed: Vec<_> = records.iter().map(observed).collect();
             run.observe(&observed, compacted).await?;
@@ -224,8 +207,7 @@ impl Verifier {
                     Some((published, fingerprint))
                 })
                 .unzip();
-            run.record_unexplained_contents(&published, &fingerprints)
-                .await?;
+            run.record_unexplained_contents(&published, &fingerprints).await?;
         }
         Ok(first_timestamps)
     }
@@ -251,12 +233,7 @@ fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordD
     let headers = record.headers.iter();
     let headers =
         headers.map(|(name, value)| (name.as_str(), value.as_ref().map(String::as_bytes)));
-    digest(
-        record.key.as_deref(),
-        record.value.as_deref(),
-        headers,
-        record.timestamp,
-    )
+    digest(record.key.as_deref(), record.value.as_deref(), headers, record.timestamp)
 }
 
 pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
@@ -290,11 +267,7 @@ pub(super) fn outbox_record(
         parts.find(|part| *part == name.as_bytes())?;
         std::str::from_utf8(parts.nth(1)?).ok()
     };
-    let source = || {
-        record
-            .header("ce_source")
-            .or_else(|| member(STRUCTURED_START, "source"))
-    };
+    let source = || record.header("ce_source").or_else(|| member(STRUCTURED_START, "source"));
     let destination = member(ENVELOPE_START, "logicalDestination")
         .or_else(|| record.header(metadata::DESTINATION.header))
         .or_else(|| source()?.strip_prefix('/'))?;
@@ -317,15 +290,11 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
         let attribute = format!("{}{}", metadata::ATTRIBUTE_PREFIX, field.attribute);
         // The attributes of a structured event precede its data, and quotes in their values are escaped.
         let member = || {
-            let members = std::str::from_utf8(value)
-                .ok()?
-                .strip_prefix(STRUCTURED_START)?;
+            let members = std::str::from_utf8(value).ok()?.strip_prefix(STRUCTURED_START)?;
             let (_, rest) = members.split_once(&format!(r#","{}":""#, field.attribute))?;
             rest.split('"').next()
         };
-        (record.header(field.header))
-            .or_else(|| record.header(&attribute))
-            .or_else(member)
+        (record.header(field.header)).or_else(|| record.header(&attribute)).or_else(member)
     };
     let (sequence, time) = (field(metadata::SEQUENCE)?, field(metadata::OCCURRED_AT)?);
     // PostgreSQL cannot receive a NUL character, which another producer's header may have.
@@ -354,10 +323,7 @@ fn digest_of_parts<'a>(
 ) -> RecordDigest {
     let mut bytes = Vec::new();
     let mut add = |part: Option<&[u8]>| {
-        bytes.extend(
-            part.map_or(u64::MAX, |part| part.len() as u64)
-                .to_be_bytes(),
-        );
+        bytes.extend(part.map_or(u64::MAX, |part| part.len() as u64).to_be_bytes());
         bytes.extend_from_slice(part.unwrap_or_default());
     };
     add(key);

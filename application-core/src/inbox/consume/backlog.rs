@@ -24,10 +24,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn of(reading: Reading) -> Self {
-        Self {
-            readings: [reading].into(),
-            ..Self::default()
-        }
+        Self { readings: [reading].into(), ..Self::default() }
     }
 
     /// Decodes and appends records, dropping those of unsubscribed contracts.

@@ -102,9 +102,7 @@ impl Consume {
 
     /// Frees storage by processing released records, which need no further space.
     async fn free_storage(&self, record: &Record, source: &dyn Source) -> Result<(), StoreError> {
-        Box::pin(self.retry_released(&record.topic, record.partition, source))
-            .await
-            .map(|_| ())
+        Box::pin(self.retry_released(&record.topic, record.partition, source)).await.map(|_| ())
     }
 
     /// Retries a released record and returns whether it is finished. One that fails is held again.
@@ -166,8 +164,7 @@ impl Consume {
             }
             let finished = match action {
                 Action::Advance(answers) => {
-                    self.observer
-                        .observe(Observation::Applied(partition, &answers));
+                    self.observer.observe(Observation::Applied(partition, &answers));
                     limit = match answers.len() < batch.len() {
                         true => 2 * answers.len(),
                         false => limit.saturating_mul(2),
@@ -178,13 +175,11 @@ impl Consume {
                 Action::Retry(failure) => {
                     failures += 1;
                     if let Some(delay) = self.tries.wait_after(failures, &failure) {
-                        self.observer
-                            .observe(Observation::Retried(partition, &failure));
+                        self.observer.observe(Observation::Retried(partition, &failure));
                         self.timer.sleep(delay).await;
                         continue;
                     }
-                    self.give_up(&first.record, &failure, dead_letters, source)
-                        .await?;
+                    self.give_up(&first.record, &failure, dead_letters, source).await?;
                     1
                 }
                 Action::Probe(later) => {
@@ -195,8 +190,7 @@ impl Consume {
                         continue;
                     }
                     let failure = Trouble::new(TroubleClass::HandlerFailed, later.to_string());
-                    self.give_up(&first.record, &failure, dead_letters, source)
-                        .await?;
+                    self.give_up(&first.record, &failure, dead_letters, source).await?;
                     1
                 }
                 Action::LeaveStored => {
@@ -260,9 +254,7 @@ impl Consume {
         source: &dyn Source,
     ) -> Result<(), StoreError> {
         if let Some(topic) = dead_letters
-            && self
-                .dead_letter(topic, record, failure, Duration::ZERO)
-                .await
+            && self.dead_letter(topic, record, failure, Duration::ZERO).await
         {
             return Ok(());
         }
@@ -280,8 +272,7 @@ impl Consume {
                 }
                 Err(error @ StoreError::Refused { .. }) => return Err(error),
                 Err(error) => {
-                    self.wait(record.partition, &chain(&error), &mut waited)
-                        .await;
+                    self.wait(record.partition, &chain(&error), &mut waited).await;
                 }
             }
         }
@@ -304,14 +295,12 @@ impl Consume {
         while waited < DEAD_LETTER_TRIES {
             match topic.send_after(record, failure, failing_for).await {
                 Ok(()) => {
-                    self.observer
-                        .observe(Observation::DeadLettered(record, failure));
+                    self.observer.observe(Observation::DeadLettered(record, failure));
                     // Only event timelines use this database entry, so its rejection does not stop the consumer.
                     while let Err(error) = self.inbox.dead_lettered(record, failure).await
                         && !matches!(error, StoreError::Refused { .. })
                     {
-                        self.wait(record.partition, &chain(&error), &mut waited)
-                            .await;
+                        self.wait(record.partition, &chain(&error), &mut waited).await;
                     }
                     return true;
                 }

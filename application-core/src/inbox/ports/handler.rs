@@ -134,17 +134,12 @@ pub struct Response {
 
 impl<E: Into<ApplyError>> From<E> for FailedAttempt {
     fn from(error: E) -> Self {
-        Self {
-            error: error.into(),
-            response: None,
-        }
+        Self { error: error.into(), response: None }
     }
 }
 
 impl fmt::Debug for Response {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Response")
-            .field("status", &self.status)
-            .finish_non_exhaustive()
+        f.debug_struct("Response").field("status", &self.status).finish_non_exhaustive()
     }
 }

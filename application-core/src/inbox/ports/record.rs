@@ -60,16 +60,9 @@ impl Record {
     pub fn memory(&self) -> usize {
         /// The structs, the event's identifiers and the entries in queues.
         const OVERHEAD: usize = 768;
-        let Headers {
-            id,
-            contract_id,
-            payload_version,
-            traceparent,
-            tracestate,
-        } = &self.headers;
-        let headers = [id, contract_id, payload_version, traceparent, tracestate]
-            .into_iter()
-            .flatten();
+        let Headers { id, contract_id, payload_version, traceparent, tracestate } = &self.headers;
+        let headers =
+            [id, contract_id, payload_version, traceparent, tracestate].into_iter().flatten();
         OVERHEAD
             + self.key.as_ref().map_or(0, Vec::len)
             + self.value.capacity()
@@ -84,9 +77,7 @@ impl Record {
             Some(_) => &[],
         };
         let document: Option<serde_json::Value> = serde_json::from_slice(value).ok();
-        let tenant = document
-            .as_ref()
-            .and_then(|document| document.get("tenantId")?.as_str());
+        let tenant = document.as_ref().and_then(|document| document.get("tenantId")?.as_str());
         let tenant = tenant.and_then(|tenant| TenantId::parse(tenant).ok());
         tenant.map_or_else(|| SYSTEM_SCOPE.to_owned(), |tenant| tenant.to_string())
     }
@@ -128,15 +119,11 @@ impl Received {
             return "{}";
         }
         let payload = self.record.value.get(self.payload.clone());
-        payload
-            .and_then(|payload| std::str::from_utf8(payload).ok())
-            .unwrap_or_default()
+        payload.and_then(|payload| std::str::from_utf8(payload).ok()).unwrap_or_default()
     }
 
     /// The event's tenant, or `system`.
     pub fn tenant_scope(&self) -> &str {
-        self.tenant_id
-            .as_ref()
-            .map_or(SYSTEM_SCOPE, TenantId::as_str)
+        self.tenant_id.as_ref().map_or(SYSTEM_SCOPE, TenantId::as_str)
     }
 }

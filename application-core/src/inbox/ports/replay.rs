@@ -244,11 +244,7 @@ mod tests {
         let scope = ReplayScope {
             since: Some(DatabaseInstant::from_epoch_micros(7)),
             until: None,
-            part: Some(OffsetRange {
-                partition: 2,
-                begin: 117,
-                end: 200,
-            }),
+            part: Some(OffsetRange { partition: 2, begin: 117, end: 200 }),
             events: vec![EventId::parse("e-1").expect("valid")],
         };
         for scope in [scope, ReplayScope::default()] {

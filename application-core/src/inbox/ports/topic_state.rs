@@ -54,10 +54,7 @@ pub struct PartitionReport {
 impl TopicState {
     /// The revision at which a partition's offset was last discarded; 0 if never.
     pub fn reset_revision_of(&self, partition: i32) -> i64 {
-        let own = self
-            .partitions
-            .get(&partition)
-            .map_or(0, |state| state.reset_revision);
+        let own = self.partitions.get(&partition).map_or(0, |state| state.reset_revision);
         own.max(self.reset_revision)
     }
 
@@ -69,11 +66,7 @@ impl TopicState {
         let identity = &self.stamp.identity;
         let committed =
             commit.and_then(|commit| commit.offset_in(identity, self.reset_revision_of(partition)));
-        committed.or_else(|| {
-            identity
-                .topic_id
-                .as_ref()
-                .and(self.partitions.get(&partition)?.checkpoint)
-        })
+        committed
+            .or_else(|| identity.topic_id.as_ref().and(self.partitions.get(&partition)?.checkpoint))
     }
 }

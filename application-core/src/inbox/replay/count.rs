@@ -50,10 +50,7 @@ pub(super) async fn count(
             incomplete.join(", ")
         )
     });
-    let tally = Tally {
-        selector,
-        partitions: BTreeMap::new(),
-    };
+    let tally = Tally { selector, partitions: BTreeMap::new() };
     Ok(session.scan(ranges, tally).await?.report(warning))
 }
 
@@ -66,21 +63,13 @@ impl Tally {
             return;
         }
         let matches = self.partitions.entry(partition).or_insert_with(|| Matches {
-            range: OffsetRange {
-                partition,
-                begin: offset,
-                end: offset,
-            },
+            range: OffsetRange { partition, begin: offset, end: offset },
             count: 0,
             hash: Sha256Digest::of(b""),
         });
         matches.range.end = offset + 1;
         matches.count += 1;
-        let link = [
-            &matches.hash.as_bytes()[..],
-            &offset.to_be_bytes(),
-            value.as_bytes(),
-        ];
+        let link = [&matches.hash.as_bytes()[..], &offset.to_be_bytes(), value.as_bytes()];
         matches.hash = Sha256Digest::of(&link.concat());
     }
 

@@ -98,8 +98,7 @@ impl Replays<'_> {
                 && let Some(ranges) = &replay.parts
                 && let Err(error) = self.execute(&replay, ranges, inbox).await
             {
-                self.observer
-                    .observe(Observation::Failed(&replay.id, &error.to_string()));
+                self.observer.observe(Observation::Failed(&replay.id, &error.to_string()));
             }
             self.timer.sleep(POLL_INTERVAL).await;
         }
@@ -179,10 +178,7 @@ pub async fn pin_topic(
         return Ok(());
     }
     let reason = "the topic was replaced, so the counted offsets are lost; request a new replay";
-    let lost = ReplayReport::Lost {
-        running: stage == Stage::Running,
-        what: reason.to_owned(),
-    };
+    let lost = ReplayReport::Lost { running: stage == Stage::Running, what: reason.to_owned() };
     let reported = inbox.report(id, &lost).await;
     reported.map_err(|error| chain(&error))?;
     Err(reason.to_owned())

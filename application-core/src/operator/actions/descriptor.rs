@@ -115,9 +115,7 @@ impl Descriptor {
     /// The route with `segment`, which the caller has percent-encoded, in place of the subject.
     pub fn path(&self, segment: &str) -> String {
         match &self.subject {
-            Some(subject) => self
-                .route
-                .replace(&format!("{{{}}}", subject.name), segment),
+            Some(subject) => self.route.replace(&format!("{{{}}}", subject.name), segment),
             None => self.route.to_owned(),
         }
     }

@@ -70,11 +70,7 @@ impl Invocation {
         for option in descriptor.options {
             options.extend(read(option)?.map(|value| (option.name, value)));
         }
-        Ok(Self {
-            kind,
-            subject: subject.unwrap_or_else(|| OUTBOX.to_owned()),
-            options,
-        })
+        Ok(Self { kind, subject: subject.unwrap_or_else(|| OUTBOX.to_owned()), options })
     }
 
     /// The action.

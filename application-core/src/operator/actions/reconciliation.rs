@@ -74,17 +74,11 @@ pub(super) mod acknowledge {
 }
 
 fn acknowledged(outcome: &Value) -> String {
-    let mut lines = vec![format!(
-        "discrepancies acknowledged: {}",
-        outcome["acknowledged"]
-    )];
+    let mut lines = vec![format!("discrepancies acknowledged: {}", outcome["acknowledged"])];
     if outcome["more"] == true {
         lines.push("more match; run this command again".to_owned());
     }
-    let waived = outcome["unverifiedDestinations"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let waived = outcome["unverifiedDestinations"].as_array().into_iter().flatten();
     lines.extend(
         waived.filter_map(Value::as_str).map(|name| {
             format!("{name}: verification given up; a loss in its topic stays unnoticed")
@@ -105,14 +99,8 @@ fn repaired(outcome: &Value) -> String {
     }
     for (member, text) in [
         ("remaining", "events left for another run of this command"),
-        (
-            "pastHorizon",
-            "events past their requeue horizon, which need --approval",
-        ),
-        (
-            "unexplained",
-            "unexplained records, which have no event to resend",
-        ),
+        ("pastHorizon", "events past their requeue horizon, which need --approval"),
+        ("unexplained", "unexplained records, which have no event to resend"),
     ] {
         if let Some(count) = outcome[member].as_u64().filter(|count| *count > 0) {
             // A repair reads a bounded number of discrepancies, so a count this large is a lower bound.

@@ -21,9 +21,6 @@ pub(super) static DESCRIPTOR: Descriptor = Descriptor {
         required: false,
     }],
     success: |subscription, outcome| {
-        format!(
-            "{subscription}: records queued for retry: {}",
-            outcome["records"]
-        )
+        format!("{subscription}: records queued for retry: {}", outcome["records"])
     },
 };

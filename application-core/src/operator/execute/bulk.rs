@@ -50,8 +50,7 @@ pub async fn advance_bulk<T: ActionTransaction>(tx: &mut T, limit: u32) -> Resul
             progress.failed += 1;
         }
         if !bulk.of_held_records {
-            tx.save_refusal(&bulk.id, position, refusal.to_string())
-                .await?;
+            tx.save_refusal(&bulk.id, position, refusal.to_string()).await?;
         }
     }
     tx.save_progress(&bulk.id, &progress).await?;
@@ -171,11 +170,8 @@ async fn replace<T: ActionTransaction>(
         Ok(replacement) => Some(replacement),
         Err(rejection) => return Ok(Err(rejection)),
     };
-    let after = DeliveryStatus {
-        row_version: before.row_version + 1,
-        state: State::Compensated,
-        ..before
-    };
+    let after =
+        DeliveryStatus { row_version: before.row_version + 1, state: State::Compensated, ..before };
     let mut outcome = disposition_outcome(tx, &request, &event, after).await?;
     // The replacement has taken over the position.
     outcome["position"] = event.details.position.into();

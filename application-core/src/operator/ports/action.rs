@@ -156,11 +156,9 @@ impl OperatorAction {
                 json!({ "kind": fence.parts().0, "name": fence.parts().1 })
             }
             Self::Admission { frozen, .. } => json!({ "frozen": frozen }),
-            Self::Epoch {
-                expected,
-                authority,
-                ..
-            } => json!({ "before": expected, "authority": authority.as_str() }),
+            Self::Epoch { expected, authority, .. } => {
+                json!({ "before": expected, "authority": authority.as_str() })
+            }
             Self::Rebind { destination } => json!({ "destination": destination.as_str() }),
             Self::Select(selection) => selection.facts(),
             Self::Bulk { bulk, step } => json!({ "bulkId": bulk.as_str(), "step": step.as_str() }),
@@ -247,9 +245,7 @@ impl Fence {
     pub fn from_parts(kind: &str, name: &str) -> Option<Self> {
         match kind {
             "EVERYTHING" if name.is_empty() => Some(Self::Everything),
-            "DESTINATION" => LogicalDestinationId::parse(name)
-                .ok()
-                .map(Self::Destination),
+            "DESTINATION" => LogicalDestinationId::parse(name).ok().map(Self::Destination),
             "SCOPE" => PartitionKey::from_stored(name).ok().map(Self::Scope),
             _ => None,
         }

@@ -182,9 +182,7 @@ impl ErasureSubject {
     /// The aggregate's id and type.
     pub fn aggregate(&self) -> (Option<&AggregateId>, Option<&AggregateType>) {
         match self {
-            Self::Aggregate {
-                id, aggregate_type, ..
-            } => (Some(id), aggregate_type.as_ref()),
+            Self::Aggregate { id, aggregate_type, .. } => (Some(id), aggregate_type.as_ref()),
             Self::Tenant(_) => (None, None),
         }
     }

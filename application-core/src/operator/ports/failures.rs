@@ -52,11 +52,8 @@ impl FailingField {
                 *counts.entry(field).or_insert(0) += 1;
             }
         }
-        let fields = counts.into_iter().map(|((field, problem), events)| Self {
-            field,
-            problem,
-            events,
-        });
+        let fields =
+            counts.into_iter().map(|((field, problem), events)| Self { field, problem, events });
         let mut fields: Vec<_> = fields.collect();
         fields.sort_by_key(|field| Reverse(field.events));
         fields.truncate(MAX_FIELDS);
@@ -117,10 +114,8 @@ mod tests {
         ]
         .map(str::to_owned);
         let fields = FailingField::tally(reasons.iter().map(String::as_str), schema);
-        let fields: Vec<_> = fields
-            .iter()
-            .map(|field| format!("{} {field}", field.events))
-            .collect();
+        let fields: Vec<_> =
+            fields.iter().map(|field| format!("{} {field}", field.events)).collect();
         assert_eq!(
             fields,
             [

@@ -31,15 +31,9 @@ pub struct Filter {
 impl Filter {
     /// The names of the states that match.
     pub fn state_names(&self) -> Vec<&'static str> {
-        let matches = |state: &&State| {
-            self.state
-                .map_or(state.is_trouble(), |wanted| **state == wanted)
-        };
-        State::ALL
-            .iter()
-            .filter(matches)
-            .map(|state| state.as_str())
-            .collect()
+        let matches =
+            |state: &&State| self.state.map_or(state.is_trouble(), |wanted| **state == wanted);
+        State::ALL.iter().filter(matches).map(|state| state.as_str()).collect()
     }
 
     /// The filter as stored and audited.
@@ -64,9 +58,7 @@ impl Filter {
             class: one(&facts["class"], FailureClass::from_name)?,
             contract: one(&facts["contract"], |name| ContractId::parse(name).ok())?,
             destinations: some(&facts["destinations"], destination)?,
-            tenants: some(&facts["tenants"], |name| {
-                TenantScope::from_stored(name).ok()
-            })?,
+            tenants: some(&facts["tenants"], |name| TenantScope::from_stored(name).ok())?,
             before: match &facts["before"] {
                 Value::Null => None,
                 at => Some(DatabaseInstant::from_epoch_micros(at.as_i64()?)),
@@ -106,9 +98,7 @@ mod tests {
             state: Some(State::Hold),
             class: Some(FailureClass::TooOld),
             contract: ContractId::parse("shop.order.placed").ok(),
-            destinations: Some(vec![
-                LogicalDestinationId::parse("shop-events").expect("valid"),
-            ]),
+            destinations: Some(vec![LogicalDestinationId::parse("shop-events").expect("valid")]),
             tenants: Some(Vec::new()),
             before: Some(DatabaseInstant::from_epoch_micros(7)),
             aggregate: AggregateId::parse("42").ok(),

@@ -46,12 +46,7 @@ impl FromStr for HeldRecord {
                 id: ConsumerId::parse(id).ok()?,
                 effect_generation: generation.parse().ok()?,
             };
-            Some(Self {
-                consumer,
-                topic,
-                partition,
-                offset,
-            })
+            Some(Self { consumer, topic, partition, offset })
         };
         // Accept only the canonical spelling.
         let record = read().filter(|record| record.to_string() == text);
@@ -61,12 +56,7 @@ impl FromStr for HeldRecord {
 
 impl fmt::Display for HeldRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            consumer,
-            topic,
-            partition,
-            offset,
-        } = self;
+        let Self { consumer, topic, partition, offset } = self;
         write!(f, "{consumer}:{topic}:{partition}:{offset}")
     }
 }
@@ -138,10 +128,7 @@ mod tests {
 
     #[test]
     fn a_record_has_one_text() {
-        for text in [
-            "revenue:shop.events:2:117",
-            "urn:x:revenue@3:shop.events:0:0",
-        ] {
+        for text in ["revenue:shop.events:2:117", "urn:x:revenue@3:shop.events:0:0"] {
             let record: HeldRecord = text.parse().expect("a record");
             assert_eq!(record.to_string(), text);
         }

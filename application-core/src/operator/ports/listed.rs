@@ -39,10 +39,9 @@ impl ListedSelection {
                 .iter()
                 .map(|(id, generation, version)| format!("{id}@{generation}.{version}"))
                 .collect(),
-            ListedItems::HeldRecords(records) => records
-                .iter()
-                .map(|(record, version)| format!("{record}@{version}"))
-                .collect(),
+            ListedItems::HeldRecords(records) => {
+                records.iter().map(|(record, version)| format!("{record}@{version}")).collect()
+            }
         }
     }
 

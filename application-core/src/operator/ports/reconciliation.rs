@@ -118,10 +118,5 @@ pub struct Discrepancy {
 
 impl Discrepancy {
     /// The kinds of discrepancy.
-    pub const KINDS: [&str; 4] = [
-        "NOT_PUBLISHED",
-        "NOT_IN_TOPIC",
-        "NOT_CONSUMED",
-        "UNEXPLAINED",
-    ];
+    pub const KINDS: [&str; 4] = ["NOT_PUBLISHED", "NOT_IN_TOPIC", "NOT_CONSUMED", "UNEXPLAINED"];
 }

@@ -58,10 +58,6 @@ pub struct RecordCounts {
 
 impl<T> Default for RecordPage<T> {
     fn default() -> Self {
-        Self {
-            records: Vec::new(),
-            next: None,
-            counts: RecordCounts::default(),
-        }
+        Self { records: Vec::new(), next: None, counts: RecordCounts::default() }
     }
 }

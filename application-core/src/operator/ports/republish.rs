@@ -231,10 +231,8 @@ mod tests {
             (true, Paused, Some("bob"), Some("ada"), Resume, Ok(Running)),
             (true, Paused, Some("bob"), None, Cancel, Ok(Cancelled)),
         ] {
-            let approval = RepublishApproval {
-                past_horizon,
-                started_by: started_by.map(str::to_owned),
-            };
+            let approval =
+                RepublishApproval { past_horizon, started_by: started_by.map(str::to_owned) };
             let bulk = StoredBulk {
                 state,
                 disposition: Disposition::Requeue,

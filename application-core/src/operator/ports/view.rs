@@ -265,11 +265,7 @@ pub struct AuditFilter {
 impl AuditFilter {
     /// The entries about one event, newest first.
     pub fn for_event(id: &EventId) -> Self {
-        Self {
-            subject: Some(id.to_string()),
-            operator: None,
-            newest_first: true,
-        }
+        Self { subject: Some(id.to_string()), operator: None, newest_first: true }
     }
 }
 

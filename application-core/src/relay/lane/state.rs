@@ -126,11 +126,7 @@ mod tests {
     const B: Position = Position(8);
 
     fn state(phase: Phase, suspect: Option<Position>) -> LaneState {
-        LaneState {
-            phase,
-            suspect,
-            ..LaneState::default()
-        }
+        LaneState { phase, suspect, ..LaneState::default() }
     }
 
     #[test]

@@ -43,11 +43,7 @@ pub trait Broker: Send + Sync {
             batch.lane.destination
         );
         let outcome = BatchOutcome::Failed(SendFailure {
-            failure: Failure::new(
-                Certainty::NotAccepted,
-                FailureClass::DestinationChanged,
-                reason,
-            ),
+            failure: Failure::new(Certainty::NotAccepted, FailureClass::DestinationChanged, reason),
             lane_only: true,
         });
         Box::pin(std::future::ready(PublishResult::nothing(outcome)))

@@ -74,17 +74,11 @@ impl Worker<'_> {
             Ok(fetched) => fetched,
             Err(error) => return self.store_failed(&error),
         };
-        let mut cycle = Cycle {
-            fetched_at: self.now(),
-            routes,
-            failures: 0,
-            contracts_refreshed: None,
-        };
+        let mut cycle =
+            Cycle { fetched_at: self.now(), routes, failures: 0, contracts_refreshed: None };
         self.store_succeeded();
         if let Some(cadence) = self.cadence.as_mut().filter(|_| fetched.is_empty()) {
-            cadence
-                .fast_polls
-                .record_empty_poll(now.until(cycle.fetched_at));
+            cadence.fast_polls.record_empty_poll(now.until(cycle.fetched_at));
         }
         self.report(Observation::Looked);
         let found: HashMap<_, _> = fetched.iter().map(|read| (read.lane, read)).collect();
@@ -178,11 +172,7 @@ impl Worker<'_> {
                 Some(Err((state, failure))) if cycle.failures < MAX_FAILURES => {
                     cycle.failures += 1;
                     deferred_keys.insert(event.key.clone());
-                    let failed = FailedEvent {
-                        event,
-                        revision,
-                        failure,
-                    };
+                    let failed = FailedEvent { event, revision, failure };
                     self.queue_failure(id, failed, state);
                 }
                 Some(Err(_)) | None => {
@@ -193,11 +183,7 @@ impl Worker<'_> {
         // Prefetched events would overtake any event that was left out here.
         let keep_prefetched = batch.len() + parked.len() == fetched && !read.rest.is_empty();
         if !parked.is_empty() {
-            let entry = LaneWrite::Park {
-                lane: id.0,
-                revision,
-                positions: parked,
-            };
+            let entry = LaneWrite::Park { lane: id.0, revision, positions: parked };
             self.queue(entry, FollowUp::None);
         }
         if !batch.is_empty() {
@@ -214,10 +200,7 @@ impl Worker<'_> {
                 revision,
                 events: Arc::new(batch),
                 records,
-                prefetched: keep_prefetched.then_some(Prefetched {
-                    revision,
-                    events: read.rest,
-                }),
+                prefetched: keep_prefetched.then_some(Prefetched { revision, events: read.rest }),
                 age,
                 fetched_at: cycle.fetched_at,
                 routes: cycle.routes.clone(),

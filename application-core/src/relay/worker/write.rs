@@ -88,10 +88,7 @@ impl Worker<'_> {
                 (_, FollowUp::Send(prepared)) => self.send(id, prepared, commit, now),
                 (
                     LaneWrite::Settle { positions, .. },
-                    FollowUp::ReportRecorded {
-                        mut times,
-                        answered_at,
-                    },
+                    FollowUp::ReportRecorded { mut times, answered_at },
                 ) if !positions.is_empty() => {
                     times.record = answered_at.until(now);
                     self.report(Observation::Recorded {

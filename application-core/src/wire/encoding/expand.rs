@@ -53,11 +53,7 @@ enum Node {
 enum Schema {
     Primitive(&'static str),
     Array(Box<Schema>),
-    Struct {
-        name: Option<String>,
-        optional: bool,
-        fields: Members<Schema>,
-    },
+    Struct { name: Option<String>, optional: bool, fields: Members<Schema> },
 }
 
 /// A map in insertion order. A repeated name keeps its first place and its last value, as in Jackson.
@@ -83,10 +79,7 @@ impl Expansion {
         }
         // Like Jackson, this ignores what follows the first value.
         let raw = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(text));
-        let node = match raw
-            .map_err(|_| Unreadable::Invalid)
-            .and_then(|raw| parse(raw, 0))
-        {
+        let node = match raw.map_err(|_| Unreadable::Invalid).and_then(|raw| parse(raw, 0)) {
             Ok(node) => node,
             Err(Unreadable::Invalid) => return Ok(Expanded::No),
             Err(Unreadable::TooDeep) => {
@@ -102,10 +95,9 @@ impl Expansion {
             Err(NoSchema) => Expanded::No,
             Ok(None) => Expanded::WithoutSchema,
             Ok(Some(schema)) => match (&node, write(&node, &schema, json)) {
-                (Node::Object(_), Some(text)) => Expanded::Struct {
-                    text,
-                    schema: schema.members(),
-                },
+                (Node::Object(_), Some(text)) => {
+                    Expanded::Struct { text, schema: schema.members() }
+                }
                 _ => Expanded::Verbatim,
             },
         })
@@ -116,9 +108,9 @@ impl Expansion {
         let primitive = |name| Some(Schema::Primitive(name));
         Ok(match node {
             Node::Null => primitive("bytes").filter(|_| self.nulls),
-            Node::Array(items) if items.is_empty() => self
-                .empty_arrays
-                .then(|| Schema::Array(Box::new(Schema::Primitive("string")))),
+            Node::Array(items) if items.is_empty() => {
+                self.empty_arrays.then(|| Schema::Array(Box::new(Schema::Primitive("string"))))
+            }
             Node::Array(items) => Some(Schema::Array(Box::new(self.item_schema(path, items)?))),
             Node::Object(members) => {
                 let mut fields = Members::new();
@@ -129,11 +121,7 @@ impl Expansion {
                     }
                 }
                 let (name, optional) = (path.map(str::to_owned), true);
-                Some(Schema::Struct {
-                    name,
-                    optional,
-                    fields,
-                })
+                Some(Schema::Struct { name, optional, fields })
             }
             scalar => primitive(scalar.type_name()),
         })
@@ -142,10 +130,7 @@ impl Expansion {
     fn item_schema(&self, path: Option<&str>, items: &[Node]) -> Result<Schema, NoSchema> {
         let mut present = items.iter().filter(|item| !matches!(item, Node::Null));
         let first = present.next().unwrap_or(&Node::Null);
-        if present
-            .clone()
-            .any(|item| item.type_name() != first.type_name())
-        {
+        if present.clone().any(|item| item.type_name() != first.type_name()) {
             return Err(NoSchema);
         }
         if !matches!(first, Node::Object(_)) {
@@ -201,19 +186,12 @@ impl Schema {
     fn members(&self) -> String {
         match self {
             Self::Primitive(name) => format!(r#""type":"{name}","optional":true"#),
-            Self::Array(item) => format!(
-                r#""type":"array","items":{{{}}},"optional":true"#,
-                item.members()
-            ),
-            Self::Struct {
-                name,
-                optional,
-                fields,
-            } => {
-                let fields = fields
-                    .entries
-                    .iter()
-                    .map(|(name, schema)| (name.as_str(), schema.members()));
+            Self::Array(item) => {
+                format!(r#""type":"array","items":{{{}}},"optional":true"#, item.members())
+            }
+            Self::Struct { name, optional, fields } => {
+                let fields =
+                    fields.entries.iter().map(|(name, schema)| (name.as_str(), schema.members()));
                 java::struct_schema(fields.collect(), *optional, name.as_deref())
             }
         }
@@ -223,12 +201,7 @@ impl Schema {
 /// The text of a value, or `None` if it does not fit the schema.
 fn write(node: &Node, schema: &Schema, json: bool) -> Option<String> {
     Some(match (node, schema) {
-        (
-            Node::Null,
-            Schema::Struct {
-                optional: false, ..
-            },
-        ) => return None,
+        (Node::Null, Schema::Struct { optional: false, .. }) => return None,
         (Node::Null, _) => "null".to_owned(),
         (Node::Array(items), Schema::Array(schema)) => {
             let items: Option<Vec<_>> =
@@ -238,11 +211,7 @@ fn write(node: &Node, schema: &Schema, json: bool) -> Option<String> {
         (Node::Object(members), Schema::Struct { fields, .. }) => {
             let mut values = Vec::new();
             for (name, schema) in &fields.entries {
-                let value = match members
-                    .places
-                    .get(name)
-                    .map(|place| &members.entries[*place].1)
-                {
+                let value = match members.places.get(name).map(|place| &members.entries[*place].1) {
                     None | Some(Node::Null) => None,
                     Some(member) => Some(write(member, schema, json)?),
                 };
@@ -293,10 +262,7 @@ fn parse(raw: &RawValue, depth: usize) -> Result<Node, Unreadable> {
 
 impl<T> Members<T> {
     fn new() -> Self {
-        Self {
-            entries: Vec::new(),
-            places: HashMap::new(),
-        }
+        Self { entries: Vec::new(), places: HashMap::new() }
     }
 
     fn insert(&mut self, name: String, value: T) {

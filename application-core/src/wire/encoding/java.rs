@@ -30,11 +30,7 @@ pub(super) fn double(number: f64) -> String {
         return format!("{number:?}");
     }
     let text = format!("{number:E}");
-    if text.contains('.') {
-        text
-    } else {
-        text.replace('E', ".0E")
-    }
+    if text.contains('.') { text } else { text.replace('E', ".0E") }
 }
 
 /// A struct. Its text form omits null fields.
@@ -43,19 +39,11 @@ pub(super) fn struct_value<'a>(
     json: bool,
 ) -> String {
     let field = |(name, value): (&str, Option<String>)| match json {
-        true => Some(format!(
-            "{}:{}",
-            quote(name),
-            value.as_deref().unwrap_or("null")
-        )),
+        true => Some(format!("{}:{}", quote(name), value.as_deref().unwrap_or("null"))),
         false => Some(format!("{name}={}", value?)),
     };
     let fields: Vec<_> = fields.filter_map(field).collect();
-    format!(
-        "{}{{{}}}",
-        if json { "" } else { "Struct" },
-        fields.join(",")
-    )
+    format!("{}{{{}}}", if json { "" } else { "Struct" }, fields.join(","))
 }
 
 /// The members of a struct's schema, from the names and schema members of its fields.

@@ -33,14 +33,8 @@ pub(super) struct Breaker {
 
 #[derive(Debug)]
 enum State {
-    Closed {
-        at_least_until: Duration,
-    },
-    Open {
-        since: Duration,
-        probes: [Probes; 2],
-        impasse: Impasse,
-    },
+    Closed { at_least_until: Duration },
+    Open { since: Duration, probes: [Probes; 2], impasse: Impasse },
 }
 
 /// The probes of one [`Class`].
@@ -52,9 +46,7 @@ pub(super) struct Probes {
 
 impl Default for State {
     fn default() -> Self {
-        Self::Closed {
-            at_least_until: Duration::ZERO,
-        }
+        Self::Closed { at_least_until: Duration::ZERO }
     }
 }
 
@@ -95,9 +87,7 @@ impl Breaker {
         }
         if self.is_open() {
             self.recoveries += 1;
-            self.state = State::Closed {
-                at_least_until: now + SHORTEST_CLOSED,
-            };
+            self.state = State::Closed { at_least_until: now + SHORTEST_CLOSED };
         }
     }
 
@@ -127,11 +117,8 @@ impl Breaker {
         if now < at_least_until || !(keys.len() == FAILING_KEYS || gone && suspicious) {
             return None;
         }
-        self.state = State::Open {
-            since: now,
-            probes: Default::default(),
-            impasse: Impasse::new(now),
-        };
+        self.state =
+            State::Open { since: now, probes: Default::default(), impasse: Impasse::new(now) };
         (self.last_success, self.last_opened) = (None, now);
         Some(now.saturating_sub(*began))
     }

@@ -22,11 +22,7 @@ pub(super) struct Impasse {
 
 impl Impasse {
     pub(super) fn new(now: Duration) -> Self {
-        Self {
-            since: now,
-            wait: FIRST_WAIT,
-            key: None,
-        }
+        Self { since: now, wait: FIRST_WAIT, key: None }
     }
 
     /// Restarts the wait, because there was an untried event to probe with.

@@ -157,11 +157,7 @@ impl<T> Scheduler<T> {
         let partition = &self.partitions[&assignment];
         let (records, bytes) = partition.buffered[origin as usize];
         let paused = origin == Origin::Fetched && !partition.overflow.is_empty();
-        if paused || bytes >= BUFFER.1 {
-            0
-        } else {
-            BUFFER.0.saturating_sub(records)
-        }
+        if paused || bytes >= BUFFER.1 { 0 } else { BUFFER.0.saturating_sub(records) }
     }
 
     /// Whether a request slot is idle while the partition's full buffer may hide other keys. Ask after dispatching.
@@ -189,10 +185,8 @@ impl<T> Scheduler<T> {
 
     /// The keys that have stored records buffered or in flight. Reading those again would return stale copies.
     pub fn stored_keys(&self, assignment: Assignment) -> Vec<Vec<u8>> {
-        let keys = self
-            .keys
-            .range((assignment, Vec::new())..)
-            .take_while(|(id, _)| id.0 == assignment);
+        let keys =
+            self.keys.range((assignment, Vec::new())..).take_while(|(id, _)| id.0 == assignment);
         let stored = keys.filter(|(_, key)| {
             key.state == KeyState::InFlight(Origin::Stored)
                 || !key.queues[Origin::Stored as usize].is_empty()
@@ -211,10 +205,10 @@ impl<T> Scheduler<T> {
         }
         let (id, origin) = ((assignment, key), entry.origin);
         let known = self.keys.get(&id).map(|key| key.state);
-        let key = self.keys.entry(id.clone()).or_insert_with(|| Key {
-            queues: Default::default(),
-            state: KeyState::Ready,
-        });
+        let key = self
+            .keys
+            .entry(id.clone())
+            .or_insert_with(|| Key { queues: Default::default(), state: KeyState::Ready });
         key.queues[origin as usize].push_back(entry);
         match known {
             None => self.make_ready(id),
@@ -270,11 +264,7 @@ impl<T> Scheduler<T> {
     /// When [`dispatch`](Self::dispatch) has work if nothing else happens.
     pub fn next_deadline(&self) -> Option<Duration> {
         let starts = [Class::Retry, Class::Untried].map(|class| self.earliest_start(class));
-        starts
-            .into_iter()
-            .flatten()
-            .chain(self.waiting.first().map(|(until, _)| *until))
-            .min()
+        starts.into_iter().flatten().chain(self.waiting.first().map(|(until, _)| *until)).min()
     }
 
     /// Notes that the receiver accepted an event.
@@ -306,9 +296,7 @@ impl<T> Scheduler<T> {
         let (class, is_leftover) = (task.entry.class(), self.is_leftover(task));
         let mut outage = None;
         if !is_leftover {
-            outage = self
-                .breaker
-                .failed(&task.key, class, kind == FailureKind::Gone, now);
+            outage = self.breaker.failed(&task.key, class, kind == FailureKind::Gone, now);
             if task.probe {
                 self.breaker.probe_failed(class, task.started, now);
             }
@@ -332,10 +320,7 @@ impl<T> Scheduler<T> {
             FailureKind::Rejected if self.rejections.are_trusted(now) => {
                 (before + 1, self.tries.wait_after(before + 1, failure))
             }
-            _ => (
-                before + 1,
-                self.policy.retry_schedule.get(before as usize).copied(),
-            ),
+            _ => (before + 1, self.policy.retry_schedule.get(before as usize).copied()),
         };
         match delay {
             None => self.rejections.given_up(&task.key),
@@ -346,10 +331,7 @@ impl<T> Scheduler<T> {
         }
         let retry = delay.map(|delay| {
             let jittered = delay + delay / 1_000 * (self.draw() % 200);
-            Retry {
-                attempts,
-                delay: jittered.max(self.paused_until.saturating_sub(now)),
-            }
+            Retry { attempts, delay: jittered.max(self.paused_until.saturating_sub(now)) }
         });
         Verdict { retry, outage }
     }
@@ -358,9 +340,7 @@ impl<T> Scheduler<T> {
     pub fn finish(&mut self, task: Task<T>, outcome: Outcome, now: Duration) {
         let (started, is_leftover) = (task.started, self.is_leftover(&task));
         self.rate.finished(started);
-        let Task {
-            mut entry, key: id, ..
-        } = task;
+        let Task { mut entry, key: id, .. } = task;
         let Some(partition) = self.partitions.get_mut(&id.0) else {
             return;
         };
@@ -410,11 +390,8 @@ impl<T> Scheduler<T> {
     /// When the next first attempt or retry may start. `None` if no key is ready or a task must finish first.
     fn earliest_start(&self, class: Class) -> Option<Duration> {
         self.ready[class as usize].front()?;
-        let in_flight: usize = self
-            .partitions
-            .values()
-            .map(|one| one.in_flight[class as usize])
-            .sum();
+        let in_flight: usize =
+            self.partitions.values().map(|one| one.in_flight[class as usize]).sum();
         let turn = match self.probes(class) {
             _ if !self.has_free_slot() => return None,
             Some(probes) if in_flight == 0 => probes.next,
@@ -425,11 +402,7 @@ impl<T> Scheduler<T> {
             }
             None => Duration::ZERO,
         };
-        Some(
-            turn.max(self.paused_until)
-                .max(self.next_rate_slot)
-                .max(self.rate.earliest_start()),
-        )
+        Some(turn.max(self.paused_until).max(self.next_rate_slot).max(self.rate.earliest_start()))
     }
 
     fn concurrency(&self) -> usize {
@@ -453,9 +426,7 @@ impl<T> Scheduler<T> {
     }
 
     fn partition(&mut self, assignment: Assignment) -> &mut Partition {
-        self.partitions
-            .get_mut(&assignment)
-            .expect("the partition is assigned")
+        self.partitions.get_mut(&assignment).expect("the partition is assigned")
     }
 
     fn rate_interval(&self) -> Duration {
@@ -469,10 +440,7 @@ impl<T> Scheduler<T> {
 
     /// The high bits of a linear congruential generator.
     fn draw(&mut self) -> u32 {
-        self.random = self
-            .random
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.random >> 32) as u32
     }
 }

@@ -21,23 +21,15 @@ impl<T> Scheduler<T> {
     /// Whether a later record of the task's key is buffered.
     #[doc(hidden)]
     pub fn has_successor(&self, task: &Task<T>) -> bool {
-        let queues = self
-            .keys
-            .get(&task.key)
-            .into_iter()
-            .flat_map(|key| &key.queues);
+        let queues = self.keys.get(&task.key).into_iter().flat_map(|key| &key.queues);
         // After a restart, a stored record and earlier ones may be fetched again.
-        queues
-            .flatten()
-            .any(|entry| entry.offset > task.entry.offset)
+        queues.flatten().any(|entry| entry.offset > task.entry.offset)
     }
 
     /// Whether the open circuit has lacked an untried event for so long that this failed probe may be given up.
     #[doc(hidden)]
     pub fn may_give_up(&mut self, task: &Task<T>) -> bool {
-        self.breaker
-            .impasse()
-            .is_some_and(|impasse| impasse.is_reached(task.started))
+        self.breaker.impasse().is_some_and(|impasse| impasse.is_reached(task.started))
     }
 
     /// Notes that a failed probe is given up, so that its successor becomes a probe. Returns `false` if it may not be.

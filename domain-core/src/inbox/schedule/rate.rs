@@ -63,9 +63,8 @@ struct Limit {
 impl AdaptiveRate {
     /// The time between two requests, in whole microseconds; zero without a limit.
     pub(super) fn interval(&self) -> Duration {
-        self.limit.map_or(Duration::ZERO, |limit| {
-            Duration::from_micros((1e6 / limit.per_second) as u64)
-        })
+        self.limit
+            .map_or(Duration::ZERO, |limit| Duration::from_micros((1e6 / limit.per_second) as u64))
     }
 
     /// Bounds the tasks in flight to a few more than the limit needs. Without that, the requests that pile up during a stall of
@@ -73,8 +72,7 @@ impl AdaptiveRate {
     pub(super) fn earliest_start(&self) -> Duration {
         let blocking = self.limit.and_then(|limit| {
             let allowed = (1.5 * limit.per_second * self.latency.as_secs_f64()) as usize + 2;
-            self.in_flight
-                .get(self.in_flight.len().checked_sub(allowed)?)
+            self.in_flight.get(self.in_flight.len().checked_sub(allowed)?)
         });
         blocking.map_or(Duration::ZERO, |started| *started + LONGEST_STALL)
     }
@@ -86,13 +84,10 @@ impl AdaptiveRate {
     }
 
     pub(super) fn started(&mut self, now: Duration) {
-        let old = self
-            .in_flight
-            .partition_point(|at| *at + LONGEST_STALL <= now);
+        let old = self.in_flight.partition_point(|at| *at + LONGEST_STALL <= now);
         self.in_flight.drain(..old);
         self.in_flight.push_back(now);
-        self.limit
-            .take_if(|limit| limit.reduced_at + LIFTED_AFTER <= now);
+        self.limit.take_if(|limit| limit.reduced_at + LIFTED_AFTER <= now);
     }
 
     pub(super) fn succeeded(&mut self, key: &KeyId, started: Duration, now: Duration) {
@@ -145,15 +140,9 @@ impl AdaptiveRate {
             return;
         }
         self.throttled = (self.throttled << 1) | 1;
-        let threshold = if self.keys.is_selective() {
-            OVERLOAD_IF_SELECTIVE
-        } else {
-            OVERLOAD
-        };
+        let threshold = if self.keys.is_selective() { OVERLOAD_IF_SELECTIVE } else { OVERLOAD };
         let is_overload = !pause.is_zero() || self.throttled.count_ones() >= threshold;
-        let is_due = self
-            .limit
-            .is_none_or(|limit| limit.reduced_at + WINDOW <= now);
+        let is_due = self.limit.is_none_or(|limit| limit.reduced_at + WINDOW <= now);
         if !is_overload || !is_due || self.successes.is_empty() {
             return;
         }

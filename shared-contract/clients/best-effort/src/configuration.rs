@@ -97,10 +97,8 @@ impl Configuration {
         for contract in contracts {
             let key = (contract.id.to_string(), contract.version.value());
             let format = formats.remove(&key).unwrap_or_default();
-            let destination = self
-                .destinations
-                .iter()
-                .find(|one| one.name == contract.destination.as_str());
+            let destination =
+                self.destinations.iter().find(|one| one.name == contract.destination.as_str());
             let route = match destination {
                 _ if contract.ordered || format.tombstone => Err("it is ordered or a tombstone, \
                      so a lost event would corrupt its consumers' state; \
@@ -138,9 +136,7 @@ impl Configuration {
             };
             let id = LogicalDestinationId::parse(destination.name.clone())
                 .map_err(|error| problem(error.to_string()))?;
-            options
-                .partitioners
-                .insert(destination.topic.clone(), destination.partitioner);
+            options.partitioners.insert(destination.topic.clone(), destination.partitioner);
             if destination.format.schema_type().is_some() {
                 return Err(problem(
                     "a schema registry format needs the outbox; append its events instead"

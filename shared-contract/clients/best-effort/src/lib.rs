@@ -109,12 +109,7 @@ impl BestEffort {
                 "best-effort publishing is degraded"
             );
         }
-        Ok(Self(Some(Arc::new(Enabled {
-            kafka,
-            routes,
-            outcomes,
-            registry,
-        }))))
+        Ok(Self(Some(Arc::new(Enabled { kafka, routes, outcomes, registry }))))
     }
 
     /// A publisher for deployments that turn the feature off. Every call fails with [`Error::Disabled`].
@@ -131,8 +126,7 @@ impl BestEffort {
         aggregate_id: impl Display,
         event: &E,
     ) -> Result<Outcome, Error> {
-        self.publish_with(aggregate_id, event, &Metadata::default())
-            .await
+        self.publish_with(aggregate_id, event, &Metadata::default()).await
     }
 
     /// Like [`Self::publish`], with a tenant, a trace context or other metadata.
@@ -147,10 +141,8 @@ impl BestEffort {
     ) -> Result<Outcome, Error> {
         let enabled = self.0.as_ref().ok_or(Error::Disabled)?;
         let contract = E::contract();
-        let unusable = |reason: &str| Error::Contract {
-            contract: contract.id(),
-            reason: reason.to_owned(),
-        };
+        let unusable =
+            |reason: &str| Error::Contract { contract: contract.id(), reason: reason.to_owned() };
         let version = contract.version().unsigned_abs();
         let route = enabled.routes.get(&(contract.id().to_owned(), version));
         let route = route.ok_or_else(|| {
@@ -170,10 +162,8 @@ impl BestEffort {
         let metadata = normalized.as_ref().unwrap_or(metadata);
         metadata.check(route.tenants).map_err(invalid)?;
 
-        let event_id = metadata
-            .event_id
-            .clone()
-            .unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
+        let event_id =
+            metadata.event_id.clone().unwrap_or_else(|| uuid::Uuid::now_v7().to_string());
         let format = format_description!(
             "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
         );
@@ -201,11 +191,8 @@ impl BestEffort {
         let (traceparent, tracestate) = (traceparent.as_deref(), tracestate.as_deref());
         let record = record(&envelope, &route.format, traceparent, tracestate).map_err(invalid)?;
 
-        let mut attempt = Attempt {
-            enabled,
-            destination: destination.as_str(),
-            outcome: "INDETERMINATE",
-        };
+        let mut attempt =
+            Attempt { enabled, destination: destination.as_str(), outcome: "INDETERMINATE" };
         let outcome = Outcome::from(enabled.kafka.send_once(destination, &record).await);
         attempt.outcome = outcome.name();
         if let Some(failure) = outcome.failure() {
@@ -254,18 +241,12 @@ struct Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.enabled
-            .outcomes
-            .get_or_create(&labels(self.destination, self.outcome))
-            .inc();
+        self.enabled.outcomes.get_or_create(&labels(self.destination, self.outcome)).inc();
     }
 }
 
 fn labels(destination: &str, outcome: &str) -> [(&'static str, String); 2] {
-    [
-        ("destination", destination.to_owned()),
-        ("outcome", outcome.to_owned()),
-    ]
+    [("destination", destination.to_owned()), ("outcome", outcome.to_owned())]
 }
 
 fn invalid(reason: impl Display) -> Error {

@@ -33,26 +33,14 @@ impl Metadata {
     /// Names every invalid field, but not its value.
     pub(crate) fn check(&self, tenants: TenantMode) -> Result<(), String> {
         let ids = [
-            self.event_id
-                .clone()
-                .and_then(|id| EventId::parse(id).err()),
-            self.correlation_id
-                .clone()
-                .and_then(|id| CorrelationId::parse(id).err()),
-            self.causation_id
-                .clone()
-                .and_then(|id| CausationId::parse(id).err()),
-            self.tenant_id
-                .clone()
-                .and_then(|id| TenantId::parse(id).err()),
+            self.event_id.clone().and_then(|id| EventId::parse(id).err()),
+            self.correlation_id.clone().and_then(|id| CorrelationId::parse(id).err()),
+            self.causation_id.clone().and_then(|id| CausationId::parse(id).err()),
+            self.tenant_id.clone().and_then(|id| TenantId::parse(id).err()),
         ];
         let mut problems: Vec<_> = ids.iter().flatten().map(ToString::to_string).collect();
         problems.extend(tenants.refusal(self.tenant_id.is_some()).map(str::to_owned));
-        if problems.is_empty() {
-            Ok(())
-        } else {
-            Err(problems.join("; "))
-        }
+        if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 }
 
@@ -62,10 +50,7 @@ fn normalize_request_id(id: &str) -> String {
         return id.to_owned();
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "._:-".contains(c);
-    let start = id
-        .chars()
-        .take(64)
-        .skip_while(|c| !c.is_ascii_alphanumeric());
+    let start = id.chars().take(64).skip_while(|c| !c.is_ascii_alphanumeric());
     let prefix: String = start.map(|c| if allowed(c) { c } else { '_' }).collect();
     let separator = if prefix.is_empty() { "" } else { "-" };
     let hash = Sha256Digest::of(id.replace('\0', "\u{fffd}").as_bytes()).to_hex();

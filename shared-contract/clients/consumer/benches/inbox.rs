@@ -4,10 +4,7 @@
 //!
 //! All read the same topic on the same servers in one run. No figure can fail the benchmark.
 #![forbid(unsafe_code)]
-#![expect(
-    clippy::unwrap_used,
-    reason = "a benchmark that cannot go on ends here"
-)]
+#![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends here")]
 #![expect(clippy::disallowed_methods, reason = "polling needs a sleep")]
 
 #[expect(dead_code, reason = "the tests use more of it")]
@@ -65,11 +62,8 @@ async fn main() {
         }
     }
     let [bare, inbox, one_by_one, watermill] = best;
-    let mut found = vec![
-        ("bare_consumer", bare),
-        ("inbox", inbox),
-        ("inbox_vs_bare_consumer", inbox / bare),
-    ];
+    let mut found =
+        vec![("bare_consumer", bare), ("inbox", inbox), ("inbox_vs_bare_consumer", inbox / bare)];
     if watermill > 0.0 {
         found.extend([
             ("inbox_one_by_one", one_by_one),
@@ -148,14 +142,10 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
                 .create()
                 .unwrap();
             let mut one = TopicPartitionList::new();
-            one.add_partition_offset(&fixture.topic, partition, Offset::Beginning)
-                .unwrap();
+            one.add_partition_offset(&fixture.topic, partition, Offset::Beginning).unwrap();
             consumer.assign(&one).unwrap();
-            let (pool, topic, done) = (
-                fixture.pool.clone(),
-                fixture.topic.clone(),
-                Arc::clone(&done),
-            );
+            let (pool, topic, done) =
+                (fixture.pool.clone(), fixture.topic.clone(), Arc::clone(&done));
             tokio::spawn(async move {
                 loop {
                     let (mut window, mut next) = (Vec::new(), 0);
@@ -185,9 +175,7 @@ async fn bare(fixture: &ConsumerFixture, events: u32) -> f64 {
                     }
                     tx.commit().await.unwrap();
                     let mut offsets = TopicPartitionList::new();
-                    offsets
-                        .add_partition_offset(&topic, partition, Offset::Offset(next))
-                        .unwrap();
+                    offsets.add_partition_offset(&topic, partition, Offset::Offset(next)).unwrap();
                     consumer.commit(&offsets, CommitMode::Async).unwrap();
                     done.fetch_add(u64::try_from(window.len()).unwrap(), Ordering::Relaxed);
                 }

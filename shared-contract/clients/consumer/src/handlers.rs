@@ -80,10 +80,7 @@ impl Registered {
                 Err(error) => Box::pin(async move { Err(error.into()) }),
             }
         });
-        Self {
-            call,
-            may_commit: true,
-        }
+        Self { call, may_commit: true }
     }
 
     pub(crate) fn borrowing<E, F>(handler: F) -> Self
@@ -104,9 +101,6 @@ impl Registered {
                 }
             }
         };
-        Self {
-            may_commit: false,
-            ..Self::owning(lend)
-        }
+        Self { may_commit: false, ..Self::owning(lend) }
     }
 }

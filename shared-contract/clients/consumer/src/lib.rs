@@ -270,9 +270,8 @@ impl Consumer {
     ) -> Duration {
         if !range.contains(&value) {
             let (least, most) = range.into_inner();
-            self.findings.push(format!(
-                "{setting} is {value:?}; set it between {least:?} and {most:?}"
-            ));
+            self.findings
+                .push(format!("{setting} is {value:?}; set it between {least:?} and {most:?}"));
         }
         value
     }
@@ -325,16 +324,10 @@ impl Consumer {
         mut self,
         mut topic: Configuration,
     ) -> Result<KafkaConsumer, ConfigurationError> {
-        topic
-            .group
-            .get_or_insert_with(|| format!("{}.{}", self.store.database(), self.name));
+        topic.group.get_or_insert_with(|| format!("{}.{}", self.store.database(), self.name));
         let (policy, connections, drain_timeout) =
             (self.policy.take(), self.connections, self.drain_timeout);
-        let Parts {
-            identity,
-            inbox,
-            subscription,
-        } = self.into_parts()?;
+        let Parts { identity, inbox, subscription } = self.into_parts()?;
         let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
         if let Some(timeout) = drain_timeout {
             consumer = consumer.with_drain_timeout(timeout);
@@ -361,30 +354,17 @@ impl Consumer {
             handler_timeout,
             drain_timeout,
         } = self;
-        findings.extend(
-            subscription
-                .set_mapping(mapping)
-                .err()
-                .into_iter()
-                .flat_map(|error| error.0),
-        );
+        findings
+            .extend(subscription.set_mapping(mapping).err().into_iter().flat_map(|error| error.0));
         let id = ConsumerId::parse(name).map_err(|error| findings.push(error.to_string()));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             return Err(ConfigurationError(findings));
         };
-        let identity = Identity {
-            id,
-            effect_generation: 0,
-        };
+        let identity = Identity { id, effect_generation: 0 };
         let handlers = Arc::new(handlers);
         let dispatch = Arc::clone(&handlers).dispatch(identity.to_string());
         let mut inbox = store
-            .inbox(
-                identity.clone(),
-                dispatch,
-                connections,
-                PostgresInbox::MOST_STORED,
-            )
+            .inbox(identity.clone(), dispatch, connections, PostgresInbox::MOST_STORED)
             .allowing_commits(move |event| handlers.may_commit(event));
         if let Some(timeout) = handler_timeout {
             inbox = inbox.with_handler_timeout(timeout);
@@ -393,10 +373,6 @@ impl Consumer {
             inbox = inbox.with_drain_timeout(timeout);
         }
         let inbox = Arc::new(inbox);
-        Ok(Parts {
-            identity,
-            inbox,
-            subscription,
-        })
+        Ok(Parts { identity, inbox, subscription })
     }
 }

@@ -65,12 +65,7 @@ impl TestInbox {
             Reading::NotSubscribed(_) => return Ok(Delivery::Skipped),
             Reading::Unreadable(_, failure) => return Err(ApplyError::Failed(failure)),
         };
-        let answer = self
-            .0
-            .inbox
-            .attempt(&event)
-            .await
-            .map_err(|failed| failed.error)?;
+        let answer = self.0.inbox.attempt(&event).await.map_err(|failed| failed.error)?;
         Ok(match answer {
             Answer::Applied => Delivery::Applied,
             Answer::Duplicate => Delivery::Duplicate,

@@ -19,9 +19,7 @@ pub(crate) struct Declared {
 impl Declared {
     /// Finds the attribute of a type.
     pub(crate) fn of(name: &Ident, attributes: &[Attribute]) -> syn::Result<Self> {
-        let attribute = attributes
-            .iter()
-            .find(|attribute| attribute.path().is_ident("event"));
+        let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("event"));
         attribute.map_or_else(
             || {
                 let form = r#"#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]"#;
@@ -40,12 +38,7 @@ impl Declared {
 
 impl Parse for Declared {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        let mut declared = Self {
-            contract: input.parse()?,
-            version: 1,
-            to: None,
-            aggregate: None,
-        };
+        let mut declared = Self { contract: input.parse()?, version: 1, to: None, aggregate: None };
         while !input.is_empty() {
             input.parse::<Token![,]>()?;
             if input.is_empty() {

@@ -57,10 +57,7 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
     })?;
     let text = std::fs::read_to_string(&settings)
         .map_err(|error| contract_error(format!("{}: {error}", settings.display())))?;
-    for (key, argument) in [
-        ("destination", &declared.to),
-        ("aggregate", &declared.aggregate),
-    ] {
+    for (key, argument) in [("destination", &declared.to), ("aggregate", &declared.aggregate)] {
         if let (Some(argument), Some(in_file)) = (argument, value(&text, key))
             && argument.value() != in_file
         {
@@ -85,15 +82,10 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
 /// Finds the contract's schema and `.toml` file, in the crate's directory or the nearest parent that has both.
 fn find(stem: &str) -> Option<(PathBuf, PathBuf)> {
     let crate_folder = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-    let folders = crate_folder
-        .ancestors()
-        .map(|folder| folder.join("messaging/contracts"));
+    let folders = crate_folder.ancestors().map(|folder| folder.join("messaging/contracts"));
     folders
         .map(|folder| {
-            (
-                folder.join(format!("{stem}.schema.json")),
-                folder.join(format!("{stem}.toml")),
-            )
+            (folder.join(format!("{stem}.schema.json")), folder.join(format!("{stem}.toml")))
         })
         .find(|(schema, settings)| schema.is_file() && settings.is_file())
 }
@@ -132,10 +124,7 @@ mod tests {
                 quote!(#[event("shop.order.placed", topic = "a")]),
                 "expected `version`, `to` or `aggregate`",
             ),
-            (
-                quote!(#[event("shop.order.lost")]),
-                "contracts add src/events.rs OrderPlaced",
-            ),
+            (quote!(#[event("shop.order.lost")]), "contracts add src/events.rs OrderPlaced"),
             (
                 quote!(#[event("shop.order.placed", version = 3)]),
                 "shop.order.placed.v3.schema.json",

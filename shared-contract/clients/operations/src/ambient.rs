@@ -79,11 +79,7 @@ impl Observer for Log {
             Event::InvalidResult { peer, violation }
                 if self.results.is_new(&format!("{peer} {violation}")) =>
             {
-                tracing::warn!(
-                    peer,
-                    violation,
-                    "ignored an invalid result; fix the peer's worker"
-                );
+                tracing::warn!(peer, violation, "ignored an invalid result; fix the peer's worker");
             }
             Event::Ignored(reason) if self.results.is_new(reason) => {
                 tracing::info!(reason, "ignored a result")

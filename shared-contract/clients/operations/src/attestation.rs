@@ -75,17 +75,8 @@ impl CurrentEvidence {
                 State::Without(WithoutEvidence::Accept)
             }
             Attestation::Unreadable(why) => State::Invalid(why.clone()),
-            Attestation::Signed {
-                document,
-                signature,
-                keys,
-                environment,
-            } => {
-                let trust = Trust {
-                    keys,
-                    environment,
-                    inbox_prefix: self.inbox_prefix.as_deref(),
-                };
+            Attestation::Signed { document, signature, keys, environment } => {
+                let trust = Trust { keys, environment, inbox_prefix: self.inbox_prefix.as_deref() };
                 let verified = self.runtime.verify_evidence(document, signature, &trust);
                 verified.map_or_else(
                     |error| State::Invalid(application_core::error_chain(&error)),
@@ -105,14 +96,10 @@ impl CurrentEvidence {
     /// The attested system and account; without evidence, the binding's name stands for both.
     pub(crate) fn system_and_account(&self) -> (String, String) {
         match &*self.state.read().unwrap_or_else(PoisonError::into_inner) {
-            State::Verified(evidence) => (
-                evidence.system_id().to_owned(),
-                evidence.account_id().to_owned(),
-            ),
-            _ => (
-                self.runtime.binding().to_owned(),
-                self.runtime.binding().to_owned(),
-            ),
+            State::Verified(evidence) => {
+                (evidence.system_id().to_owned(), evidence.account_id().to_owned())
+            }
+            _ => (self.runtime.binding().to_owned(), self.runtime.binding().to_owned()),
         }
     }
 

@@ -165,11 +165,7 @@ impl Operations {
     ) -> Result<Self, OpenError> {
         let runtime = load(&config).map_err(|error| match error {
             runtime::Error::Refused(Refused::Findings(findings)) => OpenError::Findings(
-                findings
-                    .iter()
-                    .map(ToString::to_string)
-                    .collect::<Vec<_>>()
-                    .join("\n"),
+                findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"),
             ),
             other => OpenError::Bundle(other),
         })?;
@@ -186,22 +182,13 @@ impl Operations {
         };
         let connection = connection.with_minimum_version(runtime.minimum_server_version());
         if config.require_connection {
-            connection
-                .check_version()
-                .map_err(OpenError::ServerVersion)?;
+            connection.check_version().map_err(OpenError::ServerVersion)?;
         }
         let (contract, schemas) = (runtime.contract().clone(), runtime.schemas());
         let mismatches = runtime.aggregation_mismatches().clone();
-        let Policy {
-            groups,
-            revoked,
-            attestation,
-        } = config.policy;
-        let evidence = Arc::new(CurrentEvidence::new(
-            runtime,
-            config.nats.inbox_prefix,
-            &attestation,
-        ));
+        let Policy { groups, revoked, attestation } = config.policy;
+        let evidence =
+            Arc::new(CurrentEvidence::new(runtime, config.nats.inbox_prefix, &attestation));
         let (system, account) = evidence.system_and_account();
         let directory = Arc::new(Directory::new(groups, revoked));
         let time = Arc::new(ProcessTime::start());
@@ -229,11 +216,8 @@ impl Operations {
         let mut executor = Executor::new(setup.clone());
         for (name, reason) in &mismatches {
             // The application may have replaced the adapter with one that fits.
-            let adapter = setup
-                .contract
-                .interactions
-                .get(name)
-                .and_then(|it| it.aggregation.as_ref());
+            let adapter =
+                setup.contract.interactions.get(name).and_then(|it| it.aggregation.as_ref());
             let used = adapter.and_then(|it| setup.adapters.aggregators.get(&it.version));
             if used.is_some_and(|used| shipped.values().any(|it| Arc::ptr_eq(it, used))) {
                 executor.set_unrunnable(name, reason);
@@ -252,8 +236,7 @@ impl Operations {
 
     /// Replaces the groups, the revocations and the evidence of a running executor.
     pub fn reload(&self, policy: &Policy) {
-        self.directory
-            .replace(policy.groups.clone(), policy.revoked.clone());
+        self.directory.replace(policy.groups.clone(), policy.revoked.clone());
         self.evidence.replace(&policy.attestation);
     }
 
@@ -275,10 +258,7 @@ impl Operations {
         let (contract, peers) = (&self.contract, self.directory.peers());
         self.connection.is_connected()
             && self.store.load("", 0).await.is_ok()
-            && self
-                .resources
-                .are_ready(&self.connection, contract, &peers)
-                .await
+            && self.resources.are_ready(&self.connection, contract, &peers).await
     }
 }
 
@@ -292,9 +272,6 @@ impl std::ops::Deref for Operations {
 
 fn load(config: &Config) -> Result<runtime::Runtime, runtime::Error> {
     // Accept bindings that cannot be proved compatible, because the executor validates every payload that it builds.
-    let options = Options {
-        runtime_schema_check: true,
-        ..Options::default()
-    };
+    let options = Options { runtime_schema_check: true, ..Options::default() };
     Bundle::read(&config.bundle)?.runtime(config.application.as_deref(), &options)
 }

@@ -60,10 +60,7 @@ impl State {
         let streams: BTreeSet<_> = streams.map(|stream| &stream.name).collect();
         for stream in streams {
             // The answer for any consumer name tells whether the stream exists.
-            let any = Consumer {
-                stream: stream.clone(),
-                name: "countersign".to_owned(),
-            };
+            let any = Consumer { stream: stream.clone(), name: "countersign".to_owned() };
             if !results.iter().any(|consumer| consumer.stream == *stream)
                 && matches!(connection.presence(&any).await, Ok(Presence::NoStream))
             {

@@ -12,14 +12,9 @@ use tokio::sync::oneshot;
 /// Whether the process has a handler for SIGHUP, SIGINT or SIGTERM.
 fn handles_signals() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigCgt:"))
-        .unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
     let mask = u64::from_str_radix(mask.trim(), 16).unwrap();
-    [1, 2, 15]
-        .iter()
-        .any(|signal| mask & (1 << (signal - 1)) != 0)
+    [1, 2, 15].iter().any(|signal| mask & (1 << (signal - 1)) != 0)
 }
 
 #[tokio::test]
@@ -33,26 +28,16 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
     let app = TestApp::ready().await;
     let secret = app.path().join("database");
     std::fs::write(&secret, &app.url).unwrap();
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &format!("secret://file{}", secret.display()),
-    );
+    app.edit("secret://env/DATABASE_URL", &format!("secret://file{}", secret.display()));
     let (stop, stopped) = oneshot::channel::<()>();
-    let relay = tokio::spawn(countersign_relay::run(
-        app.path().join("countersign.toml"),
-        async {
-            let _ = stopped.await;
-        },
-    ));
+    let relay = tokio::spawn(countersign_relay::run(app.path().join("countersign.toml"), async {
+        let _ = stopped.await;
+    }));
     app.append(0..3).await;
     app.records(3).await;
 
     // The service's own panic reaches its own hook, and does not stop the relay.
-    assert!(
-        std::thread::spawn(|| panic!("a faulty handler"))
-            .join()
-            .is_err()
-    );
+    assert!(std::thread::spawn(|| panic!("a faulty handler")).join().is_err());
     assert!(HOOK_RAN.load(Ordering::Relaxed));
     assert!(!handles_signals() && !tracing::dispatcher::has_been_set());
     let schedule = r#"SELECT countersign.schedule(now() + interval '1 s', 'shop.order.placed', 'later',
@@ -70,9 +55,7 @@ async fn relays_and_runs_the_jobs_without_taking_over_the_process() {
 
 #[tokio::test]
 async fn names_a_missing_profile() {
-    let error = countersign_relay::run("missing.toml", std::future::pending())
-        .await
-        .unwrap_err();
+    let error = countersign_relay::run("missing.toml", std::future::pending()).await.unwrap_err();
     assert!(error.to_string().contains("missing.toml"), "{error}");
 }
 

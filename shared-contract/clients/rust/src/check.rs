@@ -48,8 +48,6 @@ impl Outbox {
                 .fetch_one(database)
                 .await
                 .map_err(CheckError::Database)?;
-        Findings(findings.lines().map(str::to_owned).collect())
-            .or(())
-            .map_err(CheckError::Mismatch)
+        Findings(findings.lines().map(str::to_owned).collect()).or(()).map_err(CheckError::Mismatch)
     }
 }

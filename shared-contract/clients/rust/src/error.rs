@@ -53,9 +53,7 @@ impl Error {
     /// sqlx rolls the whole transaction back if a nested `begin()` is cancelled, and later statements commit by themselves.
     pub(crate) fn require_open(is_open: bool) -> Result<(), Self> {
         let ended = "the transaction was rolled back, as happens when a nested `begin()` is cancelled; repeat it from its start";
-        is_open
-            .then_some(())
-            .ok_or_else(|| Self::Refused(Findings(vec![ended.to_owned()])))
+        is_open.then_some(()).ok_or_else(|| Self::Refused(Findings(vec![ended.to_owned()])))
     }
 
     /// Adds the event's position in a batch to a rejection, in the words of `countersign.append_many`.

@@ -144,9 +144,8 @@ async fn refuse(connection: &mut PgConnection, reason: &str) {
 }
 
 pub(crate) fn refusal(error: sqlx::Error) -> Error {
-    let server_error = error
-        .as_database_error()
-        .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+    let server_error =
+        error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
     match server_error.map(|server_error| (server_error.code(), server_error)) {
         Some(("CS001", server_error)) => {
             let findings = server_error.detail().unwrap_or(server_error.message());

@@ -73,9 +73,7 @@ impl Outbox {
             None => schedulable(&event),
         };
         let event = accepted(transaction, event).await?;
-        transaction
-            .schedule_by_key(key, deliver_at.into(), &event)
-            .await
+        transaction.schedule_by_key(key, deliver_at.into(), &event).await
     }
 
     /// Cancels the event that is pending under `key` for this outbox's tenant. Returns false if there is none, as after
@@ -88,9 +86,7 @@ impl Outbox {
         transaction: &mut impl ScheduleWriter,
         key: &str,
     ) -> Result<bool, Error> {
-        transaction
-            .cancel_by_key(key, self.tenant_id.as_deref())
-            .await
+        transaction.cancel_by_key(key, self.tenant_id.as_deref()).await
     }
 
     /// Stores an event that enters the outbox at `deliver_at`, or at once if that has passed, and returns its id.

@@ -67,34 +67,19 @@ async fn refuse(connection: &mut SqliteConnection) -> Result<i64, sqlx::Error> {
 }
 
 async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result<(), Error> {
-    let occurred_at = event
-        .occurred_at
-        .map(|at| epoch_micros(at).div_euclid(1000));
-    let gate = sqlx::query(ALLOCATE_POSITION)
-        .bind(occurred_at)
-        .fetch_one(&mut *connection)
-        .await?;
+    let occurred_at = event.occurred_at.map(|at| epoch_micros(at).div_euclid(1000));
+    let gate = sqlx::query(ALLOCATE_POSITION).bind(occurred_at).fetch_one(&mut *connection).await?;
     if gate.try_get("frozen")? {
         return Err(Error::Frozen);
     }
     let (id, version) = (event.contract.id(), event.contract.version());
-    let published = sqlx::query(CONTRACT)
-        .bind(id)
-        .bind(version)
-        .fetch_one(&mut *connection)
-        .await?;
+    let published =
+        sqlx::query(CONTRACT).bind(id).bind(version).fetch_one(&mut *connection).await?;
     let mut findings = findings(event, occurred_at, &published)?;
     let Some(destination) = published.try_get::<Option<&str>, _>("destination")? else {
         let other = "SELECT 1 FROM outbox_contract WHERE contract_id = $1";
-        let other = sqlx::query(other)
-            .bind(id)
-            .fetch_optional(connection)
-            .await?;
-        let field = if other.is_some() {
-            "version"
-        } else {
-            "contract"
-        };
+        let other = sqlx::query(other).bind(id).fetch_optional(connection).await?;
+        let field = if other.is_some() { "version" } else { "contract" };
         findings.push(format!("{field}: not published in this database"));
         return Err(Error::Refused(Findings(findings)));
     };
@@ -102,10 +87,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         return Err(Error::Refused(Findings(findings)));
     }
 
-    let (position, aggregate_type) = (
-        gate.try_get("position")?,
-        published.try_get("aggregate_type")?,
-    );
+    let (position, aggregate_type) =
+        (gate.try_get("position")?, published.try_get("aggregate_type")?);
     let envelope = Envelope {
         event_id: event.event_id,
         contract_id: id,
@@ -124,10 +107,7 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     let scope = event.tenant_id.unwrap_or(SYSTEM_SCOPE);
     let key = PartitionKey::derive(scope, destination, aggregate_type, event.aggregate_id);
     let document = envelope.write().into_bytes();
-    let (bytes, maximum) = (
-        document.len(),
-        published.try_get::<u32, _>("maximum_envelope_bytes")?,
-    );
+    let (bytes, maximum) = (document.len(), published.try_get::<u32, _>("maximum_envelope_bytes")?);
     if bytes > maximum as usize {
         let finding = format!(
             "payload: with its envelope at most {maximum} bytes for this destination, not {bytes}"
@@ -164,22 +144,10 @@ fn findings(
     let identities = [
         field_error("aggregate_id", AggregateId::parse(event.aggregate_id)),
         field_error("event_id", EventId::parse(event.event_id)),
-        field_error(
-            "correlation_id",
-            correlation.map(CorrelationId::parse).transpose(),
-        ),
-        field_error(
-            "causation_id",
-            causation.map(CausationId::parse).transpose(),
-        ),
-        field_error(
-            "tenant_id",
-            event.tenant_id.map(TenantId::parse).transpose(),
-        ),
-        field_error(
-            "sequence",
-            event.sequence.map(AggregateSequence::new).transpose(),
-        ),
+        field_error("correlation_id", correlation.map(CorrelationId::parse).transpose()),
+        field_error("causation_id", causation.map(CausationId::parse).transpose()),
+        field_error("tenant_id", event.tenant_id.map(TenantId::parse).transpose()),
+        field_error("sequence", event.sequence.map(AggregateSequence::new).transpose()),
         field_error("event_index", EventIndex::new(event.index.into())),
     ];
     let payload = json::read(event.payload.as_bytes(), usize::MAX);
@@ -187,11 +155,8 @@ fn findings(
     let validated_hash = event.schema_sha256.filter(|_| schema.is_some());
     let same_json = || {
         // Hashing the published text is needed only if the compiled one was reformatted.
-        let compiled = event
-            .contract
-            .schema()
-            .ok()
-            .filter(|compiled| Some(compiled.sha256()) == schema);
+        let compiled =
+            event.contract.schema().ok().filter(|compiled| Some(compiled.sha256()) == schema);
         Ok::<_, sqlx::Error>(match compiled {
             Some(compiled) => Some(compiled.json_sha256()) == validated_hash,
             None => {
@@ -203,14 +168,8 @@ fn findings(
     let rules = [
         (published.try_get("foreign_keys")?, CONNECTION),
         (payload.is_ok_and(|payload| payload.is_object()), PAYLOAD),
-        (
-            occurred_at.is_none_or(|at| YEARS.contains(&at)),
-            OCCURRED_AT,
-        ),
-        (
-            validated_hash.is_none() || validated_hash == schema || same_json()?,
-            SCHEMA,
-        ),
+        (occurred_at.is_none_or(|at| YEARS.contains(&at)), OCCURRED_AT),
+        (validated_hash.is_none() || validated_hash == schema || same_json()?, SCHEMA),
     ];
     let tenants: Option<&str> = published.try_get("tenants")?;
     let tenants = tenants.and_then(TenantMode::from_name);
@@ -218,12 +177,7 @@ fn findings(
     let tenant = tenant.map(|why| format!("tenant_id: {why}"));
     let broken = rules.into_iter().filter(|(is_met, _)| !is_met);
     let broken = broken.map(|(_, rule)| rule.to_owned());
-    Ok(identities
-        .into_iter()
-        .flatten()
-        .chain(tenant)
-        .chain(broken)
-        .collect())
+    Ok(identities.into_iter().flatten().chain(tenant).chain(broken).collect())
 }
 
 const CONNECTION: &str = "connection: foreign keys must be enabled (PRAGMA foreign_keys = ON), or the transaction \
@@ -238,10 +192,7 @@ fn field_error<T>(field: &str, parsed: Result<T, IdentityError>) -> Option<Strin
 
 impl From<sqlx::Error> for Error {
     fn from(error: sqlx::Error) -> Self {
-        if error
-            .as_database_error()
-            .is_some_and(|error| error.is_unique_violation())
-        {
+        if error.as_database_error().is_some_and(|error| error.is_unique_violation()) {
             Self::Exists(error)
         } else {
             Self::Database(error)

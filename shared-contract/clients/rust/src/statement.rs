@@ -55,10 +55,7 @@ impl Outbox {
                     event_id: Ok(event.event_id.to_owned()),
                 }
             }
-            Err(findings) => Statement {
-                parameter: findings.to_string(),
-                event_id: Err(findings),
-            },
+            Err(findings) => Statement { parameter: findings.to_string(), event_id: Err(findings) },
         }
     }
 }
@@ -66,11 +63,7 @@ impl Outbox {
 impl Statement {
     /// The SQL text, which contains no data.
     pub fn sql(&self) -> &'static str {
-        if self.event_id.is_ok() {
-            APPEND
-        } else {
-            REFUSE
-        }
+        if self.event_id.is_ok() { APPEND } else { REFUSE }
     }
 
     /// The value to bind to `$1` as text. It contains the payload, so do not log it.

@@ -234,13 +234,7 @@ impl Actor {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
         let (mut checks, mut hooks) = (BTreeMap::new(), self.hooks);
-        for Handler {
-            name,
-            check,
-            external,
-            step,
-        } in self.commands
-        {
+        for Handler { name, check, external, step } in self.commands {
             let hook = hooks.iter().position(|(of, _)| external && *of == name);
             let calls = external.then_some(calls);
             let handler = CommandHandler {
@@ -259,14 +253,7 @@ impl Actor {
                 (Ok(name), Ok(id)) => {
                     checks.insert(name.clone(), check);
                     let (actor, profile) = (id.clone(), self.profile.clone());
-                    handlers.insert(
-                        CommandRoute {
-                            actor,
-                            profile,
-                            name,
-                        },
-                        handler,
-                    );
+                    handlers.insert(CommandRoute { actor, profile, name }, handler);
                 }
                 (Ok(_), Err(())) => {}
             }
@@ -276,9 +263,7 @@ impl Actor {
         }));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             let findings = findings.iter();
-            return Err(findings
-                .map(|one| format!("actor `{}`: {one}", self.id))
-                .collect());
+            return Err(findings.map(|one| format!("actor `{}`: {one}", self.id)).collect());
         };
         Ok(Arc::new(Admission {
             id,
@@ -327,11 +312,8 @@ impl sessions::Actor for Admission {
         let Some(authorizer) = &self.authorizer else {
             return Ok(is_creator);
         };
-        let access = Access {
-            principal: principal.clone(),
-            session_id: session.to_string(),
-            is_creator,
-        };
+        let access =
+            Access { principal: principal.clone(), session_id: session.to_string(), is_creator };
         let call = AssertUnwindSafe(async { authorizer(access).await }).catch_unwind();
         let decision = match tokio::time::timeout(self.timeout, call).await {
             Ok(Ok(decision)) => decision,
@@ -351,10 +333,7 @@ impl sessions::Actor for Admission {
     fn validate(&self, principal: &Principal, command: &command::Command) -> Result<(), Refusal> {
         let name = command.name.as_str();
         if name != CANCEL {
-            let check = self
-                .checks
-                .get(&command.name)
-                .ok_or(Refusal::UnsupportedCommand)?;
+            let check = self.checks.get(&command.name).ok_or(Refusal::UnsupportedCommand)?;
             check(&command.input).map_err(Refusal::InvalidMessage)?;
         }
         let Some(validator) = &self.validator else {

@@ -17,21 +17,14 @@ pub(crate) struct RunningCall(RunningCalls, CommandId);
 impl RunningCalls {
     /// Returns `None` if an earlier call for the command is still running.
     pub(crate) fn begin(&self, command: &CommandId) -> Option<RunningCall> {
-        let is_first = self
-            .0
-            .send_if_modified(|running| running.insert(command.clone()));
+        let is_first = self.0.send_if_modified(|running| running.insert(command.clone()));
         is_first.then(|| RunningCall(self.clone(), command.clone()))
     }
 
     /// Waits until no call for the command is running.
     pub(crate) async fn ended(self, command: CommandId) {
         // The channel cannot close, because `self` is a sender.
-        drop(
-            self.0
-                .subscribe()
-                .wait_for(|running| !running.contains(&command))
-                .await,
-        );
+        drop(self.0.subscribe().wait_for(|running| !running.contains(&command)).await);
     }
 }
 

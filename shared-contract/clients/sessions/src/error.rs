@@ -80,10 +80,7 @@ pub(crate) fn classify(error: &Error) -> HandlerError {
     }
     for cause in causes(&**error) {
         if let Some(Declined { code, message }) = cause.downcast_ref() {
-            return HandlerError::Failed {
-                code: (*code).to_owned(),
-                message: message.clone(),
-            };
+            return HandlerError::Failed { code: (*code).to_owned(), message: message.clone() };
         } else if cause.is::<Stopped>() {
             return HandlerError::Cancelled;
         } else if let Some(BrokenRule(rule)) = cause.downcast_ref() {

@@ -66,11 +66,7 @@ impl UserStep {
                 })
             })
         });
-        Self {
-            call,
-            may_commit: true,
-            commit_warning: Once::new(),
-        }
+        Self { call, may_commit: true, commit_warning: Once::new() }
     }
 
     /// `effect` interprets the function's result.
@@ -103,10 +99,7 @@ impl UserStep {
                 Ok(Evidence::NoEffect)
             }
         };
-        Self {
-            may_commit: false,
-            ..Self::owning(lend)
-        }
+        Self { may_commit: false, ..Self::owning(lend) }
     }
 
     /// Wraps the step for the executor. With external effects, `calls` keeps two calls for a command from overlapping.
@@ -121,9 +114,7 @@ impl UserStep {
                 let command = &execution.command.id;
                 execution.watch_calls(Box::pin(calls.clone().ended(command.clone())));
                 let reason = "an earlier call is still running";
-                calls
-                    .begin(command)
-                    .ok_or_else(|| HandlerError::Transient(reason.to_owned()))
+                calls.begin(command).ok_or_else(|| HandlerError::Transient(reason.to_owned()))
             });
             let shared = Arc::clone(&shared);
             Box::pin(on_own_thread(async move {
@@ -144,10 +135,7 @@ impl UserStep {
         if let Some(transaction) = guard.owned_transaction(store) {
             execution.watch(transaction);
         }
-        let (name, command) = (
-            execution.command.name.as_str(),
-            execution.command.id.as_str(),
-        );
+        let (name, command) = (execution.command.name.as_str(), execution.command.id.as_str());
         let checked = async {
             let mut evidence = (self.call)(tx, Arc::clone(&execution)).await?;
             if let Evidence::Completed(tx, _) = &mut evidence

@@ -55,9 +55,7 @@ pub async fn prepare_database(
 ) -> Result<(), DatabaseError> {
     let files = read_contracts(contracts.as_ref())?;
     let mut tx = pool.begin().await?;
-    sqlx::raw_sql(AssertSqlSafe(migration_script()))
-        .execute(&mut *tx)
-        .await?;
+    sqlx::raw_sql(AssertSqlSafe(migration_script())).execute(&mut *tx).await?;
     let prepare = sqlx::query("SELECT countersign.prepare_test_database($1::text::json)");
     prepare.bind(files.to_string()).execute(&mut *tx).await?;
     Ok(tx.commit().await?)
@@ -68,11 +66,7 @@ fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
     let (mut files, mut subdirectory) = (Map::new(), None);
     for entry in fs::read_dir(directory).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
-        let name = path
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if name.starts_with('.') {
             continue;
         }
@@ -104,8 +98,5 @@ pub async fn appended<E: Event + DeserializeOwned>(
         .bind(E::contract().id())
         .bind(E::contract().version());
     let payloads = read.fetch_all(database).await?;
-    payloads
-        .iter()
-        .map(|payload| Ok(serde_json::from_str(payload)?))
-        .collect()
+    payloads.iter().map(|payload| Ok(serde_json::from_str(payload)?)).collect()
 }

@@ -75,10 +75,7 @@ impl RecordingWriter {
     /// If the type cannot deserialize what it has serialized.
     pub fn payloads<E: Event + DeserializeOwned>(&self) -> Vec<E> {
         let wanted = (E::contract().id(), E::contract().version());
-        let events = self
-            .events
-            .iter()
-            .filter(|event| (event.contract, event.version) == wanted);
+        let events = self.events.iter().filter(|event| (event.contract, event.version) == wanted);
         events
             .map(|event| E::deserialize(&event.payload).expect("the payload fits its own type"))
             .collect()
@@ -87,9 +84,7 @@ impl RecordingWriter {
     fn require_open(&self) -> Result<(), Error> {
         match self.is_aborted {
             true => Err(Error::Refused(
-                "an earlier event was rejected, which aborts the transaction"
-                    .to_owned()
-                    .into(),
+                "an earlier event was rejected, which aborts the transaction".to_owned().into(),
             )),
             false => Ok(()),
         }

@@ -27,20 +27,12 @@ async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
     let (mut writer, outbox) = (RecordingWriter::default(), Outbox::new());
     for (tenant, total) in [("a", "1"), ("b", "2"), ("a", "3")] {
         let outbox = outbox.tenant_id(tenant);
-        outbox
-            .schedule_by_key(&mut writer, "k", UNIX_EPOCH, "o", &paid(total))
-            .await
-            .unwrap();
+        outbox.schedule_by_key(&mut writer, "k", UNIX_EPOCH, "o", &paid(total)).await.unwrap();
     }
     assert!(!outbox.cancel_by_key(&mut writer, "k").await.unwrap());
     assert_eq!(writer.payloads::<Paid>(), [paid("2"), paid("3")]);
     for total in ["not a number", "4"] {
-        assert!(
-            outbox
-                .append(&mut writer, "o", None, &paid(total))
-                .await
-                .is_err()
-        );
+        assert!(outbox.append(&mut writer, "o", None, &paid(total)).await.is_err());
     }
     assert!(writer.events().is_empty());
 }
@@ -49,23 +41,13 @@ async fn the_writer_replaces_by_tenant_and_key_and_aborts_on_a_rejection() {
 async fn preparing_names_a_subdirectory_and_deletes_earlier_events() {
     let name = testkit::unique_name("helpers");
     postgres::create_migrated(&name).await;
-    let pool = sqlx::PgPool::connect(&postgres::url(&postgres::server(), &name))
-        .await
-        .unwrap();
+    let pool = sqlx::PgPool::connect(&postgres::url(&postgres::server(), &name)).await.unwrap();
     let error = prepare_database(&pool, "../messaging").await.unwrap_err();
-    assert!(
-        error.to_string().ends_with("../messaging/contracts"),
-        "{error}"
-    );
+    assert!(error.to_string().ends_with("../messaging/contracts"), "{error}");
     for total in ["1", "2"] {
-        prepare_database(&pool, "../messaging/contracts")
-            .await
-            .unwrap();
+        prepare_database(&pool, "../messaging/contracts").await.unwrap();
         let mut connection = pool.acquire().await.unwrap();
-        Outbox::new()
-            .append(&mut connection, "o", 1, &paid(total))
-            .await
-            .unwrap();
+        Outbox::new().append(&mut connection, "o", 1, &paid(total)).await.unwrap();
         assert_eq!(appended::<Paid>(&pool).await.unwrap(), [paid(total)]);
     }
 }

@@ -27,10 +27,7 @@ pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     let create = format!("CREATE ROLE {name}_debezium LOGIN REPLICATION PASSWORD '{PASSWORD}'");
     execute(app, &create).await.unwrap();
     let file = app.path().join("connector.properties");
-    let lines = login(app)
-        .0
-        .into_iter()
-        .map(|(key, value)| format!("{key}={value}\n"));
+    let lines = login(app).0.into_iter().map(|(key, value)| format!("{key}={value}\n"));
     std::fs::write(&file, lines.collect::<String>()).unwrap();
     let (url, file) = (&connect.url, file.display());
     let table = format!(
@@ -38,18 +35,14 @@ pub async fn configure(app: &TestApp, connect: &Connect, extra: &str) {
     );
     app.edit("[kafka]", &table);
     app.create_topic(&format!("{name}.heartbeat"), 1).await;
-    app.create_topic(&format!("{name}.shadow"), crate::service::app::PARTITIONS)
-        .await;
+    app.create_topic(&format!("{name}.shadow"), crate::service::app::PARTITIONS).await;
 }
 
 fn login(app: &TestApp) -> ConnectorConfig {
     let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([
         ("database.hostname", url.host_str().unwrap()),
-        (
-            "database.port",
-            url.port().unwrap_or(5432).to_string().as_str(),
-        ),
+        ("database.port", url.port().unwrap_or(5432).to_string().as_str()),
         ("database.dbname", &app.topic),
         ("database.user", &format!("{}_debezium", app.topic)),
         ("database.password", PASSWORD),
@@ -58,9 +51,7 @@ fn login(app: &TestApp) -> ConnectorConfig {
 
 async fn execute(app: &TestApp, sql: &str) -> sqlx::Result<()> {
     let mut connection = app.connect().await;
-    sqlx::raw_sql(AssertSqlSafe(sql))
-        .execute(&mut connection)
-        .await?;
+    sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut connection).await?;
     connection.close().await
 }
 
@@ -115,16 +106,13 @@ impl CdcOutbox {
     /// Starts `serve` as a user that has only the relay role.
     pub fn serve(&self) -> crate::service::app::Serving {
         let url = user_url(&self.app, "relay");
-        self.app
-            .serve_with("countersign.toml", &[("DATABASE_URL", &url)])
+        self.app.serve_with("countersign.toml", &[("DATABASE_URL", &url)])
     }
 
     /// Prepares a production connector, makes it the authority and returns its name. Kafka Connect does not run it yet.
     pub async fn switch_to_cdc(&self) -> String {
         let connector = self.cdc.prepare(Production).await.unwrap();
-        self.switch("CDC", "SELECT countersign.cdc_activate()")
-            .await
-            .unwrap();
+        self.switch("CDC", "SELECT countersign.cdc_activate()").await.unwrap();
         connector.name
     }
 
@@ -146,8 +134,7 @@ impl CdcOutbox {
 
     pub async fn stop(&self) {
         self.cdc.stop(Production).await.unwrap();
-        self.until("the connector stops", CdcStatus::is_stopped)
-            .await;
+        self.until("the connector stops", CdcStatus::is_stopped).await;
     }
 
     pub async fn until(&self, what: &str, holds: impl Fn(&CdcStatus) -> bool) -> CdcStatus {
@@ -187,13 +174,9 @@ impl CdcOutbox {
 
     /// The text of a query's single value.
     pub async fn value(&self, query: &str) -> String {
-        let query = sqlx::query_scalar(AssertSqlSafe(format!(
-            "SELECT coalesce(({query})::text, '')"
-        )));
-        query
-            .fetch_one(&mut self.app.connect().await)
-            .await
-            .unwrap()
+        let query =
+            sqlx::query_scalar(AssertSqlSafe(format!("SELECT coalesce(({query})::text, '')")));
+        query.fetch_one(&mut self.app.connect().await).await.unwrap()
     }
 
     /// Appends events with these ids, each in its own transaction.
@@ -207,10 +190,8 @@ impl CdcOutbox {
     pub async fn published(&self, count: usize) -> Vec<String> {
         records(&self.app, &self.app.topic, count).await;
         let records = read(&self.app, &self.app.topic, ReadFrom::Beginning).await;
-        let mut ids: Vec<_> = records
-            .iter()
-            .map(|one| one.header("id").unwrap().to_owned())
-            .collect();
+        let mut ids: Vec<_> =
+            records.iter().map(|one| one.header("id").unwrap().to_owned()).collect();
         ids.sort();
         ids
     }
@@ -232,15 +213,11 @@ impl CdcOutbox {
 
     /// Waits until `serve` has this readiness and finding.
     pub async fn health(&self, ready: bool, code: Option<&str>) {
-        within(
-            Duration::from_mins(2),
-            &format!("ready is {ready} with {code:?}"),
-            async || {
-                let report = self.app.described().pop()?;
-                let found = code.is_none_or(|code| report["reasons"].to_string().contains(code));
-                (report["ready"] == ready && found).then_some(())
-            },
-        )
+        within(Duration::from_mins(2), &format!("ready is {ready} with {code:?}"), async || {
+            let report = self.app.described().pop()?;
+            let found = code.is_none_or(|code| report["reasons"].to_string().contains(code));
+            (report["ready"] == ready && found).then_some(())
+        })
         .await;
     }
 }
@@ -254,9 +231,5 @@ fn user_url(app: &TestApp, user: &str) -> String {
 pub fn refusal(result: sqlx::Result<()>) -> String {
     let error = result.unwrap_err().into_database_error().unwrap();
     let error = error.downcast_ref::<sqlx::postgres::PgDatabaseError>();
-    format!(
-        "{}: {}",
-        error.message(),
-        error.detail().unwrap_or_default()
-    )
+    format!("{}: {}", error.message(), error.detail().unwrap_or_default())
 }

@@ -52,24 +52,18 @@ impl Connect {
 
     /// Like [`Self::new`], on a worker that the test started.
     pub fn at(app: &TestApp, url: String) -> Self {
-        Self {
-            client: ConnectClient::new(&url).unwrap(),
-            database: app.url.clone(),
-            url,
-        }
+        Self { client: ConnectClient::new(&url).unwrap(), database: app.url.clone(), url }
     }
 
     /// Creates or updates a connector and waits until its task runs and its slot is in use. Name the connector like
     /// its slot, so that it is found and deleted afterwards.
     pub async fn start(&self, name: &str, config: &ConnectorConfig) {
-        within(
-            CONNECT_LIMIT,
-            "Connect accepts the connector",
-            async || match self.client.put_config(name, config).await {
+        within(CONNECT_LIMIT, "Connect accepts the connector", async || {
+            match self.client.put_config(name, config).await {
                 Err(ConnectError::Unavailable(_)) => None,
                 result => Some(result),
-            },
-        )
+            }
+        })
         .await
         .unwrap();
         let mut connection = PgConnection::connect(&self.database).await.unwrap();
@@ -109,9 +103,8 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
         .await;
     }
     within(CONNECT_LIMIT, "the slots are dropped", async || {
-        let drop = sqlx::AssertSqlSafe(format!(
-            "SELECT pg_drop_replication_slot(slot_name) {SLOTS}"
-        ));
+        let drop =
+            sqlx::AssertSqlSafe(format!("SELECT pg_drop_replication_slot(slot_name) {SLOTS}"));
         sqlx::query(drop).execute(&mut connection).await.ok()
     })
     .await;
@@ -122,15 +115,9 @@ async fn clean_up(url: &str, database: &str) -> anyhow::Result<()> {
 pub fn source_config(app: &TestApp, name: &str) -> ConnectorConfig {
     let url = url::Url::parse(&app.url).unwrap();
     ConnectorConfig::from_iter([
-        (
-            "connector.class",
-            "io.debezium.connector.postgresql.PostgresConnector",
-        ),
+        ("connector.class", "io.debezium.connector.postgresql.PostgresConnector"),
         ("database.hostname", url.host_str().unwrap()),
-        (
-            "database.port",
-            url.port().unwrap_or(5432).to_string().as_str(),
-        ),
+        ("database.port", url.port().unwrap_or(5432).to_string().as_str()),
         ("database.user", url.username()),
         ("database.password", url.password().unwrap_or_default()),
         ("database.dbname", url.path().trim_start_matches('/')),

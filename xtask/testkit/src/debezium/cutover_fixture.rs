@@ -48,14 +48,8 @@ impl Outbox {
     pub async fn start(app: TestApp, connect: Connect) -> Self {
         app.prepare();
         let relay = app.serve();
-        let outbox = Self {
-            relay,
-            connect,
-            app,
-        };
-        outbox
-            .until("EXISTS (SELECT FROM countersign.outbox_worker)")
-            .await;
+        let outbox = Self { relay, connect, app };
+        outbox.until("EXISTS (SELECT FROM countersign.outbox_worker)").await;
         outbox
     }
 
@@ -69,12 +63,7 @@ impl Outbox {
     #[track_caller]
     pub fn run_expecting_exit(&self, code: i32, line: &str) -> String {
         let output = block_in_place(|| self.command(line).output().unwrap());
-        assert_eq!(
-            output.status.code(),
-            Some(code),
-            "{line}: {}",
-            text(&output)
-        );
+        assert_eq!(output.status.code(), Some(code), "{line}: {}", text(&output));
         text(&output)
     }
 
@@ -84,33 +73,19 @@ impl Outbox {
         let mut command = self.command(line);
         command.env("COUNTERSIGN_TEST_KILL_AFTER", point);
         let output = block_in_place(|| command.output().unwrap());
-        assert_eq!(
-            output.status.signal(),
-            Some(9),
-            "{point}: {}",
-            text(&output)
-        );
+        assert_eq!(output.status.signal(), Some(9), "{point}: {}", text(&output));
     }
 
     /// Plans and approves a cutover, and returns the names of its steps.
     #[track_caller]
     pub fn approved(&self, flags: &str) -> Vec<String> {
         // A loaded machine must not reach the limit.
-        let limit = if flags.contains("--freeze-limit") {
-            ""
-        } else {
-            " --freeze-limit 120"
-        };
+        let limit = if flags.contains("--freeze-limit") { "" } else { " --freeze-limit 120" };
         self.run_expecting_exit(0, &format!("cutover plan {flags}{limit}"));
         let cutover = self.status();
-        self.run_expecting_exit(
-            0,
-            &format!("cutover approve {} --approval CAB-1", cutover["id"]),
-        );
+        self.run_expecting_exit(0, &format!("cutover approve {} --approval CAB-1", cutover["id"]));
         let steps = cutover["steps"].as_array().unwrap().iter();
-        steps
-            .map(|step| step["name"].as_str().unwrap().to_owned())
-            .collect()
+        steps.map(|step| step["name"].as_str().unwrap().to_owned()).collect()
     }
 
     /// Plans, approves and runs a cutover, and returns its final status.
@@ -130,10 +105,7 @@ impl Outbox {
     pub async fn value(&self, expression: &str) -> String {
         let query = AssertSqlSafe(format!("SELECT coalesce(({expression})::text, '')"));
         let mut connection = self.app.connect().await;
-        sqlx::query_scalar(query)
-            .fetch_one(&mut connection)
-            .await
-            .unwrap()
+        sqlx::query_scalar(query).fetch_one(&mut connection).await.unwrap()
     }
 
     pub async fn until(&self, condition: &str) {
@@ -178,16 +150,9 @@ impl Outbox {
         let (mut publishers, mut sequences) = (BTreeMap::new(), BTreeMap::new());
         for record in &records {
             let id = id(record);
-            assert!(
-                appended.ids.contains(id),
-                "{id} was not appended by a writer"
-            );
+            assert!(appended.ids.contains(id), "{id} was not appended by a writer");
             if let Some(first) = publishers.insert(id, is_from_connector(record)) {
-                assert_eq!(
-                    first,
-                    is_from_connector(record),
-                    "both publishers sent {id}"
-                );
+                assert_eq!(first, is_from_connector(record), "both publishers sent {id}");
                 continue;
             }
             let envelope: Value = serde_json::from_slice(record.value.as_ref().unwrap()).unwrap();
@@ -222,10 +187,7 @@ pub async fn append(connection: &mut PgConnection, aggregate: &str) -> sqlx::Res
     let append = "SELECT countersign.append(contract_id, $1, '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}', \
                                             schema_sha256 => schema_sha256) \
                     FROM countersign.outbox_contract WHERE contract_id = 'shop.order.placed'";
-    sqlx::query_scalar(append)
-        .bind(aggregate)
-        .fetch_one(connection)
-        .await
+    sqlx::query_scalar(append).bind(aggregate).fetch_one(connection).await
 }
 
 pub fn sqlstate(error: &sqlx::Error) -> String {
@@ -251,11 +213,8 @@ pub struct Load {
 impl Load {
     /// Starts writers that pause between events, and waits until they have committed some.
     pub async fn start(app: &TestApp, writers: u32, pause: Duration) -> Self {
-        let mut load = Self {
-            stop: Arc::default(),
-            committed: Arc::default(),
-            writers: Vec::new(),
-        };
+        let mut load =
+            Self { stop: Arc::default(), committed: Arc::default(), writers: Vec::new() };
         for writer in 0..writers {
             let mut connection = app.connect().await;
             let (stop, committed) = (load.stop.clone(), load.committed.clone());
@@ -286,10 +245,7 @@ impl Load {
     pub async fn advance(&self) {
         let committed = || self.committed.load(Ordering::Relaxed);
         let goal = committed() + 10;
-        eventually("the writers commit", async || {
-            (committed() >= goal).then_some(())
-        })
-        .await;
+        eventually("the writers commit", async || (committed() >= goal).then_some(())).await;
     }
 
     /// Stops the writers after some more events.

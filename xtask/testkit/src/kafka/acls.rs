@@ -17,11 +17,8 @@ pub enum Operation {
 }
 
 /// The operations that a producer needs on its topic.
-pub const PRODUCER: [Operation; 3] = [
-    Operation::Describe,
-    Operation::DescribeConfigs,
-    Operation::Write,
-];
+pub const PRODUCER: [Operation; 3] =
+    [Operation::Describe, Operation::DescribeConfigs, Operation::Write];
 
 const TOPIC: u8 = 2;
 const GROUP: u8 = 3;
@@ -115,8 +112,7 @@ fn read_int(response: &mut &[u8], bytes: usize) -> i64 {
     *response = rest;
     let negative = head[0] & 0x80 != 0;
     let start = if negative { -1 } else { 0 };
-    head.iter()
-        .fold(start, |number, byte| (number << 8) | i64::from(*byte))
+    head.iter().fold(start, |number, byte| (number << 8) | i64::from(*byte))
 }
 
 fn read_array_length(response: &mut &[u8]) -> i64 {

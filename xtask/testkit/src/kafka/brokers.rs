@@ -27,10 +27,8 @@ use std::time::Duration;
 pub const BROKER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The SCRAM users. Their passwords are distinctive, so that tests can search logs for them.
-pub const USERS: [(&str, &str); 2] = [
-    ("relay-4af1", "pa55-of-the-relay-c0de"),
-    ("stranger-4af1", "pa55-of-the-stranger-c0de"),
-];
+pub const USERS: [(&str, &str); 2] =
+    [("relay-4af1", "pa55-of-the-relay-c0de"), ("stranger-4af1", "pa55-of-the-stranger-c0de")];
 
 /// A broker's listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,11 +67,9 @@ static BROKERS: LazyLock<Brokers> = LazyLock::new(|| {
     let mut listeners = BTreeMap::new();
     for id in IDS {
         let [plain, _, safe, proxy] = ports(&shared, id);
-        for (listener, port) in [
-            (Listener::Plain, plain),
-            (Listener::Cut, proxy),
-            (Listener::Safe, safe),
-        ] {
+        for (listener, port) in
+            [(Listener::Plain, plain), (Listener::Cut, proxy), (Listener::Safe, safe)]
+        {
             listeners.insert((listener, id), local(port));
         }
     }
@@ -159,10 +155,7 @@ impl Brokers {
             shared.write(&format!("{id}/keys.pem"), &authority.broker());
             // The first is the controller too.
             let (roles, listener) = match id {
-                1 => (
-                    "broker,controller",
-                    format!(",CONTROLLER://127.0.0.1:{controller}"),
-                ),
+                1 => ("broker,controller", format!(",CONTROLLER://127.0.0.1:{controller}")),
                 _ => ("broker", String::new()),
             };
             let properties = format!(
@@ -195,10 +188,7 @@ impl Brokers {
 
     /// The bootstrap addresses of a listener.
     pub fn addresses(&self, listener: Listener) -> Vec<String> {
-        let addresses = self
-            .listeners
-            .iter()
-            .filter(|((one, _), _)| *one == listener);
+        let addresses = self.listeners.iter().filter(|((one, _), _)| *one == listener);
         addresses
             .map(|(_, address)| match listener {
                 Listener::Safe => format!("localhost:{}", address.port()),
@@ -215,18 +205,12 @@ impl Brokers {
     /// Waits until this many more connections have been cut.
     pub async fn cut_more(&self, connections: usize) {
         let enough = self.cutter.cuts() + connections;
-        self.wait("connections are cut", |_| {
-            (self.cutter.cuts() >= enough).then_some(())
-        })
-        .await;
+        self.wait("connections are cut", |_| (self.cutter.cuts() >= enough).then_some(())).await;
     }
 
     fn client(&self) -> ClientConfig {
         let mut config = ClientConfig::new();
-        config.set(
-            "bootstrap.servers",
-            self.addresses(Listener::Plain).join(","),
-        );
+        config.set("bootstrap.servers", self.addresses(Listener::Plain).join(","));
         config
     }
 
@@ -252,51 +236,34 @@ impl Brokers {
         let new = NewTopic::new(name, partitions, TopicReplication::Variable(&slices))
             .set("min.insync.replicas", in_sync);
         let (admin, options) = self.admin();
-        let made = admin
-            .create_topics([&new], &options)
-            .await
-            .expect("a response");
+        let made = admin.create_topics([&new], &options).await.expect("a response");
         assert_eq!(made, [Ok(name.to_owned())]);
-        self.until(name, "every partition has a leader", |(_, leader)| {
-            leader > 0
-        })
-        .await;
+        self.until(name, "every partition has a leader", |(_, leader)| leader > 0).await;
     }
 
     pub async fn delete(&self, topic: &str) {
         let (admin, options) = self.admin();
-        let deleted = admin
-            .delete_topics(&[topic], &options)
-            .await
-            .expect("a response");
+        let deleted = admin.delete_topics(&[topic], &options).await.expect("a response");
         assert_eq!(deleted, [Ok(topic.to_owned())]);
     }
 
     pub async fn grow(&self, topic: &str, partitions: usize) {
         let (admin, options) = self.admin();
         let new = NewPartitions::new(topic, partitions);
-        let grown = admin
-            .create_partitions(&[new], &options)
-            .await
-            .expect("a response");
+        let grown = admin.create_partitions(&[new], &options).await.expect("a response");
         assert_eq!(grown, [Ok(topic.to_owned())]);
     }
 
     /// Gives a topic these settings, and no others.
     pub async fn set(&self, topic: &str, settings: &[(&str, &str)]) {
         let change = AlterConfig::new(ResourceSpecifier::Topic(topic));
-        let change = settings
-            .iter()
-            .fold(change, |change, (name, value)| change.set(name, value));
+        let change = settings.iter().fold(change, |change, (name, value)| change.set(name, value));
         self.alter(change).await;
     }
 
     async fn alter(&self, change: AlterConfig<'_>) {
         let (admin, options) = self.admin();
-        let altered = admin
-            .alter_configs(&[change], &options)
-            .await
-            .expect("a response");
+        let altered = admin.alter_configs(&[change], &options).await.expect("a response");
         assert!(altered.iter().all(Result::is_ok), "{altered:?}");
     }
 
@@ -326,13 +293,7 @@ impl Brokers {
         let scram = format!("SCRAM-SHA-512=[password={password}]");
         let user = user.to_owned();
         let change = move || {
-            let to = [
-                "--bootstrap-server",
-                &server,
-                "--alter",
-                "--add-config",
-                &scram,
-            ];
+            let to = ["--bootstrap-server", &server, "--alter", "--add-config", &scram];
             let of = ["--entity-type", "users", "--entity-name", &user];
             kafka_process::configs(&[&to[..], &of[..]].concat())
         };
@@ -342,13 +303,9 @@ impl Brokers {
     /// Waits until the condition holds for every (partition, leader id).
     pub async fn until(&self, topic: &str, description: &str, wanted: impl Fn((i32, i32)) -> bool) {
         self.wait(description, |consumer| {
-            let metadata = consumer
-                .fetch_metadata(Some(topic), Duration::from_secs(5))
-                .ok()?;
+            let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(5)).ok()?;
             let partitions = metadata.topics().first()?.partitions();
-            let all = partitions
-                .iter()
-                .all(|one| wanted((one.id(), one.leader())));
+            let all = partitions.iter().all(|one| wanted((one.id(), one.leader())));
             (all && !partitions.is_empty()).then_some(())
         })
         .await;
@@ -357,9 +314,7 @@ impl Brokers {
     /// Waits until exactly these replicas of every partition are in sync.
     pub async fn until_in_sync(&self, topic: &str, replicas: &[i32]) {
         self.wait("the in-sync replicas change", |consumer| {
-            let metadata = consumer
-                .fetch_metadata(Some(topic), Duration::from_secs(1))
-                .ok()?;
+            let metadata = consumer.fetch_metadata(Some(topic), Duration::from_secs(1)).ok()?;
             let partitions = metadata.topics().first()?.partitions();
             let all = partitions.iter().all(|one| one.isr() == replicas);
             (all && !partitions.is_empty()).then_some(())
@@ -375,12 +330,7 @@ impl Brokers {
 
     /// Suspends a broker. Its connections stay open, as on a hung machine.
     pub fn freeze(&self, broker: i32) {
-        signal(
-            self.shared
-                .pid(&broker.to_string())
-                .expect("a running process"),
-            "-STOP",
-        );
+        signal(self.shared.pid(&broker.to_string()).expect("a running process"), "-STOP");
     }
 
     /// Sends SIGKILL to a broker.
@@ -390,10 +340,7 @@ impl Brokers {
 
     /// Resumes a suspended broker, or restarts a killed one.
     pub fn resume(&self, broker: i32) {
-        let (name, port) = (
-            broker.to_string(),
-            self.listeners[&(Listener::Plain, broker)].port(),
-        );
+        let (name, port) = (broker.to_string(), self.listeners[&(Listener::Plain, broker)].port());
         match self.shared.pid(&name) {
             Some(pid) => signal(pid, "-CONT"),
             None => self.shared.spawn(&name, "kafka", port, &[]),

@@ -50,11 +50,7 @@ impl Gateway {
         let broker: SocketAddr = broker.parse().unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        advertised
-            .lock()
-            .unwrap()
-            .entry(broker.port())
-            .or_insert(address.port());
+        advertised.lock().unwrap().entry(broker.port()).or_insert(address.port());
         let gateway = Arc::new(Self {
             address,
             broker,
@@ -73,10 +69,7 @@ impl Gateway {
 
     /// Names this loopback address as the broker's.
     pub fn advertise(&self, address: SocketAddr) {
-        self.advertised
-            .lock()
-            .unwrap()
-            .insert(self.broker.port(), address.port());
+        self.advertised.lock().unwrap().insert(self.broker.port(), address.port());
     }
 
     /// Applies `edit` to every later response, instead of the previous one.

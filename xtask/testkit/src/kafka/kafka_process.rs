@@ -7,16 +7,8 @@ use std::process::{Command, Stdio};
 pub fn tool(class: &str, arguments: &[&str]) -> String {
     let classpath = crate::environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH");
     let output = Command::new("java")
-        .arg(format!(
-            "@{}",
-            crate::root()
-                .join("xtask/services/short-lived.jvm")
-                .display()
-        ))
-        .arg(format!(
-            "-XX:SharedArchiveFile={}.jsa",
-            classpath.trim_end_matches("/*")
-        ))
+        .arg(format!("@{}", crate::root().join("xtask/services/short-lived.jvm").display()))
+        .arg(format!("-XX:SharedArchiveFile={}.jsa", classpath.trim_end_matches("/*")))
         .args(["-cp", &classpath, class])
         .args(arguments)
         .stdin(Stdio::null())

@@ -32,10 +32,7 @@ impl ConnectionCutter {
             }
         };
         println!("{NAME}={seed}");
-        Arc::new(Self {
-            state: AtomicU64::new(seed),
-            cuts: AtomicUsize::new(0),
-        })
+        Arc::new(Self { state: AtomicU64::new(seed), cuts: AtomicUsize::new(0) })
     }
 
     /// The number of connections cut so far.
@@ -46,10 +43,7 @@ impl ConnectionCutter {
     /// The next number of the sequence splitmix64 (Steele, Lea and Flood, 2014).
     fn draw(&self) -> u64 {
         const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
-        let mut drawn = self
-            .state
-            .fetch_add(STEP, Ordering::AcqRel)
-            .wrapping_add(STEP);
+        let mut drawn = self.state.fetch_add(STEP, Ordering::AcqRel).wrapping_add(STEP);
         drawn = (drawn ^ (drawn >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         drawn = (drawn ^ (drawn >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         drawn ^ (drawn >> 31)

@@ -77,9 +77,7 @@ impl Topic {
     /// Deletes a partition's records below an offset.
     pub async fn delete_before(&self, partition: i32, offset: i64) {
         let mut offsets = TopicPartitionList::new();
-        offsets
-            .add_partition_offset(&self.name, partition, Offset::Offset(offset))
-            .unwrap();
+        offsets.add_partition_offset(&self.name, partition, Offset::Offset(offset)).unwrap();
         self.delete_records(&offsets).await;
     }
 

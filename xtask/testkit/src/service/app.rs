@@ -131,10 +131,8 @@ impl TestApp {
             latest.fetch_one(&mut database).await.unwrap()
         };
         let before = tick().await;
-        eventually("a relay checks the topic", async || {
-            (tick().await > before).then_some(())
-        })
-        .await;
+        eventually("a relay checks the topic", async || (tick().await > before).then_some(()))
+            .await;
     }
 
     pub fn admin(&self) -> Admin {
@@ -157,10 +155,7 @@ impl TestApp {
 
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(crate::binary());
-        command
-            .current_dir(self.path())
-            .env("DATABASE_URL", &self.url)
-            .args(arguments);
+        command.current_dir(self.path()).env("DATABASE_URL", &self.url).args(arguments);
         command
     }
 
@@ -187,25 +182,16 @@ impl TestApp {
     /// Starts `serve` with this profile and additional environment variables.
     pub fn serve_with(&self, profile: &str, variables: &[(&str, &str)]) -> Serving {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        if variables
-            .iter()
-            .any(|(name, _)| name.starts_with("COUNTERSIGN_TEST_"))
-        {
+        if variables.iter().any(|(name, _)| name.starts_with("COUNTERSIGN_TEST_")) {
             crate::require_qualification();
         }
-        let log = self.path().join(format!(
-            "serve-{}.log",
-            NEXT.fetch_add(1, Ordering::Relaxed)
-        ));
+        let log = self.path().join(format!("serve-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
         let mut command = self.command(&["--profile", profile, "serve"]);
         command
             .envs(variables.iter().copied())
             .stdout(Stdio::null())
             .stderr(File::create(&log).unwrap());
-        Serving {
-            child: command.spawn().unwrap(),
-            log,
-        }
+        Serving { child: command.spawn().unwrap(), log }
     }
 
     pub async fn connect(&self) -> PgConnection {
@@ -219,29 +205,21 @@ impl TestApp {
             let append = "SELECT countersign.append('shop.order.placed', $1, \
                           '{\"customer\": \"Ada\", \"total\": \"1\", \"lines\": []}')";
             let id = format!("order-{number}");
-            sqlx::query(append)
-                .bind(id)
-                .execute(&mut connection)
-                .await
-                .unwrap();
+            sqlx::query(append).bind(id).execute(&mut connection).await.unwrap();
         }
     }
 
     /// Waits for `count` records, and returns their envelopes.
     pub async fn records(&self, count: usize) -> Vec<Value> {
         let (brokers, topic) = (self.brokers.clone(), self.topic.clone());
-        tokio::task::spawn_blocking(move || read(&brokers, &topic, count))
-            .await
-            .unwrap()
+        tokio::task::spawn_blocking(move || read(&brokers, &topic, count)).await.unwrap()
     }
 
     /// The descriptor of each running process, from `describe --json`.
     pub fn described(&self) -> Vec<Value> {
         let output = self.output(&["describe", "--json"]);
         let text = String::from_utf8(output.stdout).unwrap();
-        text.lines()
-            .map(|line| serde_json::from_str(line).unwrap())
-            .collect()
+        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
     /// Caps the intervals of periodic jobs and the readiness debounce at one second, in a `qualification` build.
@@ -256,14 +234,11 @@ impl TestApp {
 /// A consumer of a topic's first partitions, from their beginning.
 pub fn consumer(brokers: &str, topic: &str, partitions: i32) -> BaseConsumer {
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", brokers)
-        .set("group.id", "reader");
+    config.set("bootstrap.servers", brokers).set("group.id", "reader");
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
     for partition in 0..partitions {
-        all.add_partition_offset(topic, partition, Offset::Beginning)
-            .unwrap();
+        all.add_partition_offset(topic, partition, Offset::Beginning).unwrap();
     }
     consumer.assign(&all).unwrap();
     consumer
@@ -274,11 +249,7 @@ fn read(brokers: &str, topic: &str, count: usize) -> Vec<Value> {
     let deadline = Instant::now() + LIMIT;
     let mut records = Vec::new();
     while records.len() < count {
-        assert!(
-            Instant::now() < deadline,
-            "{} of {count} records",
-            records.len()
-        );
+        assert!(Instant::now() < deadline, "{} of {count} records", records.len());
         if let Some(Ok(record)) = consumer.poll(Duration::from_millis(100)) {
             records.push(serde_json::from_slice(record.payload().unwrap()).unwrap());
         }
@@ -300,10 +271,7 @@ impl Serving {
     /// The process's peak resident memory in MiB.
     pub fn peak_memory(&self) -> f64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.id())).unwrap();
-        let peak = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:"))
-            .unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
         peak.trim_end_matches("kB").trim().parse::<f64>().unwrap() / 1_024.0
     }
 
@@ -334,9 +302,7 @@ impl Serving {
     /// SIGTERM; returns the exit code.
     pub async fn stop(mut self) -> Option<i32> {
         self.signal("-TERM");
-        eventually("the relay ends", async || self.child.try_wait().unwrap())
-            .await
-            .code()
+        eventually("the relay ends", async || self.child.try_wait().unwrap()).await.code()
     }
 
     /// Waits until the log contains the text.

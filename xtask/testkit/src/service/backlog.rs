@@ -50,41 +50,26 @@ pub struct Backlog {
 impl Backlog {
     /// Records of 2 kB, with up to 100 keys in each partition.
     pub fn new(prefix: &'static str, partitions: Range<i32>, records: usize) -> Self {
-        Self {
-            prefix,
-            partitions,
-            records,
-            keys: 100,
-            bytes: 2_000,
-            compression: "none",
-        }
+        Self { prefix, partitions, records, keys: 100, bytes: 2_000, compression: "none" }
     }
 
     /// A fifth of each value is random hexadecimal digits, so it compresses to about a tenth.
     pub fn write(&self, app: &TestApp) {
         let mut config = rdkafka::ClientConfig::new();
-        config
-            .set("bootstrap.servers", &app.brokers)
-            .set("enable.idempotence", "true");
-        let producer: BaseProducer = config
-            .set("compression.type", self.compression)
-            .create()
-            .unwrap();
+        config.set("bootstrap.servers", &app.brokers).set("enable.idempotence", "true");
+        let producer: BaseProducer =
+            config.set("compression.type", self.compression).create().unwrap();
         let (padding, mut random) = ("x".repeat(self.bytes * 4 / 5), 1_u64);
         for number in 0..self.records {
             let digits = (0..self.bytes / 80).map(|_| {
-                random = random
-                    .wrapping_mul(6_364_136_223_846_793_005)
-                    .wrapping_add(1);
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 format!("{random:016x}")
             });
             let value = format!(r#"{{"text":"{}{padding}"}}"#, String::from_iter(digits));
             for partition in self.partitions.clone() {
                 let key = format!("{}-{partition}-{}", self.prefix, number % self.keys);
-                let record = BaseRecord::to(&app.topic)
-                    .partition(partition)
-                    .key(&key)
-                    .payload(&value);
+                let record =
+                    BaseRecord::to(&app.topic).partition(partition).key(&key).payload(&value);
                 producer.send(record).map_err(|(error, _)| error).unwrap();
             }
             producer.poll(Duration::ZERO);
@@ -100,16 +85,8 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
     const FETCH: i16 = 1;
     let receiver = Receiver::start(Duration::ZERO);
     let app = app(60, &[receiver.address], "", "").await;
-    Backlog {
-        bytes: 160,
-        compression,
-        ..Backlog::new("key", 0..1, records)
-    }
-    .write(&app);
-    let (gateway, fetched) = (
-        Gateway::to(&app.brokers).await,
-        Arc::new(AtomicUsize::new(0)),
-    );
+    Backlog { bytes: 160, compression, ..Backlog::new("key", 0..1, records) }.write(&app);
+    let (gateway, fetched) = (Gateway::to(&app.brokers).await, Arc::new(AtomicUsize::new(0)));
     let counter = Arc::clone(&fetched);
     gateway.edit(move |key, response| {
         // A response without records lists the partitions in under 4 kB. Their number depends only on the run's duration.
@@ -130,10 +107,7 @@ pub async fn fetch_ratio(records: usize, compression: &'static str) -> (f64, f64
         receiver.accepts(records * tenths / 10).await;
     }
     receiver.assert_each_once_in_order();
-    (
-        fetched.load(Relaxed) as f64 / plain as f64,
-        serving.peak_memory(),
-    )
+    (fetched.load(Relaxed) as f64 / plain as f64, serving.peak_memory())
 }
 
 fn read_first_partition(broker: &str, topic: &str, records: usize) {
@@ -144,9 +118,7 @@ fn read_first_partition(broker: &str, topic: &str, records: usize) {
         .create()
         .unwrap();
     let mut partitions = rdkafka::TopicPartitionList::new();
-    partitions
-        .add_partition_offset(topic, 0, rdkafka::Offset::Beginning)
-        .unwrap();
+    partitions.add_partition_offset(topic, 0, rdkafka::Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
     for _ in 0..records {
         consumer.poll(LIMIT).unwrap().unwrap();

@@ -25,11 +25,7 @@ struct State {
 impl Billing {
     /// Adds the subscription, with `settings`, to the profile. The receiver accepts every event.
     pub async fn subscribe(app: &TestApp, settings: &str) -> Self {
-        std::fs::copy(
-            app.path().join("countersign.toml"),
-            app.path().join(RELAY_ONLY),
-        )
-        .unwrap();
+        std::fs::copy(app.path().join("countersign.toml"), app.path().join(RELAY_ONLY)).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let table = format!(
             "[subscriptions.billing]\ndestination = \"shop-events\"\ncontracts = [\"shop.order.placed\"]\n\
@@ -38,10 +34,7 @@ impl Billing {
         );
         app.edit("[destinations.shop-events]", &table);
         let billing = Self(
-            Arc::new(Mutex::new(State {
-                status: Box::new(|_, _| 200),
-                accepted: Vec::new(),
-            })),
+            Arc::new(Mutex::new(State { status: Box::new(|_, _| 200), accepted: Vec::new() })),
             watch::Sender::new(false),
         );
         let receiver = billing.clone();
@@ -59,11 +52,7 @@ impl Billing {
             let mut metadata = Value::Null;
             while line != "\r\n" {
                 line.clear();
-                stream
-                    .read_line(&mut line)
-                    .await
-                    .ok()
-                    .filter(|read| *read > 0)?;
+                stream.read_line(&mut line).await.ok().filter(|read| *read > 0)?;
                 if let Some(length) = line.strip_prefix("content-length:") {
                     body.resize(length.trim().parse().unwrap(), 0);
                 } else if let Some((name, value)) = line.split_once(':')
@@ -109,11 +98,7 @@ impl Billing {
 
     pub fn ids(&self) -> BTreeSet<String> {
         let state = self.0.lock().unwrap();
-        state
-            .accepted
-            .iter()
-            .map(|event| event["eventId"].as_str().unwrap().to_owned())
-            .collect()
+        state.accepted.iter().map(|event| event["eventId"].as_str().unwrap().to_owned()).collect()
     }
 
     /// Waits until this many distinct events were accepted, and asserts that there are no more.
@@ -129,19 +114,11 @@ impl Billing {
     pub fn assert_order(&self) {
         let accepted = self.0.lock().unwrap().accepted.clone();
         let (mut seen, mut last) = (BTreeSet::new(), BTreeMap::new());
-        for event in accepted
-            .iter()
-            .filter(|event| seen.insert(event["eventId"].as_str()))
-        {
-            let (aggregate, sequence) = (
-                event["aggregate"]["id"].as_str(),
-                event["aggregate"]["sequence"].as_i64(),
-            );
+        for event in accepted.iter().filter(|event| seen.insert(event["eventId"].as_str())) {
+            let (aggregate, sequence) =
+                (event["aggregate"]["id"].as_str(), event["aggregate"]["sequence"].as_i64());
             let before = last.insert(aggregate, sequence).flatten();
-            assert!(
-                before < sequence,
-                "{aggregate:?}: {sequence:?} after {before:?}"
-            );
+            assert!(before < sequence, "{aggregate:?}: {sequence:?} after {before:?}");
         }
     }
 }
@@ -168,11 +145,7 @@ pub async fn await_subscription(app: &TestApp, wanted: Value) -> Value {
     eventually(&wanted.to_string(), async || {
         let line: Value =
             serde_json::from_str(&app.run(&["--json", "subscriptions", "list"])).ok()?;
-        wanted
-            .as_object()?
-            .iter()
-            .all(|(name, value)| line[name] == *value)
-            .then_some(line)
+        wanted.as_object()?.iter().all(|(name, value)| line[name] == *value).then_some(line)
     })
     .await
 }
@@ -214,11 +187,7 @@ pub async fn resend_missed(app: &TestApp) {
         if !query_column(app, unsent).await.is_empty() {
             // It is rejected if the events have arrived meanwhile.
             app.output(
-                &[
-                    &["reconciliation", "repair", "--subscription", "billing"][..],
-                    &REASON,
-                ]
-                .concat(),
+                &[&["reconciliation", "repair", "--subscription", "billing"][..], &REASON].concat(),
             );
         }
         query_column(app, missed).await.is_empty().then_some(())

@@ -17,10 +17,7 @@ pub struct JetStreamApp {
 impl JetStreamApp {
     /// A migrated database, `nodes` servers without streams, and the guide's profile with their addresses.
     pub async fn new(nodes: usize) -> Self {
-        let (app, nats) = (
-            TestApp::without_broker().await,
-            Nats::start(VERSIONS[1], nodes),
-        );
+        let (app, nats) = (TestApp::without_broker().await, Nats::start(VERSIONS[1], nodes));
         let file = app.path().join("countersign.toml");
         std::fs::write(file, guide_block("toml")).unwrap();
         app.edit("nats://localhost:4222", &nats.urls().join("\", \""));
@@ -66,8 +63,7 @@ impl JetStreamApp {
     }
 
     pub async fn wait_until_delivered(&self) {
-        self.wait_for("NOT EXISTS (SELECT FROM countersign.outbox_waiting)")
-            .await;
+        self.wait_for("NOT EXISTS (SELECT FROM countersign.outbox_waiting)").await;
     }
 
     /// The first JSON line of a command, whatever its exit code.

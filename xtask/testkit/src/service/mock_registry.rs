@@ -36,15 +36,10 @@ async fn respond_to(
 ) -> Option<()> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
-        stream
-            .read_line(&mut head)
-            .await
-            .ok()
-            .filter(|read| *read > 0)?;
+        stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
     }
-    let length = head
-        .lines()
-        .find_map(|proxy| proxy.strip_prefix("content-length: ")?.parse().ok());
+    let length =
+        head.lines().find_map(|proxy| proxy.strip_prefix("content-length: ")?.parse().ok());
     let mut request = vec![0; length.unwrap_or(0)];
     stream.read_exact(&mut request).await.ok()?;
     let request = serde_json::from_slice(&request).unwrap_or_default();
@@ -75,11 +70,5 @@ pub fn bank_value(branch: u8, id: &str, n: usize) -> Vec<u8> {
         0 => vec![u8::try_from(number * 2).unwrap()],
         high => vec![u8::try_from(number % 64 * 2 + 128).unwrap(), high],
     };
-    [
-        vec![0, 0, 0, 0, 1, branch * 2],
-        varint(id.len()),
-        id.into(),
-        varint(n),
-    ]
-    .concat()
+    [vec![0, 0, 0, 0, 1, branch * 2], varint(id.len()), id.into(), varint(n)].concat()
 }

@@ -82,17 +82,10 @@ impl Receiver {
 
     /// Waits until this many requests were, or are about to be, accepted.
     pub async fn accepts(&self, count: usize) {
-        let accepted = || {
-            self.requests()
-                .iter()
-                .filter(|request| request.accepted)
-                .count()
-        };
-        within(
-            Duration::from_secs(180),
-            "requests are accepted",
-            async || (accepted() >= count).then_some(()),
-        )
+        let accepted = || self.requests().iter().filter(|request| request.accepted).count();
+        within(Duration::from_secs(180), "requests are accepted", async || {
+            (accepted() >= count).then_some(())
+        })
         .await;
     }
 
@@ -109,15 +102,9 @@ impl Receiver {
         loop {
             let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {
-                stream
-                    .read_line(&mut head)
-                    .await
-                    .ok()
-                    .filter(|read| *read > 0)?;
+                stream.read_line(&mut head).await.ok().filter(|read| *read > 0)?;
             }
-            let length = head
-                .lines()
-                .find_map(|line| line.strip_prefix("content-length: "))?;
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
             let mut body = vec![0; length.parse().ok()?];
             stream.read_exact(&mut body).await.ok()?;
             let event: Value = serde_json::from_slice(&body).ok()?;
@@ -142,11 +129,7 @@ impl Receiver {
                 Self::HANG => std::future::pending().await,
                 _ => tokio::time::sleep(self.latency).await,
             }
-            self.stalled
-                .subscribe()
-                .wait_for(|stalled| !stalled)
-                .await
-                .ok()?;
+            self.stalled.subscribe().wait_for(|stalled| !stalled).await.ok()?;
             let response = format!("HTTP/1.1 {status}\r\ncontent-length: 12\r\n\r\nprivate text");
             stream.write_all(response.as_bytes()).await.ok()?;
         }
@@ -159,9 +142,5 @@ pub async fn append(app: &TestApp, prefix: &str, events: usize, aggregates: usiz
         r#"SELECT count(countersign.append('shop.order.placed', '{prefix}-' || n % {aggregates},
                   '{{"customer": "Ada", "total": "1", "lines": []}}')) FROM generate_series(1, {events}) AS n"#
     );
-    app.connect()
-        .await
-        .execute(AssertSqlSafe(append))
-        .await
-        .unwrap();
+    app.connect().await.execute(AssertSqlSafe(append)).await.unwrap();
 }

@@ -45,14 +45,8 @@ pub fn request(topic: &str, schema: &str, input: &Value) -> Value {
 /// Runs `registry/codec.py` in the app's folder.
 pub fn convert(app: &TestApp, registry: &str, requests: &[Value]) -> Vec<Value> {
     let mut command = Command::new(crate::root().join("xtask/testkit/registry/run.sh"));
-    command
-        .args(["codec.py", registry, &json!(requests).to_string()])
-        .current_dir(app.path());
+    command.args(["codec.py", registry, &json!(requests).to_string()]).current_dir(app.path());
     let output = crate::wait::output(Duration::from_mins(5), &mut command);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }

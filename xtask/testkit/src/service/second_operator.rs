@@ -11,10 +11,7 @@ use std::sync::Arc;
 
 pub fn operators(app: &TestApp) -> Operators {
     let store = Arc::new(PostgresStore::new(app.url.parse().unwrap(), 1));
-    Operators {
-        store: store.clone(),
-        view: store,
-    }
+    Operators { store: store.clone(), view: store }
 }
 
 pub fn why() -> Justification {
@@ -27,17 +24,10 @@ pub fn why() -> Justification {
 }
 
 pub async fn approve_erasure(app: &TestApp, id: &str) {
-    let approve = ErasureStepCommand {
-        erasure: id.parse().unwrap(),
-        step: ErasureStep::Approve,
-    };
-    let (second, key) = (
-        Principal::owner("second".parse().unwrap()),
-        format!("{id}-approve").parse().unwrap(),
-    );
-    let outcome = operators(app)
-        .step_erasure(&second, &key, why(), &approve)
-        .await;
+    let approve = ErasureStepCommand { erasure: id.parse().unwrap(), step: ErasureStep::Approve };
+    let (second, key) =
+        (Principal::owner("second".parse().unwrap()), format!("{id}-approve").parse().unwrap());
+    let outcome = operators(app).step_erasure(&second, &key, why(), &approve).await;
     outcome.unwrap().unwrap();
 }
 
@@ -45,10 +35,7 @@ pub async fn approve_bulk(app: &TestApp, id: &str) {
     let request = ActionRequest {
         id: format!("{id}-approve").parse().unwrap(),
         why: why(),
-        deed: OperatorAction::Bulk {
-            bulk: id.parse().unwrap(),
-            step: BulkStep::Approve,
-        },
+        deed: OperatorAction::Bulk { bulk: id.parse().unwrap(), step: BulkStep::Approve },
     };
     let second = Principal::owner("second".parse().unwrap());
     operators(app).act(&second, request).await.unwrap();

@@ -31,10 +31,7 @@ fn released_spellings_parse_to_the_same_commands() {
     for (released, current) in [
         ("outbox fence --everything WHY", "outbox pause --all WHY"),
         ("outbox lift --everything WHY", "outbox unpause --all WHY"),
-        (
-            "outbox fence --destination d WHY",
-            "outbox pause --destination d WHY",
-        ),
+        ("outbox fence --destination d WHY", "outbox pause --destination d WHY"),
         ("outbox resume WHY", "outbox unfreeze WHY"),
         ("scopes list", "aggregates list"),
         ("scopes hold key WHY", "aggregates pause key WHY"),
@@ -47,22 +44,10 @@ fn released_spellings_parse_to_the_same_commands() {
         ("inbox retry c:t:0:1 WHY", "inbox requeue c:t:0:1 WHY"),
         ("bulk apply b WHY", "bulk start b WHY"),
         ("replay begin r WHY", "replay start r WHY"),
-        (
-            "replay count c --topic t WHY",
-            "replay preview c --topic t WHY",
-        ),
-        (
-            "outbox rebind --destination d WHY",
-            "outbox reassign --destination d WHY",
-        ),
-        (
-            "outbox epoch --expected 1 CDC WHY",
-            "outbox switch-authority --expected 1 CDC WHY",
-        ),
-        (
-            "replay count c --topic t --anew WHY",
-            "replay count c --topic t --reprocess WHY",
-        ),
+        ("replay count c --topic t WHY", "replay preview c --topic t WHY"),
+        ("outbox rebind --destination d WHY", "outbox reassign --destination d WHY"),
+        ("outbox epoch --expected 1 CDC WHY", "outbox switch-authority --expected 1 CDC WHY"),
+        ("replay count c --topic t --anew WHY", "replay count c --topic t --reprocess WHY"),
     ] {
         assert_eq!(parse(released).unwrap(), parse(current).unwrap());
     }

@@ -126,22 +126,13 @@ impl<S: SecretRef> CdcCommand<S> {
             Action::Shadow(ShadowAction::Start) => return session.start_shadow(wait).await,
             Action::Shadow(ShadowAction::Compare) => return session.compare(wait).await,
             Action::Update(which) => {
-                session
-                    .poll(wait, async || cdc.update(which.role()).await, |()| true)
-                    .await?;
+                session.poll(wait, async || cdc.update(which.role()).await, |()| true).await?;
                 session.print("updated the connector", json!({"updated": true}))?;
             }
             Action::Backfill(request) => session.backfill(request).await?,
-            Action::Remove {
-                which,
-                without_connect,
-            } => {
+            Action::Remove { which, without_connect } => {
                 let role = which.role();
-                let name = cdc
-                    .store
-                    .connector(role)
-                    .await?
-                    .map(|connector| connector.name);
+                let name = cdc.store.connector(role).await?.map(|connector| connector.name);
                 let remove = async || match without_connect {
                     true => cdc.abandon(role).await,
                     false => cdc.retire(role).await,
@@ -166,11 +157,7 @@ impl<S: SecretRef> CdcCommand<S> {
 
 impl CdcSession {
     fn print(&self, text: &str, json: Value) -> std::io::Result<()> {
-        if self.json {
-            print_line(json)
-        } else {
-            print_line(text)
-        }
+        if self.json { print_line(json) } else { print_line(text) }
     }
 
     /// Repeats a call until its result is `done`, it fails for good, or the time is up. Returns the last result.
@@ -183,9 +170,7 @@ impl CdcSession {
         let start = self.clock.now();
         loop {
             let result = call().await;
-            let finished = result
-                .as_ref()
-                .map_or_else(|error| !error.is_transient(), &done);
+            let finished = result.as_ref().map_or_else(|error| !error.is_transient(), &done);
             if finished || start.until(self.clock.now()) >= wait {
                 return result;
             }
@@ -194,20 +179,14 @@ impl CdcSession {
     }
 
     async fn status(&self, role: ConnectorRole) -> Result<CdcStatus, CdcError> {
-        self.cdc
-            .status(role)
-            .await?
-            .ok_or(CdcError::NoConnector(role))
+        self.cdc.status(role).await?.ok_or(CdcError::NoConnector(role))
     }
 
     async fn print_config(&self, role: ConnectorRole) -> anyhow::Result<()> {
         let blueprint = self.cdc.blueprint(role).await?;
         let mut text = format!("{};\n", blueprint.publication);
         for (key, value) in &blueprint.config {
-            text += &format!(
-                "\n{key}={}",
-                value.as_deref().unwrap_or("(from cdc.properties)")
-            );
+            text += &format!("\n{key}={}", value.as_deref().unwrap_or("(from cdc.properties)"));
         }
         let json = json!({"publication": blueprint.publication, "config": blueprint.config});
         Ok(self.print(&text, json)?)
@@ -257,31 +236,19 @@ impl CdcSession {
             self.cdc.prepare(Shadow).await?;
             self.cdc.start(Shadow).await
         };
-        self.poll(wait, start, |()| true)
-            .await
-            .context("cannot start the shadow connector")?;
+        self.poll(wait, start, |()| true).await.context("cannot start the shadow connector")?;
         let settled = |status: &CdcStatus| {
             status.is_streaming() || status.failure().is_some() || status.gap().is_some()
         };
-        let status = self
-            .poll(wait, async || self.status(Shadow).await, settled)
-            .await?;
+        let status = self.poll(wait, async || self.status(Shadow).await, settled).await?;
         Ok(exit(self.print_status(&status)?))
     }
 
     /// Events that are appended during the comparison do not delay it.
     async fn compare(&self, wait: Duration) -> anyhow::Result<Exit> {
-        let newest = self
-            .status(Shadow)
-            .await?
-            .connector
-            .unconfirmed
-            .map(|(_, newest)| newest);
+        let newest = self.status(Shadow).await?.connector.unconfirmed.map(|(_, newest)| newest);
         let complete = |status: &CdcStatus| {
-            status
-                .connector
-                .unconfirmed
-                .is_none_or(|(oldest, _)| Some(oldest) > newest)
+            status.connector.unconfirmed.is_none_or(|(oldest, _)| Some(oldest) > newest)
         };
         let compare = async || {
             self.cdc.confirm(Shadow).await?;
@@ -292,10 +259,7 @@ impl CdcSession {
         };
         let mut status = self.poll(wait, compare, settled).await?;
         let counts = status.connector.comparison;
-        let (compared, equal) = (
-            counts.matched > 0,
-            complete(&status) && counts.mismatched == 0,
-        );
+        let (compared, equal) = (counts.matched > 0, complete(&status) && counts.mismatched == 0);
         // Under load the newest events are always in flight, so they are counted apart from the compared ones.
         let later = match equal {
             true => std::mem::take(&mut status.connector.comparison.missing),
@@ -342,10 +306,7 @@ impl CdcSession {
         let text = format!(
             "{matched} events are in their topics; {resent} missing events were queued for the relay"
         );
-        self.print(
-            &text,
-            json!({"matched": matched, "resent": resent, "lost": lost}),
-        )?;
+        self.print(&text, json!({"matched": matched, "resent": resent, "lost": lost}))?;
         if lost > 0 {
             print_stderr(format_args!(
                 "{lost} missing events had been deleted from the outbox and cannot be resent"
@@ -374,11 +335,7 @@ fn render_status(status: &CdcStatus) -> (String, Value) {
              {retained} bytes of WAL retained",
         connector.role,
         connector.name,
-        if status.is_ready() {
-            "ready"
-        } else {
-            "not ready"
-        },
+        if status.is_ready() { "ready" } else { "not ready" },
         counts.matched,
         counts.missing,
         counts.mismatched,

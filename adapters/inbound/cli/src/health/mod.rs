@@ -79,10 +79,8 @@ fn render(descriptor: &Value) -> String {
             descriptor["inTrouble"]
         ),
     ];
-    let not_ready: Vec<_> = map("roles")
-        .filter(|(_, ready)| **ready == false)
-        .map(|(role, _)| role.as_str())
-        .collect();
+    let not_ready: Vec<_> =
+        map("roles").filter(|(_, ready)| **ready == false).map(|(role, _)| role.as_str()).collect();
     if !not_ready.is_empty() {
         lines.push(format!("not ready: {}", not_ready.join(", ")));
     }
@@ -99,10 +97,7 @@ fn render(descriptor: &Value) -> String {
         format!("topic {topic}: settings declared in the profile but not verified: {settings}")
     }));
     lines.extend(map("clientCertificates").map(|(key, validity)| {
-        format!(
-            "{key}: the client certificate expires at {}",
-            text(&validity["expiresAt"])
-        )
+        format!("{key}: the client certificate expires at {}", text(&validity["expiresAt"]))
     }));
     if descriptor["operatorEndpoint"] == false {
         lines.push("operator API: not served by this process".to_owned());

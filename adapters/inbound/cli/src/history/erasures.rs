@@ -85,11 +85,7 @@ impl Erase {
             ..self.why.request()
         };
         with_retry_hint(session.post("erasures", &id, &request).await, None, &id)?;
-        Ok(after_acceptance(
-            follow(session, &id).await,
-            "erasures follow",
-            &id,
-        ))
+        Ok(after_acceptance(follow(session, &id).await, "erasures follow", &id))
     }
 }
 
@@ -98,9 +94,8 @@ impl Erasures {
         match self {
             Self::List { aggregate } => {
                 let query = aggregate.map(|id| format!("?aggregate={}", segment(&id)));
-                let list: ErasureList = session
-                    .get(&format!("erasures{}", query.unwrap_or_default()))
-                    .await?;
+                let list: ErasureList =
+                    session.get(&format!("erasures{}", query.unwrap_or_default())).await?;
                 for erasure in &list.erasures {
                     session.print(erasure, headline)?;
                 }
@@ -113,9 +108,7 @@ impl Erasures {
             Self::Follow { id } => follow(session, &id).await,
             Self::Offsets { id, limit } => {
                 let (path, limit) = (path(&id) + "/offsets", limit.unwrap_or(usize::MAX));
-                session
-                    .list(&path, "offsets", &PageQuery::default(), limit, offset)
-                    .await
+                session.list(&path, "offsets", &PageQuery::default(), limit, offset).await
             }
         }
     }
@@ -124,16 +117,9 @@ impl Erasures {
 impl Step {
     async fn run(self, session: &Session, step: ErasureStep) -> anyhow::Result<Exit> {
         let (path, key) = (path(&self.id) + "/steps", self.why.key());
-        let request = ErasureStepRequest {
-            step: step.to_string(),
-            ..self.why.request()
-        };
+        let request = ErasureStepRequest { step: step.to_string(), ..self.why.request() };
         with_retry_hint(session.post(&path, &key, &request).await, None, &key)?;
-        Ok(after_acceptance(
-            follow(session, &self.id).await,
-            "erasures follow",
-            &self.id,
-        ))
+        Ok(after_acceptance(follow(session, &self.id).await, "erasures follow", &self.id))
     }
 }
 
@@ -153,10 +139,7 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
                 _ => Exit::PartlyApplied,
             });
         }
-        if let Some(cause) = erasure
-            .waiting_for
-            .filter(|cause| Some(cause) != reported.as_ref())
-        {
+        if let Some(cause) = erasure.waiting_for.filter(|cause| Some(cause) != reported.as_ref()) {
             print_stderr(format_args!("the erasure is waiting for {cause}"));
             reported = Some(cause);
         }
@@ -164,47 +147,27 @@ async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
             Some(store) => store.advance(Some(&CommandId::parse(id)?)).await?,
             None => false,
         };
-        session
-            .timer
-            .sleep(if more { STEP_PAUSE } else { POLL_INTERVAL })
-            .await;
+        session.timer.sleep(if more { STEP_PAUSE } else { POLL_INTERVAL }).await;
     }
 }
 
 fn headline(erasure: &Erasure) -> String {
-    let hash = erasure
-        .aggregate_sha256
-        .as_ref()
-        .map(|hash| format!("sha256:{hash:.12}"));
+    let hash = erasure.aggregate_sha256.as_ref().map(|hash| format!("sha256:{hash:.12}"));
     let aggregate = erasure.aggregate.clone().or(hash);
-    let subject = [
-        ("aggregate", &aggregate),
-        ("type", &erasure.aggregate_type),
-        ("tenant", &erasure.tenant),
-    ];
+    let subject =
+        [("aggregate", &aggregate), ("type", &erasure.aggregate_type), ("tenant", &erasure.tenant)];
     let subject =
         subject.map(|(label, value)| value.as_ref().map(|value| format!("{label} {value}")));
     let subject: Vec<_> = subject.into_iter().flatten().collect();
-    let Erasure {
-        erasure_id,
-        state,
-        reference,
-        ..
-    } = erasure;
-    format!(
-        "{erasure_id}  {state}  {}  ({reference})",
-        subject.join(", ")
-    )
+    let Erasure { erasure_id, state, reference, .. } = erasure;
+    format!("{erasure_id}  {state}  {}  ({reference})", subject.join(", "))
 }
 
 fn details(erasure: &Erasure) -> String {
     let (id, state) = (&erasure.erasure_id, erasure.state.as_str());
     let mut lines = vec![
         headline(erasure),
-        format!(
-            "  requested by {} at {}",
-            erasure.requested_by, erasure.requested_at
-        ),
+        format!("  requested by {} at {}", erasure.requested_by, erasure.requested_at),
     ];
     for (label, value) in [
         ("approved by", &erasure.approved_by),
@@ -235,28 +198,20 @@ fn details(erasure: &Erasure) -> String {
             "To delete, an operator other than the approver runs: \
              countersign erasures apply {id} {AUDIT_FLAGS}"
         )),
-        "DONE" if erasure.offsets > 0 => Some(format!(
-            "To list the records in Kafka: countersign erasures offsets {id}{SERVER}"
-        )),
+        "DONE" if erasure.offsets > 0 => {
+            Some(format!("To list the records in Kafka: countersign erasures offsets {id}{SERVER}"))
+        }
         _ => None,
     });
     lines.join("\n")
 }
 
 fn counts(counts: &ErasureCounts) -> String {
-    let ErasureCounts {
-        events,
-        undelivered,
-        held_records,
-        ..
-    } = counts;
+    let ErasureCounts { events, undelivered, held_records, .. } = counts;
     let mut text =
         format!("{events} events ({undelivered} undelivered), {held_records} held records");
     if counts.source_rows > 0 {
-        text += &format!(
-            ", {} rows of adopted or imported tables",
-            counts.source_rows
-        );
+        text += &format!(", {} rows of adopted or imported tables", counts.source_rows);
     }
     if counts.legal_holds > 0 {
         text += &format!("; {} events stay under a legal hold", counts.legal_holds);
@@ -269,14 +224,7 @@ fn offset(record: &ErasureOffset) -> String {
         number.map_or_else(|| "unknown".to_owned(), |number| number.to_string())
     };
     // A foreign record's id header may have any characters.
-    let event_id = record
-        .event_id
-        .as_deref()
-        .unwrap_or_default()
-        .escape_debug();
+    let event_id = record.event_id.as_deref().unwrap_or_default().escape_debug();
     let (partition, offset) = (known(record.partition.map(i64::from)), known(record.offset));
-    format!(
-        "{}  partition {partition}  offset {offset}  {event_id}",
-        record.topic
-    )
+    format!("{}  partition {partition}  offset {offset}  {event_id}", record.topic)
 }

@@ -52,14 +52,7 @@ impl Reconciliation {
                     _ => Exit::NotReady,
                 })
             }
-            Self::List {
-                destination,
-                subscription,
-                kind,
-                event,
-                acknowledged,
-                limit,
-            } => {
+            Self::List { destination, subscription, kind, event, acknowledged, limit } => {
                 let query = DiscrepancyQuery {
                     destination,
                     subscription,
@@ -68,9 +61,7 @@ impl Reconciliation {
                     state: acknowledged.then(|| "ACKNOWLEDGED".to_owned()),
                     ..DiscrepancyQuery::default()
                 };
-                session
-                    .list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy)
-                    .await
+                session.list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy).await
             }
         }
     }
@@ -110,30 +101,12 @@ fn account(account: &ReconciliationAccount) -> String {
             facts.push(format!("{count} {label}"));
         }
     }
-    facts.extend(
-        account
-            .checked_through
-            .iter()
-            .map(|at| format!("checked through {at}")),
-    );
-    facts.extend(
-        account
-            .topic_checked_at
-            .iter()
-            .map(|at| format!("topic verified at {at}")),
-    );
-    let name = subject(
-        account.destination.as_deref(),
-        account.subscription.as_deref(),
-    );
+    facts.extend(account.checked_through.iter().map(|at| format!("checked through {at}")));
+    facts.extend(account.topic_checked_at.iter().map(|at| format!("topic verified at {at}")));
+    let name = subject(account.destination.as_deref(), account.subscription.as_deref());
     let head = format!("{:<13}  {name}  {}", account.state, facts.join(", "));
     let mut lines = vec![head.trim_end().to_owned()];
-    lines.extend(
-        account
-            .not_checked
-            .iter()
-            .map(|reason| format!("  not checked: {reason}")),
-    );
+    lines.extend(account.not_checked.iter().map(|reason| format!("  not checked: {reason}")));
     lines.join("\n")
 }
 

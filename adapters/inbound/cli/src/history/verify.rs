@@ -62,10 +62,7 @@ impl Verify {
         let path = format!("verifications/{}", segment(&id));
         let report = wait(session, &path).await?;
         if report.state == "FAILED" {
-            bail!(
-                "the verification failed: {}",
-                report.error.unwrap_or_default()
-            );
+            bail!("the verification failed: {}", report.error.unwrap_or_default());
         }
         let report = VerificationDetails::from(report);
         session.print(&report, |report| summary(report))?;
@@ -74,9 +71,7 @@ impl Verify {
             return Ok(unexplained);
         }
         let (path, query) = (format!("{path}/events"), PageQuery::default());
-        session
-            .list(&path, "events", &query, self.limit, item)
-            .await?;
+        session.list(&path, "events", &query, self.limit, item).await?;
         if !session.json {
             let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
             let create = match report.topic_exists {
@@ -119,9 +114,7 @@ async fn list_unexplained(
         kind: Some("UNEXPLAINED".to_owned()),
         ..DiscrepancyQuery::default()
     };
-    session
-        .list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy)
-        .await?;
+    session.list(DISCREPANCIES, "discrepancies", &query, limit, discrepancy).await?;
     Ok(Exit::NotReady)
 }
 
@@ -133,10 +126,7 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
         if matches!(report.state.as_str(), "DONE" | "FAILED") {
             return Ok(report);
         }
-        if let Some(error) = report
-            .error
-            .filter(|error| Some(error) != last_error.as_ref())
-        {
+        if let Some(error) = report.error.filter(|error| Some(error) != last_error.as_ref()) {
             print_stderr(format_args!("{error}; retrying"));
             last_error = Some(error);
         }
@@ -146,10 +136,7 @@ async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
                 "PENDING" => {
                     "waiting for a `countersign serve` process to start the verification".to_owned()
                 }
-                _ => format!(
-                    "{} events loaded, {} records read",
-                    report.events, report.records
-                ),
+                _ => format!("{} events loaded, {} records read", report.events, report.records),
             });
         }
         if let Some(verifier) = &session.verifier {
@@ -168,11 +155,7 @@ fn summary(report: &Verification) -> String {
         report.destination
     );
     text += &match report.topic_exists {
-        true => format!(
-            "{} read from topic {}",
-            plural(report.records, "record"),
-            report.topic
-        ),
+        true => format!("{} read from topic {}", plural(report.records, "record"), report.topic),
         false => format!("topic {} does not exist", report.topic),
     };
     for (count, always, label) in [
@@ -200,10 +183,5 @@ fn item(item: &VerificationItem) -> String {
     let place = item.partition.zip(item.offset).map(|(partition, offset)| {
         format!("  acknowledged at partition {partition}, offset {offset}")
     });
-    format!(
-        "{:<9}  {}{}",
-        item.problem,
-        item.event_id,
-        place.unwrap_or_default()
-    )
+    format!("{:<9}  {}{}", item.problem, item.event_id, place.unwrap_or_default())
 }

@@ -32,11 +32,7 @@ pub struct List {
 
 impl List {
     pub(super) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
-        let path = if self.retrying {
-            "inbox/retries"
-        } else {
-            "inbox"
-        };
+        let path = if self.retrying { "inbox/retries" } else { "inbox" };
         let mut filter = BTreeMap::from([
             ("subscription", self.subscription),
             ("contract", self.contract),
@@ -44,9 +40,8 @@ impl List {
         ]);
         filter.retain(|_, value| value.is_some());
         if self.counts || !filter.is_empty() {
-            let mut page: Value = session
-                .get(&format!("{path}?limit=1&{}", query_string(&filter)?))
-                .await?;
+            let mut page: Value =
+                session.get(&format!("{path}?limit=1&{}", query_string(&filter)?)).await?;
             let counts = page["counts"].take();
             ensure!(
                 counts.is_object(),
@@ -59,21 +54,9 @@ impl List {
         }
         match self.retrying {
             true => {
-                session
-                    .list(
-                        path,
-                        "records",
-                        &filter,
-                        self.limit,
-                        render::retrying_record,
-                    )
-                    .await
+                session.list(path, "records", &filter, self.limit, render::retrying_record).await
             }
-            false => {
-                session
-                    .list(path, "records", &filter, self.limit, render::held_record)
-                    .await
-            }
+            false => session.list(path, "records", &filter, self.limit, render::held_record).await,
         }
     }
 }

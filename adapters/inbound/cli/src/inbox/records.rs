@@ -42,11 +42,7 @@ pub enum Inbox {
 pub struct RecordAction {
     /// Record IDs from `inbox list`. With RECORD@VERSION, the action is rejected if the record has changed since that
     /// version
-    #[arg(
-        required_unless_present = "all",
-        conflicts_with = "Selection",
-        value_name = "RECORD"
-    )]
+    #[arg(required_unless_present = "all", conflicts_with = "Selection", value_name = "RECORD")]
     records: Vec<RecordRef>,
     #[command(flatten)]
     selection: Selection,
@@ -106,9 +102,7 @@ impl Inbox {
             Self::List(list) => list.run(session).await,
             Self::Attempts { record, why } => attempts(session, &record, &why).await,
             Self::Show { record } => match retrying(session, &record).await? {
-                Some(retry) => session
-                    .print(&retry, render::retrying_details)
-                    .map(|()| Exit::Done),
+                Some(retry) => session.print(&retry, render::retrying_details).map(|()| Exit::Done),
                 None => session.show(&path(&record), render::held_details).await,
             },
             Self::Retry(action) => action.run(session, Resume::Retry).await,
@@ -142,12 +136,8 @@ impl RecordAction {
         let id = record.to_string();
         let mut request = serde_json::to_value(self.why.request::<ReasonRequest>())?;
         request["record"] = id.as_str().into();
-        let path = ActionKind::RetryNow
-            .descriptor()
-            .path(&segment(record.consumer.id.as_str()));
-        let outcome = session
-            .post(path.trim_start_matches('/'), key, &request)
-            .await;
+        let path = ActionKind::RetryNow.descriptor().path(&segment(record.consumer.id.as_str()));
+        let outcome = session.post(path.trim_start_matches('/'), key, &request).await;
         let outcome = with_retry_hint(outcome, Some(&id), key)?;
         session.print(&outcome, |_| format!("{id}: queued for retry"))
     }
@@ -161,9 +151,9 @@ impl RecordAction {
     ) -> anyhow::Result<()> {
         let id = &record.id;
         let version = match (record.version, action) {
-            (None, Resume::Skip) => retrying(session, id)
-                .await?
-                .and_then(|retry| retry.row_version),
+            (None, Resume::Skip) => {
+                retrying(session, id).await?.and_then(|retry| retry.row_version)
+            }
             (version, _) => version,
         };
         let row_version = match version {
@@ -241,9 +231,7 @@ async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, Call
     if id.parse::<HeldRecord>().is_err() {
         return Ok(None);
     }
-    let list: RetryList = session
-        .get(&format!("inbox/retries?record={}", segment(id)))
-        .await?;
+    let list: RetryList = session.get(&format!("inbox/retries?record={}", segment(id))).await?;
     // An earlier release ignores the filter.
     Ok(list.records.into_iter().find(|one| one.record == id))
 }

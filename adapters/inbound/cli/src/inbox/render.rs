@@ -12,22 +12,12 @@ use std::fmt::Write as _;
 
 pub(super) fn replay(replay: &ReplayLine) -> String {
     let (id, state, consumer) = (&replay.id, &replay.state, &replay.consumer);
-    let mut lines = vec![format!(
-        "{id}  {state}  consumer {consumer}  topic {}",
-        replay.topic
-    )];
+    let mut lines = vec![format!("{id}  {state}  consumer {consumer}  topic {}", replay.topic)];
     if let (Some(matched), Some(sha256)) = (replay.matched, &replay.sha256) {
-        lines.push(format!(
-            "{}, SHA-256 {sha256}",
-            plural(matched, "matching event")
-        ));
+        lines.push(format!("{}, SHA-256 {sha256}", plural(matched, "matching event")));
     }
     lines.extend(approval(replay.approver.as_deref(), state));
-    lines.extend(
-        replay
-            .left
-            .map(|left| plural(left, "record") + " left to read"),
-    );
+    lines.extend(replay.left.map(|left| plural(left, "record") + " left to read"));
     // The consumer of a reprocessing replay is named `NAME@GENERATION`.
     if state == BulkState::Done.as_str() && !consumer.contains('@') {
         lines.push(
@@ -41,28 +31,14 @@ pub(super) fn replay(replay: &ReplayLine) -> String {
 
 pub(super) fn held_record(held: &HeldDetails) -> String {
     let details = held.extra.details.as_ref();
-    let retrying = if held.released {
-        "queued for retry  "
-    } else {
-        ""
-    };
+    let retrying = if held.released { "queued for retry  " } else { "" };
     format!(
         "{}  blocks {} of its key  held since {}{}{}  {retrying}{}",
         held.record,
         plural(held.blocks, "later record"),
         held.since,
-        prefixed(
-            "  ",
-            details
-                .and_then(|one| one.aggregate.as_deref())
-                .map(one_line)
-        ),
-        prefixed(
-            "  ",
-            details
-                .and_then(|one| one.contract.as_deref())
-                .map(one_line)
-        ),
+        prefixed("  ", details.and_then(|one| one.aggregate.as_deref()).map(one_line)),
+        prefixed("  ", details.and_then(|one| one.contract.as_deref()).map(one_line)),
         held.trouble
     )
 }
@@ -89,18 +65,11 @@ pub(super) fn held_details(held: &HeldDetails) -> String {
 }
 
 pub(super) fn retrying_record(retry: &RetryLine) -> String {
-    let mut line = format!(
-        "{}  {} failed attempts  next at {}",
-        retry.record, retry.attempts, retry.retry_at
-    );
+    let mut line =
+        format!("{}  {} failed attempts  next at {}", retry.record, retry.attempts, retry.retry_at);
     if let Some(details) = &retry.details {
         let cause = details.failures.last().map(|latest| &latest.reason);
-        for text in details
-            .aggregate
-            .iter()
-            .chain(&details.contract)
-            .chain(cause)
-        {
+        for text in details.aggregate.iter().chain(&details.contract).chain(cause) {
             let _ = write!(line, "  {}", one_line(text));
         }
     }
@@ -157,10 +126,8 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
         if one.failing { "  failing" } else { "" }
     )];
     lines.extend(one.reason.clone());
-    lines.extend(
-        one.paused_seconds
-            .map(|seconds| format!("paused by an operator {seconds} s ago")),
-    );
+    lines
+        .extend(one.paused_seconds.map(|seconds| format!("paused by an operator {seconds} s ago")));
     let filtered = one.filtered.filter(|count| *count > 0);
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {

@@ -52,12 +52,7 @@ pub struct Count {
     #[arg(long, value_name = "NUMBER")]
     partition: Option<i32>,
     /// With --partition: start offset, inclusive
-    #[arg(
-        long,
-        value_name = "OFFSET",
-        requires = "partition",
-        default_value_t = 0
-    )]
+    #[arg(long, value_name = "OFFSET", requires = "partition", default_value_t = 0)]
     from: i64,
     /// With --partition: end offset, exclusive
     #[arg(long, value_name = "OFFSET", requires = "partition")]
@@ -93,11 +88,7 @@ impl Replay {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::Count(count) => count.run(session).await,
-            Self::List => {
-                session
-                    .list("replays", "replays", &(), usize::MAX, render::replay)
-                    .await
-            }
+            Self::List => session.list("replays", "replays", &(), usize::MAX, render::replay).await,
             Self::Show { id } => session.show(&path(&id), render::replay).await,
             Self::Approve(step) => step.run(session, BulkStep::Approve).await,
             Self::Begin(step) => step.run(session, BulkStep::Apply).await,
@@ -145,10 +136,7 @@ impl Step {
     async fn run(self, session: &Session, step: BulkStep) -> anyhow::Result<Exit> {
         let Self { id, why } = self;
         let key = why.key();
-        let request = StepRequest {
-            step: step.to_string(),
-            ..why.request()
-        };
+        let request = StepRequest { step: step.to_string(), ..why.request() };
         let result = session.post(&(path(&id) + "/steps"), &key, &request).await;
         suggest_approval(session, &result, &path(&id), ("replay", &id)).await;
         let outcome = with_retry_hint(result, None, &key)?;

@@ -61,10 +61,9 @@ impl MigrationScript {
     /// `--after` does not suit the tool, or the output cannot be written.
     pub fn print(&self, statement: &str, version: i64) -> anyhow::Result<()> {
         let (flag, revision) = match self.only {
-            Some(Part::Receipts) => (
-                " --only receipts",
-                format!("countersign_receipts_{version:04}"),
-            ),
+            Some(Part::Receipts) => {
+                (" --only receipts", format!("countersign_receipts_{version:04}"))
+            }
             None => ("", format!("countersign_{version:04}")),
         };
         let title = format!(
@@ -113,9 +112,7 @@ fn goose(title: &str, statement: &str) -> String {
 
 /// A Python assignment. Function bodies are part of the catalog digest, so the literal must keep every byte.
 fn python_constant(statement: &str) -> String {
-    let escaped = statement
-        .replace('\\', r"\\")
-        .replace(r#"""""#, r#"\"\"\""#);
+    let escaped = statement.replace('\\', r"\\").replace(r#"""""#, r#"\"\"\""#);
     format!(r#"SQL = """{escaped}""""#)
 }
 

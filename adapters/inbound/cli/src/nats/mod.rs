@@ -66,12 +66,7 @@ pub struct StartArgs {
     #[arg(long)]
     key: String,
     /// Arguments or payload: JSON, @FILE, or - for standard input
-    #[arg(
-        long,
-        value_name = "JSON",
-        default_value = "{}",
-        allow_hyphen_values = true
-    )]
+    #[arg(long, value_name = "JSON", default_value = "{}", allow_hyphen_values = true)]
     input: String,
     /// Subject parameter of a sending operation; repeatable
     #[arg(long = "parameter", value_name = "NAME=VALUE", value_parser = parameter)]
@@ -179,20 +174,12 @@ impl ListArgs {
     async fn run(self, executor: &Executor, json: bool) -> anyhow::Result<Exit> {
         let mut after = None;
         if let Some(id) = self.after {
-            let known = executor
-                .show(&id)
-                .await?
-                .context("--after: there is no such operation")?;
+            let known = executor.show(&id).await?.context("--after: there is no such operation")?;
             after = Some((known.created_ms, id));
         }
         let state = self.state.map(|state| state.to_uppercase());
         let mut rows = executor
-            .list(&ListFilter {
-                state,
-                unsettled: self.unsettled,
-                after,
-                limit: self.limit + 1,
-            })
+            .list(&ListFilter { state, unsettled: self.unsettled, after, limit: self.limit + 1 })
             .await?;
         let more = rows.len() > self.limit as usize;
         rows.truncate(self.limit as usize);
@@ -213,10 +200,9 @@ impl ListArgs {
             }
         }
         match rows.last() {
-            Some(last) if more => print_stderr(format_args!(
-                "there are more; continue with --after {}",
-                last.id
-            )),
+            Some(last) if more => {
+                print_stderr(format_args!("there are more; continue with --after {}", last.id))
+            }
             None if !json => print_stderr("no operations found"),
             _ => {}
         }
@@ -245,10 +231,8 @@ async fn show(executor: &Executor, id: &str, json: bool) -> anyhow::Result<Exit>
         print_line(format_args!("  pipeline: {parent}"))?;
     }
     for branch in &operation.branches {
-        let cancellation = branch
-            .cancellation
-            .as_ref()
-            .map(|state| format!(", cancellation {state}"));
+        let cancellation =
+            branch.cancellation.as_ref().map(|state| format!(", cancellation {state}"));
         print_line(format_args!(
             "  branch {}: {}, peer {}, attempt {}, fence {}{}",
             branch.id,
@@ -288,11 +272,7 @@ async fn print_summary(
     if json {
         return Ok(print_line(serde_json::to_string(operation)?)?);
     }
-    let reason = operation
-        .reason
-        .as_ref()
-        .map(|reason| format!("; {reason}"))
-        .unwrap_or_default();
+    let reason = operation.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
     print_line(format_args!(
         "{}: {}{}{reason}",
         operation.id,
@@ -304,13 +284,9 @@ async fn print_summary(
             Some(id) => executor.show(id).await?,
             None => None,
         };
-        let detail = child
-            .map(|child| format!("{} ({})", votes(&child), child.id))
-            .unwrap_or_default();
-        print_line(format_args!(
-            "  step {number}, {}: {}{detail}",
-            step.name, step.state
-        ))?;
+        let detail =
+            child.map(|child| format!("{} ({})", votes(&child), child.id)).unwrap_or_default();
+        print_line(format_args!("  step {number}, {}: {}{detail}", step.name, step.state))?;
     }
     if let Some(invalid) = &operation.last_invalid_result {
         print_line(format_args!("  last invalid result: {invalid}"))?;
@@ -327,10 +303,9 @@ fn votes(operation: &Operation) -> String {
         Some(votes) if votes.needed == 0 => {
             format!(", {} of {} succeeded", votes.succeeded, votes.units)
         }
-        Some(votes) => format!(
-            ", {} of {} succeeded, {} needed",
-            votes.succeeded, votes.units, votes.needed
-        ),
+        Some(votes) => {
+            format!(", {} of {} succeeded, {} needed", votes.succeeded, votes.units, votes.needed)
+        }
     }
 }
 
@@ -346,25 +321,19 @@ fn unknown(id: &str, json: bool) -> anyhow::Result<Exit> {
     if json {
         print_line(json!({"id": id, "state": "INDETERMINATE", "reason": reason}))?;
     } else {
-        print_line(format_args!(
-            "{}: INDETERMINATE; {reason}",
-            id.escape_debug()
-        ))?;
+        print_line(format_args!("{}: INDETERMINATE; {reason}", id.escape_debug()))?;
     }
     Ok(Exit::OutcomeUnknown)
 }
 
 fn is_operation_id(text: &str) -> bool {
     let is_hex = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    text.strip_prefix("op")
-        .is_some_and(|digest| digest.len() == 64 && digest.bytes().all(is_hex))
+    text.strip_prefix("op").is_some_and(|digest| digest.len() == 64 && digest.bytes().all(is_hex))
 }
 
 fn time(epoch_ms: u64) -> String {
     let seconds = i64::try_from(epoch_ms / 1000).unwrap_or_default();
-    timestamp::format(DatabaseInstant::from_epoch_micros(
-        seconds.saturating_mul(1_000_000),
-    ))
+    timestamp::format(DatabaseInstant::from_epoch_micros(seconds.saturating_mul(1_000_000)))
 }
 
 fn parameter(text: &str) -> Result<(String, String), &'static str> {

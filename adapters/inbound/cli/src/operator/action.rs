@@ -31,9 +31,7 @@ pub struct Justification {
 impl Justification {
     /// The given idempotency key, or a new random one on each call.
     pub(crate) fn key(&self) -> String {
-        self.key
-            .clone()
-            .unwrap_or_else(|| uuid::Uuid::new_v4().to_string())
+        self.key.clone().unwrap_or_else(|| uuid::Uuid::new_v4().to_string())
     }
 
     /// A request with the audit fields set and all others at their defaults.
@@ -165,10 +163,7 @@ mod tests {
     use library_operator_api::wire::Problem;
 
     fn rejection(code: &str) -> anyhow::Error {
-        let problem = Problem {
-            code: code.to_owned(),
-            ..Problem::default()
-        };
+        let problem = Problem { code: code.to_owned(), ..Problem::default() };
         let result = Err::<(), _>(CallError::Refused(Box::new(problem)));
         with_retry_hint(result, Some("e-1@1.2"), "k").unwrap_err()
     }

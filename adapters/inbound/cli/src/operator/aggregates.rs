@@ -38,9 +38,7 @@ impl Aggregates {
         let (aggregate, paused) = match self {
             Self::List { limit } => {
                 let query = ScopeQuery::default();
-                return session
-                    .list("scopes", "events", &query, limit, render::aggregate)
-                    .await;
+                return session.list("scopes", "events", &query, limit, render::aggregate).await;
             }
             Self::Hold(aggregate) => (aggregate, true),
             Self::Release(aggregate) => (aggregate, false),

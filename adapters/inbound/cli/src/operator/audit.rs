@@ -59,19 +59,9 @@ impl Audit {
                 let mut session = connect()?;
                 session.json = true;
                 let (all, render) = (AuditSearch::default(), |_: &AuditLine| String::new());
-                session
-                    .list("audit", "rows", &all, usize::MAX, render)
-                    .await
+                session.list("audit", "rows", &all, usize::MAX, render).await
             }
-            Self::List {
-                subject,
-                operator,
-                action,
-                reference,
-                since,
-                until,
-                limit,
-            } => {
+            Self::List { subject, operator, action, reference, since, until, limit } => {
                 let query = AuditSearch {
                     subject,
                     operator,
@@ -95,10 +85,7 @@ struct Listed<'a> {
     row: &'a AuditLine,
     #[serde(rename = "approvedBy", skip_serializing_if = "Option::is_none")]
     approved_by: Option<&'a String>,
-    #[serde(
-        rename = "unverifiedReference",
-        skip_serializing_if = "Option::is_none"
-    )]
+    #[serde(rename = "unverifiedReference", skip_serializing_if = "Option::is_none")]
     unverified_reference: Option<&'a String>,
 }
 
@@ -132,13 +119,9 @@ fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
     let mut check = AuditCheck::default();
     let failed = || format!("{new} failed verification against {old}");
     for row in newer {
-        check
-            .next(&row?, older.next().transpose()?.as_ref())
-            .with_context(failed)?;
+        check.next(&row?, older.next().transpose()?.as_ref()).with_context(failed)?;
     }
-    let count = check
-        .end(older.next().transpose()?.as_ref())
-        .with_context(failed)?;
+    let count = check.end(older.next().transpose()?.as_ref()).with_context(failed)?;
     print_line(format_args!(
         "{new}: the hash chain of {count} rows is intact and starts with every row of {old}"
     ))?;
@@ -155,8 +138,6 @@ fn rows(path: &Path) -> anyhow::Result<impl Iterator<Item = anyhow::Result<Audit
         let line = line.with_context(|| format!("cannot read {}:{number}", path.display()))?;
         let line = line.trim_start_matches('\u{feff}').trim_end();
         let line: AuditLine = serde_json::from_str(line).with_context(place)?;
-        line.row()
-            .context("`actedAt` or `seal` is malformed")
-            .with_context(place)
+        line.row().context("`actedAt` or `seal` is malformed").with_context(place)
     }))
 }

@@ -67,9 +67,7 @@ impl Bulk {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         let (Step { id, why }, step) = match self {
             Self::List => {
-                return session
-                    .list("bulk", "selections", &(), usize::MAX, render::bulk)
-                    .await;
+                return session.list("bulk", "selections", &(), usize::MAX, render::bulk).await;
             }
             Self::Show { id } => return session.show(&path(&id), render::bulk).await,
             Self::Follow { id } => return follow(session, &id).await,
@@ -163,16 +161,10 @@ async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Res
             print_unescaped(serde_json::to_string(event)?)?;
             exported += 1;
         }
-        anyhow::ensure!(
-            !is_closed(),
-            "the export is incomplete, because its output was closed"
-        );
+        anyhow::ensure!(!is_closed(), "the export is incomplete, because its output was closed");
         request.cursor = page.next_cursor;
         if request.cursor.is_none() {
-            print_stderr(format_args!(
-                "exported {}",
-                render::plural(exported, "event")
-            ));
+            print_stderr(format_args!("exported {}", render::plural(exported, "event")));
             return Ok(Exit::Done);
         }
     }
@@ -196,10 +188,7 @@ async fn post_step(
     why: &Justification,
     key: &str,
 ) -> Result<Value, CallError> {
-    let request = StepRequest {
-        step: step.to_string(),
-        ..why.request()
-    };
+    let request = StepRequest { step: step.to_string(), ..why.request() };
     let result = session.post(&(path(id) + "/steps"), key, &request).await;
     suggest_approval(session, &result, &path(id), ("bulk", id)).await;
     result

@@ -36,9 +36,7 @@ impl Commands for Contracts {
 
 impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, S> {
     fn from_arg_matches(root: &ArgMatches) -> Result<Self, Error> {
-        let subcommand = root
-            .subcommand_matches(Contracts::GROUP)
-            .and_then(ArgMatches::subcommand);
+        let subcommand = root.subcommand_matches(Contracts::GROUP).and_then(ArgMatches::subcommand);
         if let Some((LIST, _)) = subcommand {
             return Ok(Self::List);
         }
@@ -70,9 +68,8 @@ impl<C: Subcommand, S: SecretRef> Subcommand for WithContractActions<C, S> {
         let list = Command::new(LIST).about(
             "List the contract versions, each with its destination and whether it is locked",
         );
-        C::augment_subcommands(root).mut_subcommand(Contracts::GROUP, |group| {
-            group.subcommand(list).subcommands(actions)
-        })
+        C::augment_subcommands(root)
+            .mut_subcommand(Contracts::GROUP, |group| group.subcommand(list).subcommands(actions))
     }
 
     fn augment_subcommands_for_update(root: Command) -> Command {

@@ -25,15 +25,10 @@ pub(super) fn descriptors(group: &str) -> impl Iterator<Item = &'static Descript
 
 pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
     let subject = descriptor.subject.iter().map(|subject| {
-        Arg::new(subject.name)
-            .value_name(subject.cli)
-            .help(subject.help)
-            .required(true)
+        Arg::new(subject.name).value_name(subject.cli).help(subject.help).required(true)
     });
     let options = descriptor.options.iter().map(|option| {
-        let flag = Arg::new(option.name)
-            .long(option.cli.trim_start_matches('-'))
-            .help(option.help);
+        let flag = Arg::new(option.name).long(option.cli.trim_start_matches('-')).help(option.help);
         let placeholder = match option.format {
             Format::Destination => "NAME",
             Format::Id => "ID",
@@ -52,9 +47,7 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
             .allow_hyphen_values(option.format == Format::Text)
             .required(option.required)
     });
-    let command = Command::new(descriptor.command[1])
-        .args(subject)
-        .args(options);
+    let command = Command::new(descriptor.command[1]).args(subject).args(options);
     let command = Justification::augment_args(command).about(descriptor.summary);
     // `mut_arg` would reorder the flags in the help.
     command.mut_args(|argument| {
@@ -77,10 +70,7 @@ impl Described {
         let options = descriptor.options.iter();
         Ok(Self {
             descriptor,
-            subject: descriptor
-                .subject
-                .as_ref()
-                .and_then(|subject| value(subject.name)),
+            subject: descriptor.subject.as_ref().and_then(|subject| value(subject.name)),
             options: options
                 .filter_map(|option| Some((option.name, value(option.name)?)))
                 .collect(),
@@ -96,13 +86,9 @@ impl Described {
             request[name] = value.into();
         }
         let key = self.why.key();
-        let outcome = session
-            .post(path.trim_start_matches('/'), &key, &request)
-            .await;
+        let outcome = session.post(path.trim_start_matches('/'), &key, &request).await;
         let outcome = with_retry_hint(outcome, None, &key)?;
-        session.print(&outcome, |outcome| {
-            (self.descriptor.success)(subject, outcome)
-        })?;
+        session.print(&outcome, |outcome| (self.descriptor.success)(subject, outcome))?;
         Ok(Exit::Done)
     }
 }

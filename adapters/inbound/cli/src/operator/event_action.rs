@@ -112,10 +112,7 @@ pub(crate) async fn show(session: &Session, id: &str) -> anyhow::Result<Exit> {
             " For an aggregate's events, use `countersign events history --aggregate ID`.";
     }
     let event = event?;
-    print_line(render::event_details(
-        available_actions(session, id).await.as_ref(),
-        &event,
-    ))?;
+    print_line(render::event_details(available_actions(session, id).await.as_ref(), &event))?;
     if let Some(reason) = super::pending::reason(session, &event).await {
         print_line(format_args!("\n{reason}"))?;
     }
@@ -208,10 +205,7 @@ impl ById {
                 with_retry_hint(session.post(&path, key, &request).await, Some(&target), key)?
             }
             Change::LegalHold(held) => {
-                let request = LegalHoldRequest {
-                    held,
-                    ..self.why.request()
-                };
+                let request = LegalHoldRequest { held, ..self.why.request() };
                 let path = path(id) + "/legal-hold";
                 let mut outcome = session.post(&path, key, &request).await;
                 if let Err(CallError::Refused(problem)) = &mut outcome

@@ -107,9 +107,7 @@ async fn list(session: &Session, filter: &EventFilter, limit: usize) -> anyhow::
             "events that never failed are not listed; `countersign events history --aggregate ID` lists all",
         );
     }
-    session
-        .list("outbox", "events", filter, limit, render::event)
-        .await
+    session.list("outbox", "events", filter, limit, render::event).await
 }
 
 /// Prints the payload of the event at `path`.

@@ -58,10 +58,7 @@ enum Member<C> {
 
 impl<C: Commands, S: SecretRef> Group<C, S> {
     pub(super) fn of(endpoint: Endpoint<S>, action: Described) -> Self {
-        Self {
-            endpoint,
-            command: Member::Described(action),
-        }
+        Self { endpoint, command: Member::Described(action) }
     }
 
     /// Runs the command. `connect` is called only if the command needs the API.

@@ -89,11 +89,9 @@ impl Outbox {
             Self::Rebind { destination, why } => rebind(session, &destination, &why).await,
             Self::Freeze(wait) => set_frozen(session, wait, true).await,
             Self::Unfreeze(wait) => set_frozen(session, wait, false).await,
-            Self::Epoch {
-                expected,
-                authority,
-                wait,
-            } => start_epoch(session, expected, authority, wait).await,
+            Self::Epoch { expected, authority, wait } => {
+                start_epoch(session, expected, authority, wait).await
+            }
         }
     }
 }
@@ -132,22 +130,14 @@ pub(crate) async fn set_paused(
         true => format!("paused delivery for {target}; appends continue"),
         false => format!("removed the pause on {target}"),
     };
-    let request = PauseRequest {
-        kind: kind.to_owned(),
-        name,
-        raised: paused,
-        ..why.request()
-    };
+    let request = PauseRequest { kind: kind.to_owned(), name, raised: paused, ..why.request() };
     session.execute("fences", why, &request, message).await
 }
 
 /// Each request moves one batch, so this repeats it until no events remain.
 async fn rebind(session: &Session, destination: &str, why: &Justification) -> anyhow::Result<Exit> {
     let key = why.key();
-    let request = RebindRequest {
-        destination: destination.to_owned(),
-        ..why.request()
-    };
+    let request = RebindRequest { destination: destination.to_owned(), ..why.request() };
     for batch in 1.. {
         let batch_key = derive_key(&key, &batch.to_string());
         let outcome = match session.post("rebindings", &batch_key, &request).await {
@@ -170,11 +160,7 @@ async fn rebind(session: &Session, destination: &str, why: &Justification) -> an
 
 async fn set_frozen(session: &Session, wait: Wait, frozen: bool) -> anyhow::Result<Exit> {
     let Wait { seconds, why } = wait;
-    let request = FreezeRequest {
-        frozen,
-        wait_seconds: seconds,
-        ..why.request()
-    };
+    let request = FreezeRequest { frozen, wait_seconds: seconds, ..why.request() };
     let message = match frozen {
         true => {
             "appends are rejected until `countersign outbox unfreeze`; committed events are still delivered"
@@ -196,11 +182,6 @@ async fn start_epoch(
     if authority != "POLLING_V2" {
         message += "\nThe relay will not send new events; start the other publisher first. See runbooks/UNVERIFIED_EVENTS.md.";
     }
-    let request = EpochRequest {
-        expected,
-        authority,
-        wait_seconds: seconds,
-        ..why.request()
-    };
+    let request = EpochRequest { expected, authority, wait_seconds: seconds, ..why.request() };
     session.execute("epoch", &why, &request, message).await
 }

@@ -39,7 +39,5 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         one.subscription.is_none() && one.destination.iter().all(|other| other == name)
     });
     let summaries: String = problems.map(|one| format!(" {}", one.summary)).collect();
-    Some(format!(
-        "This event waits {cause}.{summaries} For details:\n  countersign status{SERVER}"
-    ))
+    Some(format!("This event waits {cause}.{summaries} For details:\n  countersign status{SERVER}"))
 }

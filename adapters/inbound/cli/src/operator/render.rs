@@ -144,10 +144,7 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
         ("blocking", blocks),
         ("parked behind", event.waits_for.clone()),
         ("replaced by", event.compensating_event_id.clone()),
-        (
-            "legal hold",
-            (event.extra.legal_hold == Some(true)).then(|| "yes".to_owned()),
-        ),
+        ("legal hold", (event.extra.legal_hold == Some(true)).then(|| "yes".to_owned())),
     ];
     let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
     for delivery in &event.extra.subscriptions {
@@ -202,13 +199,9 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
     let approval = " --approval CHANGE";
     match State::from_name(&event.state) {
         Some(State::Exhausted | State::Hold) => {
-            let class = event
-                .failure
-                .as_deref()
-                .and_then(|failure| failure.split(':').next());
-            let permanent = class
-                .and_then(FailureClass::from_name)
-                .is_some_and(FailureClass::is_permanent);
+            let class = event.failure.as_deref().and_then(|failure| failure.split(':').next());
+            let permanent =
+                class.and_then(FailureClass::from_name).is_some_and(FailureClass::is_permanent);
             let remedy = match actions.map_or(permanent, |_| no_requeue.is_some()) {
                 true => command("compensate", &format!(" --with ID{approval}")),
                 false => command("requeue", ""),
@@ -225,10 +218,8 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
         Some(State::LegacyRecordedUnverified) => Some(format!(
             "No acknowledgement is recorded. \
              Requeue the event if it is missing from the topic, otherwise accept it.{}{}",
-            no_requeue.map_or_else(
-                || command("requeue", ""),
-                |reason| format!("{INDENT}({reason})")
-            ),
+            no_requeue
+                .map_or_else(|| command("requeue", ""), |reason| format!("{INDENT}({reason})")),
             command("accept", approval)
         )),
         _ => event.waits_for.as_ref().map(|failed| {
@@ -262,10 +253,7 @@ pub(crate) fn outbox_status(status: &OutboxStatus) -> String {
         status.authority,
         status.epoch,
         count(status.unresolved),
-        prefixed(
-            "\noldest unresolved event: appended at ",
-            status.oldest.as_ref()
-        ),
+        prefixed("\noldest unresolved event: appended at ", status.oldest.as_ref()),
         count(status.exhausted),
         count(status.held),
         capped(status.aggregates, COUNT_LIMIT),
@@ -318,10 +306,7 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
     if let Some(republish) = &bulk.extra.republish {
         let events = plural(bulk.matched, "event");
         let aggregates = plural(bulk.scopes, "aggregate");
-        return format!(
-            "{verb} {events} of {aggregates}: {}",
-            republish.scope(bulk.matched)
-        );
+        return format!("{verb} {events} of {aggregates}: {}", republish.scope(bulk.matched));
     }
     match &bulk.extra.records {
         Some(_) => format!(
@@ -352,23 +337,12 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
         });
     }
     lines.extend(bulk.extra.requested.as_ref().map(|request| {
-        let Requested {
-            by,
-            at,
-            reason,
-            reference,
-            ..
-        } = request;
+        let Requested { by, at, reason, reference, .. } = request;
         format!("requested by {by} at {at}: {reason} ({reference})")
     }));
     lines.extend(bulk.list_filter().map(|filter| {
-        let flags = filter
-            .iter()
-            .map(|(name, value)| format!(" --{name} {}", quoted(value)));
-        format!(
-            "review: countersign events list{}{SERVER}",
-            flags.collect::<String>()
-        )
+        let flags = filter.iter().map(|(name, value)| format!(" --{name} {}", quoted(value)));
+        format!("review: countersign events list{}{SERVER}", flags.collect::<String>())
     }));
     if bulk.offers_export() {
         lines.push(format!(
@@ -389,21 +363,15 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
     }
     let refusals = bulk.refusals.iter();
     lines.extend(refusals.map(|refused| format!("{}: {}", refused.event_id, refused.why)));
-    lines.push(format!(
-        "history: countersign audit list --subject {id}{SERVER}"
-    ));
+    lines.push(format!("history: countersign audit list --subject {id}{SERVER}"));
     if state == BulkState::Paused.as_str() {
         let check = match bulk.extra.records {
             Some(_) => "inbox list",
             None if republish.is_some() => "outbox status",
             None => "events causes",
         };
-        lines.push(format!(
-            "check the results so far: countersign {check}{SERVER}"
-        ));
-        lines.push(format!(
-            "then continue: countersign bulk resume {id} {AUDIT_FLAGS}"
-        ));
+        lines.push(format!("check the results so far: countersign {check}{SERVER}"));
+        lines.push(format!("then continue: countersign bulk resume {id} {AUDIT_FLAGS}"));
     }
     lines.join(INDENT)
 }
@@ -426,10 +394,8 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String {
-    let mut text = format!(
-        "{}  {}  {}  {}  {}",
-        row.number, row.acted_at, row.operator, row.act, row.subject
-    );
+    let mut text =
+        format!("{}  {}  {}  {}  {}", row.number, row.acted_at, row.operator, row.act, row.subject);
     if let (Some(reason), Some(reference)) = (&row.reason, &row.reference) {
         let _ = write!(text, "  {reason} ({reference})");
     } else if row.details != "{}" {
@@ -470,10 +436,7 @@ mod tests {
             "waitsFor": "e-1", "keptBack": { "kind": "DESTINATION", "name": "shop-events" },
         });
         let text = event_details(None, &serde_json::from_value(event).unwrap());
-        assert!(
-            text.contains("An operator paused delivery for destination shop-events"),
-            "{text}"
-        );
+        assert!(text.contains("An operator paused delivery for destination shop-events"), "{text}");
         assert!(text.ends_with("countersign events show e-1"), "{text}");
     }
 

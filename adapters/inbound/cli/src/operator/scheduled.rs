@@ -44,12 +44,7 @@ pub struct Filter {
     #[arg(long, value_name = "ID")]
     event: Option<String>,
     /// Only events with this schedule key: at most one for each tenant
-    #[arg(
-        long,
-        visible_alias = "key",
-        value_name = "KEY",
-        allow_hyphen_values = true
-    )]
+    #[arg(long, visible_alias = "key", value_name = "KEY", allow_hyphen_values = true)]
     schedule_key: Option<String>,
     /// Only this aggregate
     #[arg(long, value_name = "ID")]
@@ -63,24 +58,15 @@ impl Scheduled {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
         match self {
             Self::List { filter, limit } => {
-                session
-                    .list("scheduled", "events", &filter.query(), limit, line)
-                    .await
+                session.list("scheduled", "events", &filter.query(), limit, line).await
             }
             Self::Show { id } => session.show(&path(&id), details).await,
             Self::Payload { id, why } => payload(session, &path(&id), &why).await,
             Self::Count(filter) => {
                 let ScheduledList { count, .. } = session
-                    .get(&format!(
-                        "scheduled?{}&limit=1",
-                        query_string(&filter.query())?
-                    ))
+                    .get(&format!("scheduled?{}&limit=1", query_string(&filter.query())?))
                     .await?;
-                let prefix = if count < SchedulePage::COUNTED {
-                    ""
-                } else {
-                    "at least "
-                };
+                let prefix = if count < SchedulePage::COUNTED { "" } else { "at least " };
                 session.print(&serde_json::json!({ "count": count }), |_| {
                     format!("{prefix}{count}")
                 })?;
@@ -116,28 +102,13 @@ fn details(event: &ScheduledLine) -> String {
         ("scheduled by", event.scheduled_by.clone()),
         ("failure", event.failure.clone()),
     ]);
-    format!(
-        "{}  {}{fields}\n\n{}",
-        event.event_id,
-        event.state,
-        event.outlook()
-    )
+    format!("{}  {}{fields}\n\n{}", event.event_id, event.state, event.outlook())
 }
 
 fn line(event: &ScheduledLine) -> String {
-    let fields = [
-        &event.event_id,
-        &event.state,
-        &event.due_at,
-        &event.contract,
-        &event.aggregate,
-    ];
+    let fields = [&event.event_id, &event.state, &event.due_at, &event.contract, &event.aggregate];
     let key = event.schedule_key.as_deref();
     let key = key.map(|key| format!("key {}", one_line(key)));
-    let fields = fields
-        .into_iter()
-        .chain(&event.tenant)
-        .chain(&key)
-        .chain(&event.failure);
+    let fields = fields.into_iter().chain(&event.tenant).chain(&key).chain(&event.failure);
     fields.map(String::as_str).collect::<Vec<_>>().join("  ")
 }

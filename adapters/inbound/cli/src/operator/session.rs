@@ -43,10 +43,7 @@ impl Session {
         key: &str,
         request: &impl Serialize,
     ) -> Result<Value, CallError> {
-        let response = self
-            .client
-            .post(&format!("{BASE}/{path}"), key, request)
-            .await;
+        let response = self.client.post(&format!("{BASE}/{path}"), key, request).await;
         response.map_err(|error| explain_id(path, error))
     }
 
@@ -122,9 +119,7 @@ impl Session {
         let (query, mut cursor, mut count) = (query_string(query)?, String::new(), 0);
         while count < limit {
             let size = (limit - count).min(MAX_PAGE);
-            let page: Value = self
-                .get(&format!("{path}?{query}&limit={size}{cursor}"))
-                .await?;
+            let page: Value = self.get(&format!("{path}?{query}&limit={size}{cursor}")).await?;
             // An empty page can still have a successor.
             let next = page["next_cursor"].as_str().map(str::to_owned);
             count += print(page)?;
@@ -179,9 +174,7 @@ pub(crate) fn query_string(query: &impl Serialize) -> anyhow::Result<String> {
     let fields = serde_json::to_value(query)?;
     let mut query = form_urlencoded::Serializer::new(String::new());
     for (name, value) in fields.as_object().into_iter().flatten() {
-        let text = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         query.append_pair(name, &text);
     }
     Ok(query.finish())

@@ -42,12 +42,10 @@ pub enum ContractsCommand<S: SecretRef> {
 #[doc(hidden)]
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("registry").requires("name").conflicts_with_all(["source", "sample", "schema", "no_schema"]))]
-#[command(
-    override_usage = "countersign contracts add [OPTIONS] --name <NAME> --sample <FILE>
+#[command(override_usage = "countersign contracts add [OPTIONS] --name <NAME> --sample <FILE>
        countersign contracts add [OPTIONS] --name <NAME> --schema <FILE>
        countersign contracts add [OPTIONS] --name <NAME> <--avro|--proto|--subject|--no-schema>
-       countersign contracts add [OPTIONS] <SOURCE> <TYPE_NAME>    (a Rust type)"
-)]
+       countersign contracts add [OPTIONS] <SOURCE> <TYPE_NAME>    (a Rust type)")]
 pub struct Add {
     /// Rust source file that defines the type
     #[arg(required_unless_present_any = ["sample", "schema", "no_schema", "registry"], requires = "type_name")]
@@ -55,12 +53,7 @@ pub struct Add {
     /// Name of the Rust type
     type_name: Option<String>,
     /// Sample JSON payload; repeatable. A field that is missing from any sample becomes optional
-    #[arg(
-        long,
-        value_name = "FILE",
-        conflicts_with = "source",
-        requires = "name"
-    )]
+    #[arg(long, value_name = "FILE", conflicts_with = "source", requires = "name")]
     sample: Vec<PathBuf>,
     /// JSON Schema of the payload, as Pydantic, zod or another tool exports it; files that it refers to are bundled, and every conversion is reported
     #[arg(long, value_name = "FILE", conflicts_with_all = ["source", "sample"], requires = "name")]
@@ -143,15 +136,9 @@ impl Project<'_> {
             (None, Some(name)) => command::add(
                 self.contracts,
                 match &add.schema {
-                    Some(file) => Origin::Schema {
-                        file,
-                        open: add.open,
-                    },
+                    Some(file) => Origin::Schema { file, open: add.open },
                     None if add.no_schema => Origin::NoSchema,
-                    None => Origin::Samples {
-                        files: &add.sample,
-                        open: add.open,
-                    },
+                    None => Origin::Samples { files: &add.sample, open: add.open },
                 },
                 &name,
                 add.version,
@@ -178,10 +165,8 @@ impl Project<'_> {
     /// Only warns, because the destination may be added to the profile later. A profile that only consumes has none.
     fn warn_of_undefined_destinations(&self) {
         let versions = command::list(self.contracts).unwrap_or_default();
-        let mut undefined: BTreeSet<_> = versions
-            .into_iter()
-            .filter_map(|one| one.destination)
-            .collect();
+        let mut undefined: BTreeSet<_> =
+            versions.into_iter().filter_map(|one| one.destination).collect();
         undefined.retain(|name| self.destinations.iter().all(|id| id.as_str() != name));
         for name in undefined.iter().filter(|_| !self.destinations.is_empty()) {
             print_stderr(format_args!(
@@ -194,11 +179,7 @@ impl Project<'_> {
 
     fn defined_destinations(&self) -> String {
         let names: Vec<_> = self.destinations.iter().map(|id| id.as_str()).collect();
-        let names = if names.is_empty() {
-            "none".to_owned()
-        } else {
-            names.join(", ")
-        };
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         format!("{} defines {names}", self.profile.display())
     }
 
@@ -215,14 +196,7 @@ impl Project<'_> {
                 "{folder} has no contracts yet; create one with `countersign contracts add`"
             ));
         }
-        for ListedVersion {
-            name,
-            version,
-            destination,
-            locked,
-            ..
-        } in versions
-        {
+        for ListedVersion { name, version, destination, locked, .. } in versions {
             if json {
                 print_unescaped(
                     json!({ "name": name, "version": version, "destination": destination, "locked": locked }),
@@ -263,9 +237,8 @@ impl Project<'_> {
             .map_err(one_per_line)?,
         )?;
         self.warn_of_undefined_destinations();
-        Ok(example.map_or(Ok(()), |example| {
-            print_line(format_args!("Example payload:\n{example:#}"))
-        })?)
+        Ok(example
+            .map_or(Ok(()), |example| print_line(format_args!("Example payload:\n{example:#}")))?)
     }
 
     /// Runs `contracts lock`.
@@ -273,9 +246,7 @@ impl Project<'_> {
     /// # Errors
     /// A contract is invalid, or a locked version has changed.
     pub fn lock(&self) -> anyhow::Result<()> {
-        Ok(print_line(
-            command::lock(self.contracts).map_err(one_per_line)?,
-        )?)
+        Ok(print_line(command::lock(self.contracts).map_err(one_per_line)?)?)
     }
 
     /// Runs `contracts check` or `config check`. `check_build` verifies that this build supports the profile.
@@ -300,10 +271,7 @@ impl Project<'_> {
         self.check_destinations(&load(self.contracts).map_err(one_per_line)?)?;
         print_line(report)?;
         check_build()?;
-        Ok(print_line(format_args!(
-            "{} is valid",
-            self.profile.display()
-        ))?)
+        Ok(print_line(format_args!("{} is valid", self.profile.display()))?)
     }
 
     /// Runs `contracts publish`. `store` writes the contracts to the database.
@@ -314,10 +282,8 @@ impl Project<'_> {
         &self,
         store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
     ) -> anyhow::Result<()> {
-        self.publish_changes(true, async |contracts| {
-            Ok((store(contracts).await?, Vec::new()))
-        })
-        .await
+        self.publish_changes(true, async |contracts| Ok((store(contracts).await?, Vec::new())))
+            .await
     }
 
     /// Runs `contracts publish --no-lock`.
@@ -328,10 +294,8 @@ impl Project<'_> {
         &self,
         store: impl AsyncFnOnce(&[Contract]) -> anyhow::Result<Vec<Binding>>,
     ) -> anyhow::Result<()> {
-        self.publish_changes(false, async |contracts| {
-            Ok((store(contracts).await?, Vec::new()))
-        })
-        .await
+        self.publish_changes(false, async |contracts| Ok((store(contracts).await?, Vec::new())))
+            .await
     }
 
     /// Runs `contracts publish`, and reports which versions are new. `store` also returns the versions that the database
@@ -358,12 +322,9 @@ impl Project<'_> {
         let periods = retention_periods(self.contracts, &contracts).map_err(one_per_line)?;
         for contract in contracts {
             let period = periods.get(&(contract.id.to_string(), contract.version.value()));
-            let retention = period
-                .copied()
-                .flatten()
-                .map_or_else(String::new, |period| {
-                    format!(", with a retention period of {}", largest_unit(period))
-                });
+            let retention = period.copied().flatten().map_or_else(String::new, |period| {
+                format!(", with a retention period of {}", largest_unit(period))
+            });
             let (action, state) = match is_retired.get(&contract.stem()) {
                 None => ("published", ""),
                 Some(false) => ("kept", "; its schema is unchanged"),
@@ -410,9 +371,7 @@ impl Project<'_> {
 fn largest_unit(period: Duration) -> String {
     let seconds = period.as_secs();
     let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
-    let (size, unit) = units
-        .find(|(size, _)| seconds.is_multiple_of(*size))
-        .unwrap_or((1, 's'));
+    let (size, unit) = units.find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, 's'));
     format!("{}{unit}", seconds / size)
 }
 

@@ -5,14 +5,8 @@ use crate::operator::suggestion::SERVER;
 use library_operator_api::status::{DeploymentStatus, StatusProblem};
 
 /// The command groups that take `--server`.
-const REMOTE: [&str; 6] = [
-    "events",
-    "inbox",
-    "outbox",
-    "reconciliation",
-    "scheduled",
-    "subscriptions",
-];
+const REMOTE: [&str; 6] =
+    ["events", "inbox", "outbox", "reconciliation", "scheduled", "subscriptions"];
 
 pub(super) fn status(status: &DeploymentStatus) -> String {
     let at = status.at.get(..19).unwrap_or(&status.at).replace('T', " ");
@@ -22,11 +16,7 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
     }];
     if let Some(database) = &status.database {
         let environment = status.environment.as_ref().map(|name| format!(" ({name})"));
-        parts[0] = format!(
-            "{}\nDatabase: {database}{}",
-            parts[0],
-            environment.unwrap_or_default()
-        );
+        parts[0] = format!("{}\nDatabase: {database}{}", parts[0], environment.unwrap_or_default());
     }
     parts.extend(status.problems.iter().map(|one| problem('!', one)));
     parts.extend(status.notices.iter().map(|one| problem('?', one)));
@@ -51,25 +41,15 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
     if !problem.relays.is_empty() {
         facts.push(format!("reported by {}", problem.relays.join(", ")));
     }
-    facts.extend(
-        problem
-            .severity
-            .iter()
-            .map(|severity| format!("severity {severity}")),
-    );
-    let mut lines = vec![
-        format!("{mark} {} ({})", problem.summary, facts.join(", ")),
-        problem.text.clone(),
-    ];
+    facts.extend(problem.severity.iter().map(|severity| format!("severity {severity}")));
+    let mut lines =
+        vec![format!("{mark} {} ({})", problem.summary, facts.join(", ")), problem.text.clone()];
     for (index, step) in problem.next.iter().enumerate() {
         let label = if index == 0 { "next:" } else { "then:" };
         let group = step.command.split(' ').nth(1).unwrap_or_default();
         let server = REMOTE.contains(&group).then(|| SERVER.to_string());
         let server = server.unwrap_or_default();
-        lines.push(format!(
-            "{label} {}{server}  # {}",
-            step.command, step.purpose
-        ));
+        lines.push(format!("{label} {}{server}  # {}", step.command, step.purpose));
     }
     lines.push(format!("runbook: {}", problem.runbook));
     lines.join("\n  ")
@@ -106,18 +86,12 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
             one.lag.to_string(),
             one.held.to_string(),
             one.retrying.to_string(),
-            one.oldest_retry_seconds
-                .map_or_else(|| "-".to_owned(), duration),
+            one.oldest_retry_seconds.map_or_else(|| "-".to_owned(), duration),
             if one.failing { "failing" } else { "" }.to_owned(),
         ]
     });
     let adopted = status.adopted_tables.iter().map(|one| {
-        [
-            one.table.clone(),
-            one.state.clone(),
-            one.queued.to_string(),
-            one.quarantined.to_string(),
-        ]
+        [one.table.clone(), one.state.clone(), one.queued.to_string(), one.quarantined.to_string()]
     });
     let accounts = status.reconciliation.accounts.iter().map(|one| {
         let names = one.destination.iter().chain(&one.subscription);
@@ -132,19 +106,10 @@ fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
     });
     [
         table("RELAY|STATE|VERSION|PARTITIONS|DESTINATIONS", relays),
-        table(
-            "DESTINATION|STATE|TOPIC|PENDING|OLDEST|FAILED",
-            destinations,
-        ),
-        table(
-            "SUBSCRIPTION|STATE|TOPIC|LAG|HELD|RETRYING|OLDEST RETRY",
-            subscriptions,
-        ),
+        table("DESTINATION|STATE|TOPIC|PENDING|OLDEST|FAILED", destinations),
+        table("SUBSCRIPTION|STATE|TOPIC|LAG|HELD|RETRYING|OLDEST RETRY", subscriptions),
         table("ADOPTED TABLE|STATE|QUEUED|QUARANTINED", adopted),
-        table(
-            "RECONCILIATION|STATE|MISSING|UNEXPLAINED|IN TRANSIT|NOT CHECKED",
-            accounts,
-        ),
+        table("RECONCILIATION|STATE|MISSING|UNEXPLAINED|IN TRANSIT|NOT CHECKED", accounts),
     ]
 }
 
@@ -159,9 +124,7 @@ fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) ->
     });
     let line = |row: &[String; N]| {
         let cells = row.iter().zip(widths);
-        let cells: Vec<_> = cells
-            .map(|(cell, width)| format!("{cell:width$}"))
-            .collect();
+        let cells: Vec<_> = cells.map(|(cell, width)| format!("{cell:width$}")).collect();
         cells.join("  ").trim_end().to_owned()
     };
     (rows.len() > 1).then(|| rows.iter().map(line).collect::<Vec<_>>().join("\n"))

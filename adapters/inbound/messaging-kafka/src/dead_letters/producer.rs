@@ -34,12 +34,7 @@ impl Producer {
         config: ClientConfig,
         diagnostics: Diagnostics,
     ) -> Self {
-        Self {
-            connection,
-            config,
-            diagnostics,
-            client: Mutex::default(),
-        }
+        Self { connection, config, diagnostics, client: Mutex::default() }
     }
 
     /// Returns once this cluster has acknowledged the record.
@@ -60,9 +55,7 @@ impl Producer {
         };
         let send = async {
             loop {
-                let client = self
-                    .client()
-                    .map_err(|error| creation_failure(&error).reason)?;
+                let client = self.client().map_err(|error| creation_failure(&error).reason)?;
                 client.watch.pin(Some(cluster_id));
                 let letter = letter();
                 let (owner, topic) = (Arc::downgrade(&client.producer), letter.topic);
@@ -85,23 +78,16 @@ impl Producer {
     /// `None` if the client has reached another cluster.
     async fn send_through(
         &self,
-        Client {
-            producer, watch, ..
-        }: &Client,
+        Client { producer, watch, .. }: &Client,
         letter: Letter<'_>,
     ) -> Option<KafkaResult<()>> {
         if watch.is_foreign(producer.client()) {
             return None;
         }
         let topic = letter.topic;
-        let sent = producer
-            .send(letter, self.connection.timeout)
-            .await
-            .map_err(|(error, _)| error);
+        let sent = producer.send(letter, self.connection.timeout).await.map_err(|(error, _)| error);
         if let Ok(delivery) = &sent {
-            watch
-                .confirm_leader(producer, FutureProducer::client, topic, delivery.partition)
-                .await;
+            watch.confirm_leader(producer, FutureProducer::client, topic, delivery.partition).await;
         }
         (!watch.is_foreign(producer.client())).then(|| sent.map(drop))
     }
@@ -117,14 +103,9 @@ impl Producer {
         let mut config = self.config.clone();
         let watch = ClientWatch::new(&self.connection, &mut config)?;
         let context = self.diagnostics.clone().watched_by(&watch);
-        let producer = self
-            .connection
-            .create(&config, context, FutureProducer::client)?;
-        let client = Client {
-            producer: DropOffThread::new(producer),
-            watch,
-            outdated: OnceCell::new(),
-        };
+        let producer = self.connection.create(&config, context, FutureProducer::client)?;
+        let client =
+            Client { producer: DropOffThread::new(producer), watch, outdated: OnceCell::new() };
         Ok(Arc::clone(current.insert(Arc::new(client))))
     }
 }

@@ -40,10 +40,8 @@ impl SharedClient {
     pub(super) fn of(connection: &Connection) -> KafkaResult<Arc<Self>> {
         let mut clients = lock(&CLIENTS);
         clients.retain(|client| client.strong_count() > 0);
-        if let Some(client) = clients
-            .iter()
-            .filter_map(Weak::upgrade)
-            .find(|one| one.connection.is_same(connection))
+        if let Some(client) =
+            clients.iter().filter_map(Weak::upgrade).find(|one| one.connection.is_same(connection))
         {
             return Ok(client);
         }
@@ -62,18 +60,13 @@ impl SharedClient {
     /// Replaces the client if the topic was recreated: it keeps the old leader epochs and would ignore the new leaders.
     pub(super) fn note_topic_id(&self, client: &WatchedConsumer, topic: &str, id: &str) {
         self.replace_if(client, |current| {
-            current
-                .topic_ids
-                .insert(topic.to_owned(), id.to_owned())
-                .is_some_and(|old| old != id)
+            current.topic_ids.insert(topic.to_owned(), id.to_owned()).is_some_and(|old| old != id)
         });
     }
 
     /// Replaces a client that cannot reach a topic's leaders. Without topic ids, nothing else shows a recreated topic.
     pub(super) fn note_leader_failure(&self, client: &WatchedConsumer) {
-        self.replace_if(client, |current| {
-            current.created_at.elapsed() >= MIN_LIFETIME
-        });
+        self.replace_if(client, |current| current.created_at.elapsed() >= MIN_LIFETIME);
     }
 
     /// Checks the client after a failed request, and replaces it if necessary. Blocks for a second or two.

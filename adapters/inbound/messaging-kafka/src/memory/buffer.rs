@@ -104,13 +104,7 @@ impl Buffer {
         }
         let bytes = record.memory();
         self.bytes += bytes;
-        self.records.push_back(Prefetched {
-            record,
-            ticket,
-            checks_peers,
-            position,
-            bytes,
-        });
+        self.records.push_back(Prefetched { record, ticket, checks_peers, position, bytes });
     }
 
     pub(super) fn pause(&mut self, next: Position) {
@@ -122,9 +116,7 @@ impl Buffer {
     pub(super) fn truncate(&mut self, keep: usize) -> Option<Position> {
         let mut first = None;
         while self.out_of_range.is_none()
-            && let Some(last) = self
-                .records
-                .pop_back_if(|last| self.bytes - last.bytes >= keep)
+            && let Some(last) = self.records.pop_back_if(|last| self.bytes - last.bytes >= keep)
         {
             self.bytes -= last.bytes;
             first = Some(last.position);

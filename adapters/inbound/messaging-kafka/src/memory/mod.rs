@@ -62,10 +62,7 @@ pub(crate) struct Share {
 impl Share {
     pub(crate) fn new(budget: Option<usize>, sessions: &Arc<AtomicUsize>) -> Self {
         sessions.fetch_add(1, Relaxed);
-        Self {
-            budget: budget.unwrap_or(DEFAULT_BUDGET),
-            sessions: Arc::clone(sessions),
-        }
+        Self { budget: budget.unwrap_or(DEFAULT_BUDGET), sessions: Arc::clone(sessions) }
     }
 
     fn eighths(&self, count: usize) -> usize {

@@ -45,11 +45,7 @@ impl Account {
     /// `ready` is notified when the account may have room again.
     pub(crate) fn open(pool: &Arc<Mutex<Pool>>, ready: &Arc<Notify>) -> Self {
         lock(pool).accounts += 1;
-        Self {
-            pool: Arc::clone(pool),
-            ready: Arc::clone(ready),
-            bytes: 0,
-        }
+        Self { pool: Arc::clone(pool), ready: Arc::clone(ready), bytes: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -70,35 +66,27 @@ impl Account {
     pub(crate) fn room(&self, limit: usize) -> usize {
         let pool = lock(&self.pool);
         let (half, free) = (limit / 2, limit.saturating_sub(pool.bytes));
-        let even = half
-            .div_ceil(pool.accounts)
-            .saturating_sub(self.bytes)
-            .min(free);
+        let even = half.div_ceil(pool.accounts).saturating_sub(self.bytes).min(free);
         // A busy partition holds at most half as much as it leaves free.
         let busy = half.saturating_sub(pool.bytes + 2 * self.bytes) / 3;
-        even.max(busy)
-            .max(usize::from(self.is_empty() && pool.holders < MIN_HOLDERS))
+        even.max(busy).max(usize::from(self.is_empty() && pool.holders < MIN_HOLDERS))
     }
 
     /// The bytes that it may take now. An empty account that gets none joins the queue.
     pub(crate) fn request(&self, limit: usize) -> usize {
         let room = self.room(limit);
         let mut pool = lock(&self.pool);
-        pool.waiting
-            .retain(|(_, asked_at)| asked_at.elapsed() < WAITER_TTL);
-        let place = pool
-            .waiting
-            .iter()
-            .position(|(other, _)| Arc::ptr_eq(other, &self.ready));
+        pool.waiting.retain(|(_, asked_at)| asked_at.elapsed() < WAITER_TTL);
+        let place = pool.waiting.iter().position(|(other, _)| Arc::ptr_eq(other, &self.ready));
         if room > 0 && place.unwrap_or(pool.waiting.len()) == 0 {
             pool.waiting.pop_front();
             return room;
         }
         match place {
             Some(place) => pool.waiting[place].1 = Instant::now(),
-            None if self.is_empty() => pool
-                .waiting
-                .push_back((Arc::clone(&self.ready), Instant::now())),
+            None if self.is_empty() => {
+                pool.waiting.push_back((Arc::clone(&self.ready), Instant::now()))
+            }
             None => {}
         }
         0
@@ -138,9 +126,7 @@ mod tests {
 
     fn accounts(count: usize) -> Vec<Account> {
         let pool = Arc::default();
-        (0..count)
-            .map(|_| Account::open(&pool, &Arc::default()))
-            .collect()
+        (0..count).map(|_| Account::open(&pool, &Arc::default())).collect()
     }
 
     fn fill(account: &mut Account, record: usize) {
@@ -171,10 +157,7 @@ mod tests {
     fn partitions_take_turns_with_records_larger_than_the_limit() {
         let mut all = accounts(6);
         all.iter_mut().for_each(|account| fill(account, 2 * LIMIT));
-        assert_eq!(
-            all.iter().filter(|account| !account.is_empty()).count(),
-            MIN_HOLDERS
-        );
+        assert_eq!(all.iter().filter(|account| !account.is_empty()).count(), MIN_HOLDERS);
         all[0].set(0);
         assert_eq!([0, 5, 4].map(|index| all[index].request(LIMIT)), [0, 0, 1]);
     }

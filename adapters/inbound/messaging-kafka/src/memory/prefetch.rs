@@ -68,11 +68,7 @@ impl Drop for Stop<'_> {
 
 impl<C: Context> Prefetcher<C> {
     pub(crate) fn new(wakeup: Wakeup) -> Self {
-        Self {
-            partitions: Mutex::default(),
-            wakeup,
-            stopped: AtomicBool::new(false),
-        }
+        Self { partitions: Mutex::default(), wakeup, stopped: AtomicBool::new(false) }
     }
 
     /// Starts to fill a buffer from the queue. `ready` is notified when its records may be used.
@@ -260,9 +256,7 @@ impl<C: Context> Partition<C> {
             .take_if(|error| error.rdkafka_error_code() == Some(Code::AutoOffsetReset))
             .is_some();
         if is_out_of_range {
-            shared
-                .watch
-                .confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
+            shared.watch.confirm_leaders(client.client(), &shared.topic, &[number], Instant::now());
         }
         // Neither the records nor the offset errors of another cluster count. The client is about to be replaced.
         if shared.watch.is_foreign(client.client()) {

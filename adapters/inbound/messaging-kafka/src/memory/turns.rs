@@ -39,10 +39,7 @@ pub(super) fn spare(limit: usize, free: usize) -> usize {
 /// Whether a starving partition lacks room for its turn, so that the others must give back what exceeds theirs.
 pub(super) fn is_short(limit: usize, turn: usize, usage: &[Usage]) -> bool {
     let used: usize = usage.iter().map(|one| one.bytes).sum();
-    let starving = usage
-        .iter()
-        .filter(|one| one.starving_since.is_some())
-        .count();
+    let starving = usage.iter().filter(|one| one.starving_since.is_some()).count();
     starving > 0 && used + starving * turn > limit
 }
 
@@ -82,38 +79,22 @@ mod tests {
     use super::*;
 
     fn paused(bytes: usize) -> Usage {
-        Usage {
-            bytes,
-            is_paused: true,
-            ..Usage::default()
-        }
+        Usage { bytes, is_paused: true, ..Usage::default() }
     }
 
     #[test]
     fn rewinds_only_a_stuck_partition_and_only_for_a_starving_one() {
-        let stuck = Usage {
-            is_stuck: true,
-            ..paused(10)
-        };
-        let starving = Usage {
-            starving_since: Some(Instant::now()),
-            ..paused(0)
-        };
+        let stuck = Usage { is_stuck: true, ..paused(10) };
+        let starving = Usage { starving_since: Some(Instant::now()), ..paused(0) };
         assert_eq!(plan(20, 10, &[stuck, stuck, paused(0)]), Changes::default());
-        assert_eq!(
-            plan(20, 10, &[paused(10), paused(6), starving]),
-            Changes::default()
-        );
+        assert_eq!(plan(20, 10, &[paused(10), paused(6), starving]), Changes::default());
         let changes = plan(20, 10, &[stuck, stuck, paused(0), starving]);
         assert_eq!((changes.rewind, changes.resume), (vec![0], vec![3]));
     }
 
     #[test]
     fn takes_a_surplus_back_only_for_a_starving_partition_without_room() {
-        let starving = Usage {
-            starving_since: Some(Instant::now()),
-            ..paused(0)
-        };
+        let starving = Usage { starving_since: Some(Instant::now()), ..paused(0) };
         assert!(!is_short(40, 10, &[paused(35), paused(0)]));
         assert!(!is_short(40, 10, &[paused(30), starving]));
         assert!(is_short(40, 10, &[paused(30), starving, starving]));

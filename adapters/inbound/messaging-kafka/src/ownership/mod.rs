@@ -88,11 +88,7 @@ pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), Consum
     let Some(store) = member.inbox.groups() else {
         return consume(member, stop).await;
     };
-    let mut ownership = Ownership {
-        member,
-        store,
-        probe: None,
-    };
+    let mut ownership = Ownership { member, store, probe: None };
 
     while !stop.is_requested() {
         let admission = tokio::select! {
@@ -103,9 +99,8 @@ pub(crate) async fn run(member: &Member, mut stop: Stopped) -> Result<(), Consum
         admitted.configuration.group = Some(admission.group.clone());
         admitted.client_id = Some(probe::client_id(admission.rank));
         ownership.probe = None;
-        let inspector = admitted
-            .inspector(&member.configuration.topic)
-            .map_err(ConsumerError::Client)?;
+        let inspector =
+            admitted.inspector(&member.configuration.topic).map_err(ConsumerError::Client)?;
         let leave = async {
             tokio::select! {
                 () = &mut stop => {}
@@ -189,11 +184,7 @@ impl Ownership<'_> {
             rank = store.check_group(check).await?;
         }
         match rank {
-            Some(rank) => Ok(Admission {
-                group,
-                cluster: view.cluster,
-                rank,
-            }),
+            Some(rank) => Ok(Admission { group, cluster: view.cluster, rank }),
             None => Err(match store.refusal().await? {
                 Some(refusal) => NotAdmitted::Copy(refusal),
                 None => NotAdmitted::Transient(format!("the owner of group {group} has changed")),

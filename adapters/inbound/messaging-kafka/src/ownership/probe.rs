@@ -145,9 +145,8 @@ impl Blocking {
                 None => ProbeError::Unavailable(format!("no Kafka broker answered: {error}")),
             });
         }
-        let listed = self
-            .reach_coordinator(client)
-            .and_then(|()| list(client, &self.group, timeout));
+        let listed =
+            self.reach_coordinator(client).and_then(|()| list(client, &self.group, timeout));
         let group = &self.group;
         let members = match listed {
             Ok(members) => {
@@ -172,10 +171,7 @@ impl Blocking {
         let cluster = client
             .verify(&self.topic, &[])
             .map_err(|failure| ProbeError::Unavailable(failure.reason))?;
-        Ok(View {
-            cluster: cluster.unwrap_or_default(),
-            members,
-        })
+        Ok(View { cluster: cluster.unwrap_or_default(), members })
     }
 
     /// Fetches one committed offset, which needs Describe on the group and a coordinator that has loaded it.
@@ -202,13 +198,9 @@ pub(super) async fn members(
 ) -> Result<(String, Vec<RankedMember>), String> {
     let group = group.to_owned();
     let ask = inspector.ask(move |client, topic, timeout| {
-        client
-            .fetch_metadata(Some(topic), timeout)
-            .map_err(|error| error.to_string())?;
+        client.fetch_metadata(Some(topic), timeout).map_err(|error| error.to_string())?;
         let members = list(client, &group, timeout).unwrap_or_default();
-        let cluster = client
-            .verify(topic, &[])
-            .map_err(|failure| failure.reason)?;
+        let cluster = client.verify(topic, &[]).map_err(|failure| failure.reason)?;
         Ok((cluster.unwrap_or_default(), members))
     });
     ask.await

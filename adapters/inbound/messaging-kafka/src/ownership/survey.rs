@@ -36,11 +36,7 @@ pub enum SurveyError {
 impl GroupSurvey {
     /// `topic` only limits the metadata that is fetched. It need not exist.
     pub fn new(topic: &str) -> Self {
-        Self {
-            topic: topic.to_owned(),
-            probes: BTreeMap::new(),
-            skipped: BTreeMap::new(),
-        }
+        Self { topic: topic.to_owned(), probes: BTreeMap::new(), skipped: BTreeMap::new() }
     }
 
     /// Inspects the store's [unchecked groups](GroupStore::unchecked_groups), and records their members there. `login`
@@ -103,10 +99,7 @@ impl GroupSurvey {
     ) -> Result<bool, SurveyError> {
         let probe = Probe::new(login, &self.topic, group);
         match probe.view().await {
-            Ok(View {
-                cluster,
-                members: Members::Listed(members),
-            }) => {
+            Ok(View { cluster, members: Members::Listed(members) }) => {
                 let check = GroupCheck {
                     group,
                     cluster: &cluster,
@@ -116,10 +109,7 @@ impl GroupSurvey {
                 store.check_group(check).await?;
                 Ok(members.is_empty())
             }
-            Ok(View {
-                members: Members::Failed(reason) | Members::Unlistable(reason),
-                ..
-            })
+            Ok(View { members: Members::Failed(reason) | Members::Unlistable(reason), .. })
             | Err(ProbeError::Denied(reason) | ProbeError::Unavailable(reason)) => {
                 Err(SurveyError::Brokers(reason))
             }

@@ -49,12 +49,7 @@ impl Reader {
     }
 
     pub(super) fn bounds(&self, scope: &ReplayScope) -> KafkaResult<Vec<Bounds>> {
-        let Self {
-            client,
-            topic,
-            timeout,
-            ..
-        } = self;
+        let Self { client, topic, timeout, .. } = self;
         let metadata = client.fetch_metadata(Some(topic), *timeout)?;
         if let Some(error) = metadata.topics().iter().find_map(|topic| topic.error()) {
             return Err(KafkaError::MetadataFetch(error.into()));
@@ -63,11 +58,7 @@ impl Reader {
             let (begin, end) = self.watermarks(partition, *timeout)?;
             let offset_at = |time| self.offset_at(partition, time, end);
             Ok(Bounds {
-                log: OffsetRange {
-                    partition,
-                    begin,
-                    end,
-                },
+                log: OffsetRange { partition, begin, end },
                 since: scope.since.map(offset_at).transpose()?,
                 until: scope.until.map(offset_at).transpose()?,
             })
@@ -151,17 +142,13 @@ impl Reader {
     }
 
     fn watermarks(&self, partition: i32, timeout: Duration) -> KafkaResult<(i64, i64)> {
-        let watermarks = self
-            .client
-            .fetch_watermarks(&self.topic, partition, timeout)?;
+        let watermarks = self.client.fetch_watermarks(&self.topic, partition, timeout)?;
         self.verify(&[partition]).map(|()| watermarks)
     }
 
     fn verify(&self, partitions: &[i32]) -> KafkaResult<()> {
         let verified = self.client.verify(&self.topic, partitions);
-        verified
-            .map(drop)
-            .map_err(|failure| KafkaError::Subscription(failure.reason))
+        verified.map(drop).map_err(|failure| KafkaError::Subscription(failure.reason))
     }
 
     /// The first offset written at or after `time`, or `end` if there is none.
@@ -170,9 +157,7 @@ impl Reader {
         // Negative timestamps have special meanings, and no record is that old.
         let millis = Offset::Offset((time.epoch_micros() / 1_000).max(0));
         request.add_partition_offset(&self.topic, partition, millis)?;
-        let found = self
-            .client
-            .list_offsets(&self.topic, request, self.timeout)?;
+        let found = self.client.list_offsets(&self.topic, request, self.timeout)?;
         let offset = found.elements().first().map(|entry| entry.offset());
         Ok(match offset {
             Some(Offset::Offset(offset)) => offset,

@@ -41,17 +41,12 @@ pub fn description() -> OpenApi {
         .schema_from::<library_operator_api::reconciliation::DiscrepancyQuery>()
         .schema_from::<library_operator_api::verification::PageQuery>()
         .build();
-    let token = HttpBuilder::new()
-        .scheme(HttpAuthScheme::Bearer)
-        .bearer_format("JWT")
-        .build();
+    let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("JWT").build();
     components.add_security_scheme("token", SecurityScheme::Http(token));
     api.components = Some(components);
     for item in api.paths.paths.values_mut() {
         if let Some(post) = &mut item.post {
-            post.parameters
-                .get_or_insert_default()
-                .push(RefOr::T(key()));
+            post.parameters.get_or_insert_default().push(RefOr::T(key()));
         }
         for operation in [&mut item.get, &mut item.post].into_iter().flatten() {
             add_problems(operation);
@@ -61,25 +56,20 @@ pub fn description() -> OpenApi {
 }
 
 fn add_problems(operation: &mut Operation) {
-    let problem = ContentBuilder::new()
-        .schema(Some(Ref::from_schema_name(Problem::name())))
-        .build();
+    let problem =
+        ContentBuilder::new().schema(Some(Ref::from_schema_name(Problem::name()))).build();
     let response = ResponseBuilder::new()
         .description("An error (RFC 9457). `code` is stable, and `detail` says what to do")
         .content("application/problem+json", problem)
         .build();
     for status in ["4XX", "5XX"] {
-        operation
-            .responses
-            .responses
-            .insert(status.to_owned(), RefOr::T(response.clone()));
+        operation.responses.responses.insert(status.to_owned(), RefOr::T(response.clone()));
     }
 }
 
 fn key() -> Parameter {
-    let text = ObjectBuilder::new()
-        .schema_type(Type::String)
-        .pattern(Some("^[A-Za-z0-9._:-]{1,128}$"));
+    let text =
+        ObjectBuilder::new().schema_type(Type::String).pattern(Some("^[A-Za-z0-9._:-]{1,128}$"));
     ParameterBuilder::new()
         .name("Idempotency-Key")
         .parameter_in(ParameterIn::Header)

@@ -89,11 +89,7 @@ pub struct ApiError {
 impl From<Code> for ApiError {
     fn from(code: Code) -> Self {
         let problem = Problem {
-            title: code
-                .status()
-                .canonical_reason()
-                .unwrap_or_default()
-                .to_owned(),
+            title: code.status().canonical_reason().unwrap_or_default().to_owned(),
             status: code.status().as_u16(),
             code: code.as_str().to_owned(),
             detail: code.about().to_owned(),
@@ -107,10 +103,7 @@ impl From<Code> for ApiError {
             | Code::IN_FLIGHT => Some(1),
             _ => None,
         };
-        Self {
-            problem: Box::new(problem),
-            retry_after,
-        }
+        Self { problem: Box::new(problem), retry_after }
     }
 }
 
@@ -165,20 +158,18 @@ impl From<Refusal> for ApiError {
         }
         error.problem.current = match refusal {
             Refusal::Changed(status) => Some(status.into()),
-            Refusal::HeldAnew(version) => Some(Current {
-                row_version: Some(version),
-                ..Current::default()
-            }),
+            Refusal::HeldAnew(version) => {
+                Some(Current { row_version: Some(version), ..Current::default() })
+            }
             Refusal::State(state) => Some(Current::in_state(state.as_str())),
             Refusal::Bulk(Some(state)) => Some(Current::in_state(state.as_str())),
             Refusal::InFlight(until) => Some(Current {
                 in_flight_until: Some(timestamp::format(until)),
                 ..Current::default()
             }),
-            Refusal::Epoch(epoch) => Some(Current {
-                epoch: Some(epoch.number),
-                ..Current::default()
-            }),
+            Refusal::Epoch(epoch) => {
+                Some(Current { epoch: Some(epoch.number), ..Current::default() })
+            }
             _ => None,
         };
         error
@@ -200,18 +191,11 @@ fn detail(refusal: &Refusal) -> Option<String> {
                 .to_owned()
         }
         Refusal::State(state) => {
-            let allowed = Disposition::ALL
-                .iter()
-                .filter(|action| state.after(**action).is_some());
-            format!(
-                "The action is not allowed for an event in {state}. {}",
-                alternatives(allowed)
-            )
+            let allowed = Disposition::ALL.iter().filter(|action| state.after(**action).is_some());
+            format!("The action is not allowed for an event in {state}. {}", alternatives(allowed))
         }
         Refusal::Bulk(Some(state)) => {
-            let allowed = BulkStep::ALL
-                .iter()
-                .filter(|step| state.after(**step).is_some());
+            let allowed = BulkStep::ALL.iter().filter(|step| state.after(**step).is_some());
             format!(
                 "The step is not allowed for a bulk action or replay that is {state}. {}",
                 alternatives(allowed)
@@ -254,11 +238,7 @@ pub(crate) async fn name_missing_object(request: Request, next: Next) -> Respons
         ("/subscriptions/", "subscription"),
         ("/handovers/", "destination"),
     ];
-    let path = request
-        .uri()
-        .path()
-        .strip_prefix(super::BASE)
-        .unwrap_or_default();
+    let path = request.uri().path().strip_prefix(super::BASE).unwrap_or_default();
     let object = objects.iter().find(|(prefix, _)| path.starts_with(prefix));
     let mut response = next.run(request).await;
     if let Some(error) = response.extensions_mut().get_mut::<ApiError>()
@@ -323,9 +303,7 @@ impl ApiError {
     pub(crate) fn render(self) -> Response {
         let status = StatusCode::from_u16(self.problem.status).unwrap_or_default();
         let kind = [(CONTENT_TYPE, "application/problem+json")];
-        let wait = self
-            .retry_after
-            .map(|seconds| [(RETRY_AFTER, seconds.to_string())]);
+        let wait = self.retry_after.map(|seconds| [(RETRY_AFTER, seconds.to_string())]);
         let challenge = (self.problem.status == 401).then_some([(WWW_AUTHENTICATE, "Bearer")]);
         (status, wait, challenge, kind, Json(self.problem)).into_response()
     }

@@ -48,11 +48,7 @@ pub(crate) trait Reasoned: Into<Reasons> {
 
     fn into_action(self, id: CommandId, action: OperatorAction) -> Result<ActionRequest, ApiError> {
         let why = self.why()?;
-        Ok(ActionRequest {
-            id,
-            why,
-            deed: action,
-        })
+        Ok(ActionRequest { id, why, deed: action })
     }
 }
 
@@ -87,17 +83,13 @@ pub(crate) fn variant<T: Copy + ToString>(
 /// Parses an optional timestamp. The schema's `date-time` format admits leap seconds that never occurred.
 pub(crate) fn instant(name: &str, text: Option<&str>) -> Result<Option<DatabaseInstant>, ApiError> {
     let invalid = || ApiError::invalid(format!("/{name}: must be {TIMESTAMP}"));
-    text.map(|text| timestamp::parse(text).ok_or_else(invalid))
-        .transpose()
+    text.map(|text| timestamp::parse(text).ok_or_else(invalid)).transpose()
 }
 
 /// Reads a JSON request body.
 pub(crate) async fn read_json(request: Request) -> Result<Value, ApiError> {
     let plain = request.headers().get(CONTENT_ENCODING).is_none();
-    let kind = request
-        .headers()
-        .get(CONTENT_TYPE)
-        .and_then(|kind| kind.to_str().ok());
+    let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
     let kind = kind.and_then(|kind| kind.split(';').next()).map(str::trim);
     if !plain || !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("application/json")) {
         return Err(Code::NOT_JSON.into());

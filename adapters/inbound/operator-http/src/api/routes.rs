@@ -74,10 +74,7 @@ pub(crate) fn paths() -> OpenApiRouter<Api> {
         .routes(routes!(records::record))
         .routes(routes!(records::resume))
         .routes(routes!(actions::rebind))
-        .routes(routes!(
-            verification::verifications,
-            verification::start_verification
-        ))
+        .routes(routes!(verification::verifications, verification::start_verification))
         .routes(routes!(verification::verification))
         .routes(routes!(verification::verification_items))
         .routes(routes!(reconciliation::reconciliation_status))

@@ -47,9 +47,7 @@ fn compiled_for<T: ToSchema>() -> Arc<Compiled> {
 fn compile(schema: Value) -> Compiled {
     // OpenAPI's `int32` and `int64` are not JSON Schema formats.
     let options = shared_contract::schema::options().should_ignore_unknown_formats(true);
-    let validator = options
-        .build(&schema)
-        .expect("the generated schemas are valid");
+    let validator = options.build(&schema).expect("the generated schemas are valid");
     Compiled { schema, validator }
 }
 
@@ -86,10 +84,7 @@ pub(crate) fn parse<T: ToSchema + DeserializeOwned>(value: &Value) -> Result<T, 
                 "int32" => i32::MAX.into(),
                 _ => i64::MAX,
             };
-            let invalid = value
-                .as_number()?
-                .as_i64()
-                .is_none_or(|number| number > max);
+            let invalid = value.as_number()?.as_i64().is_none_or(|number| number > max);
             invalid.then(|| {
                 format!(
                     "out of range; must be an integer of at most {max}, without a decimal point"
@@ -160,9 +155,8 @@ fn expected(schema: &Value) -> String {
         "array" => format!("an array{}", limit("maxItems", "items")),
         "string" if schema["format"] == "date-time" => TIMESTAMP.to_owned(),
         "string" => {
-            let text = schema["pattern"]
-                .as_str()
-                .map_or_else(|| "a string".to_owned(), describe_pattern);
+            let text =
+                schema["pattern"].as_str().map_or_else(|| "a string".to_owned(), describe_pattern);
             text + &limit("maxLength", "characters")
         }
         _ => "a JSON object".to_owned(),
@@ -171,9 +165,7 @@ fn expected(schema: &Value) -> String {
 
 /// Spells out the patterns that the request types use.
 fn describe_pattern(pattern: &str) -> String {
-    let repeated = pattern
-        .strip_suffix("}$")
-        .and_then(|rest| rest.rsplit_once(','));
+    let repeated = pattern.strip_suffix("}$").and_then(|rest| rest.rsplit_once(','));
     let repeated = repeated.and_then(|(start, max)| Some((start, max.parse::<u32>().ok()?)));
     match repeated {
         Some(("^[A-Za-z0-9][A-Za-z0-9._:-]{0", max)) => format!(
@@ -185,10 +177,9 @@ fn describe_pattern(pattern: &str) -> String {
              a digit or `#`",
             max + 1
         ),
-        Some(("^[a-z][a-z0-9-]{0", max)) => format!(
-            "1 to {} lowercase letters, digits or hyphens, starting with a letter",
-            max + 1
-        ),
+        Some(("^[a-z][a-z0-9-]{0", max)) => {
+            format!("1 to {} lowercase letters, digits or hyphens, starting with a letter", max + 1)
+        }
         Some(("^[A-Za-z0-9._-]{1", max)) => {
             format!("1 to {max} letters, digits or `._-` characters")
         }
@@ -231,10 +222,9 @@ fn check_scalars(
             .enumerate()
             .flat_map(|(index, item)| child(&index.to_string(), item))
             .collect(),
-        Value::Object(members) => members
-            .iter()
-            .flat_map(|(name, member)| child(name, member))
-            .collect(),
+        Value::Object(members) => {
+            members.iter().flat_map(|(name, member)| child(name, member)).collect()
+        }
         _ => Vec::from_iter(check(value, pointer).map(|error| format!("{pointer}: {error}"))),
     })
 }

@@ -43,9 +43,7 @@ pub(crate) async fn frame(request: Request, next: Next) -> Response {
         (REFERRER_POLICY, "same-origin"),
         (CACHE_CONTROL, "no-store"),
     ] {
-        answer
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     answer
 }
@@ -77,10 +75,8 @@ pub(crate) async fn enter(
         }
         // The forwarded token would override any other, so signing in here cannot help.
         Err(reason) if is_forwarded => {
-            let detail = format!(
-                "The token that the SSO proxy forwarded was rejected. {}",
-                reason.advice()
-            );
+            let detail =
+                format!("The token that the SSO proxy forwarded was rejected. {}", reason.advice());
             ErrorPage::new(403, &detail).into_response()
         }
         // The provider usually still has a session, so this needs no click. A submitted form gets the sign-in page,
@@ -137,9 +133,7 @@ pub(crate) async fn sign_in(
 
 /// The sign-in link that a development process prints. In production, a token in the URL is ignored.
 pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Response {
-    let token = params
-        .get("token")
-        .filter(|_| guard.authenticator.is_for_development());
+    let token = params.get("token").filter(|_| guard.authenticator.is_for_development());
     match token {
         Some(token) if guard.recognize(token).await.is_ok() => signed_in(&guard, token, ""),
         _ => sign_in_page(&guard, "", None),
@@ -165,10 +159,7 @@ fn store_token(guard: &Guard, token: &str, to: &str, part: usize) -> Response {
         let next = format!("/console/sign-in?part={}", part + 1);
         return (cookies, Redirect::temporary(&next)).into_response();
     }
-    let to = to
-        .parse::<Uri>()
-        .ok()
-        .filter(|to| to.path().starts_with("/console"));
+    let to = to.parse::<Uri>().ok().filter(|to| to.path().starts_with("/console"));
     let to = to.as_ref().and_then(Uri::path_and_query);
     let to = to.map_or("/console", |to| to.as_str());
     (cookies, Redirect::to(to)).into_response()

@@ -38,10 +38,7 @@ impl FromRequestParts<Router> for Context {
         let who = who.expect("the authentication layer sets the principal");
         let token = parts.extensions.get::<VerifiedToken>().cloned();
         let token = token.expect("the authentication layer sets the token");
-        let caller = Caller::Here(
-            api.clone()
-                .layer((Extension(who.clone()), Extension(token))),
-        );
+        let caller = Caller::Here(api.clone().layer((Extension(who.clone()), Extension(token))));
         Ok(Self {
             who,
             path: parts.uri.path().to_owned(),
@@ -170,9 +167,7 @@ impl Params {
 
     /// As a query string.
     pub(crate) fn query(&self) -> String {
-        Serializer::new(String::new())
-            .extend_pairs(&self.0)
-            .finish()
+        Serializer::new(String::new()).extend_pairs(&self.0).finish()
     }
 }
 

@@ -20,9 +20,7 @@ pub(super) fn find<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
 
 /// The session's token.
 pub(super) fn token(headers: &HeaderMap) -> Option<String> {
-    let token: String = (0..PARTS)
-        .map_while(|part| find(headers, &name(part)))
-        .collect();
+    let token: String = (0..PARTS).map_while(|part| find(headers, &name(part))).collect();
     (!token.is_empty()).then_some(token)
 }
 
@@ -32,10 +30,7 @@ type SetCookies = AppendHeaders<Vec<(HeaderName, String)>>;
 pub(super) fn store_part(token: &str, part: usize, secure: bool) -> SetCookies {
     let rest = remainder(token, part);
     let value = rest.get(..PART_BYTES).unwrap_or(rest);
-    AppendHeaders(vec![
-        cookie(part, value, secure),
-        cookie(part.saturating_add(1), "", secure),
-    ])
+    AppendHeaders(vec![cookie(part, value, secure), cookie(part.saturating_add(1), "", secure)])
 }
 
 /// Whether the response that stores this part ends the token, and has room for a redirect to `location`.
@@ -49,9 +44,7 @@ pub(super) fn delete_token() -> SetCookies {
 
 /// A verified token, which is ASCII, from this part on.
 fn remainder(token: &str, part: usize) -> &str {
-    token
-        .get(part.saturating_mul(PART_BYTES)..)
-        .unwrap_or_default()
+    token.get(part.saturating_mul(PART_BYTES)..).unwrap_or_default()
 }
 
 fn cookie(part: usize, value: &str, secure: bool) -> (HeaderName, String) {
@@ -88,10 +81,7 @@ mod tests {
                 }
             }
             let header = HeaderValue::from_bytes(header.as_bytes()).unwrap();
-            assert_eq!(
-                token(&HeaderMap::from_iter([(COOKIE, header)])),
-                Some(stored)
-            );
+            assert_eq!(token(&HeaderMap::from_iter([(COOKIE, header)])), Some(stored));
         }
     }
 }

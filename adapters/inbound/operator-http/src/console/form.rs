@@ -14,9 +14,8 @@ use maud::{Markup, html};
 /// Each action's button with its effect, or with the reason why it is unavailable. `query` prefills the forms.
 pub(crate) fn buttons(base_url: &str, query: &str, actions: &[Action]) -> Markup {
     let mark = if query.is_empty() { "" } else { "?" };
-    let linked = actions
-        .iter()
-        .map(|action| (format!("{base_url}/{}{mark}{query}", action.word), action));
+    let linked =
+        actions.iter().map(|action| (format!("{base_url}/{}{mark}{query}", action.word), action));
     linked_buttons(linked)
 }
 
@@ -128,10 +127,7 @@ pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
             continue;
         };
         let member = |field: &Field| pointer.split('/').nth(field.parent.map_or(1, |_| 2));
-        if let Some(field) = fields
-            .iter()
-            .find(|field| member(field) == Some(field.name))
-        {
+        if let Some(field) = fields.iter().find(|field| member(field) == Some(field.name)) {
             *message = format!("{}: {text}", field.label);
         }
     }
@@ -140,13 +136,8 @@ pub(crate) fn label_errors(mut error: ErrorPage, action: &Action) -> ErrorPage {
 
 fn input(field: &Field, params: &Params, error: Option<&ErrorPage>) -> Markup {
     let label = format!("{}: ", field.label);
-    let invalid = error.is_some_and(|error| {
-        error
-            .0
-            .errors
-            .iter()
-            .any(|message| message.starts_with(&label))
-    });
+    let invalid =
+        error.is_some_and(|error| error.0.errors.iter().any(|message| message.starts_with(&label)));
     let value = params.get(field.name);
     let hint = (!field.hint.is_empty()).then(|| format!("{}-hint", field.name));
     html! {

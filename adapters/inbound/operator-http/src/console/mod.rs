@@ -51,16 +51,10 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .route("/console/scopes", get(aggregates::list))
         .route(scheduled::URL, get(scheduled::list))
         .route("/console/scheduled/{id}", get(scheduled_event::show))
-        .route(
-            "/console/scheduled/{id}/{act}",
-            any(scheduled_event::action_form),
-        )
+        .route("/console/scheduled/{id}/{act}", any(scheduled_event::action_form))
         .route("/console/bulk", get(bulk::list))
         .route("/console/bulk/{id}", get(bulk::progress))
-        .route(
-            "/console/bulk/{id}/export",
-            any(crate::operator::console::export::form),
-        )
+        .route("/console/bulk/{id}/export", any(crate::operator::console::export::form))
         .route("/console/bulk/{id}/{act}", any(bulk::step))
         .route("/console/outbox/{act}", any(overview::action_form))
         .route("/console/outbox/rebind", any(controls::form))
@@ -98,25 +92,14 @@ pub(crate) fn router(api: Router, guard: &Arc<Guard>, view: Arc<dyn OperatorView
         .with_state(guard.clone());
     let files = [
         ("style.css", "text/css", include_str!("assets/style.css")),
-        (
-            "script.js",
-            "text/javascript",
-            include_str!("assets/script.js"),
-        ),
+        ("script.js", "text/javascript", include_str!("assets/script.js")),
         ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
     ];
-    let files = files
-        .into_iter()
-        .fold(Router::new(), |files, (name, kind, text)| {
-            files.route(
-                &format!("/console/{name}"),
-                get(async move || file(kind, text)),
-            )
-        });
+    let files = files.into_iter().fold(Router::new(), |files, (name, kind, text)| {
+        files.route(&format!("/console/{name}"), get(async move || file(kind, text)))
+    });
     let pages = inside.merge(open).layer(from_fn(auth::frame));
-    pages
-        .layer(from_fn_with_state(view, banner::provide))
-        .merge(files)
+    pages.layer(from_fn_with_state(view, banner::provide)).merge(files)
 }
 
 fn file(kind: &'static str, text: &'static str) -> impl IntoResponse {

@@ -20,10 +20,7 @@ const SECTIONS: &[(&str, &[Tab])] = &[
     (
         "Consumers",
         &[
-            (
-                "Subscriptions",
-                &["inbox", "select-records", "selected/records"],
-            ),
+            ("Subscriptions", &["inbox", "select-records", "selected/records"]),
             ("Replays", &["replays"]),
         ],
     ),
@@ -58,9 +55,7 @@ pub(crate) fn pages(path: &str) -> Markup {
 }
 
 fn url((_, paths): &Tab) -> String {
-    format!("/console/{}", paths[0])
-        .trim_end_matches('/')
-        .to_owned()
+    format!("/console/{}", paths[0]).trim_end_matches('/').to_owned()
 }
 
 fn contains((_, paths): &Tab, path: &str) -> bool {

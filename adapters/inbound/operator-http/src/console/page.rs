@@ -14,13 +14,7 @@ use time::format_description::well_known::Rfc3339;
 
 /// A page for the signed-in principal.
 pub(crate) fn page(context: &Context, title: &str, body: &Markup) -> Response {
-    shell(
-        Some(&context.who),
-        !context.forwarded,
-        &context.path,
-        title,
-        body,
-    )
+    shell(Some(&context.who), !context.forwarded, &context.path, title, body)
 }
 
 /// A runbook's page, which needs no sign-in.
@@ -168,11 +162,7 @@ impl From<ApiError> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        let title = if self.0.status == 404 {
-            "Not found"
-        } else {
-            "Request failed"
-        };
+        let title = if self.0.status == 404 { "Not found" } else { "Request failed" };
         let frame = frame(
             title,
             &html! {
@@ -195,11 +185,7 @@ impl ErrorPage {
     /// An error of the console itself, which has no API code.
     pub(crate) fn new(status: u16, detail: &str) -> Self {
         let detail = detail.to_owned();
-        Self(Box::new(Problem {
-            status,
-            detail,
-            ..Problem::default()
-        }))
+        Self(Box::new(Problem { status, detail, ..Problem::default() }))
     }
 
     /// The error as part of a page.
@@ -312,13 +298,7 @@ mod tests {
         for (to, shown) in ages {
             assert_eq!(age(from, to), shown);
         }
-        assert_eq!(
-            [0, 999, 1_000, 1_234_567].map(count),
-            ["0", "999", "1,000", "1,234,567"]
-        );
-        assert_eq!(
-            [999, 1_000].map(|number| at_least(number, 1_000)),
-            ["999", "1,000+"]
-        );
+        assert_eq!([0, 999, 1_000, 1_234_567].map(count), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!([999, 1_000].map(|number| at_least(number, 1_000)), ["999", "1,000+"]);
     }
 }

@@ -25,14 +25,8 @@ pub(super) fn result(
     subject: &Markup,
 ) -> Option<Response> {
     let (title, body) = match word {
-        PAYLOAD => (
-            "Payload",
-            payload(&serde_json::from_value(result).ok()?, back),
-        ),
-        RESPONSES => (
-            "Responses",
-            responses(&serde_json::from_value(result).ok()?, back, subject),
-        ),
+        PAYLOAD => ("Payload", payload(&serde_json::from_value(result).ok()?, back)),
+        RESPONSES => ("Responses", responses(&serde_json::from_value(result).ok()?, back, subject)),
         _ => return None,
     };
     Some(page(context, title, &body))

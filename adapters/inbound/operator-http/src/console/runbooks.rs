@@ -76,11 +76,7 @@ pub(crate) fn link_for_event(state: &str, failure: Option<&str>) -> Markup {
 /// A link to the runbook of a failure's class, or else to the general one for failed events.
 pub(crate) fn link_for_failure(failure: Option<&str>) -> Markup {
     let class = failure.and_then(|failure| failure.split(':').next());
-    link(
-        class
-            .filter(|class| url(class).is_some())
-            .unwrap_or("TROUBLE"),
-    )
+    link(class.filter(|class| url(class).is_some()).unwrap_or("TROUBLE"))
 }
 
 fn url(name: &str) -> Option<String> {
@@ -102,21 +98,13 @@ fn render(markdown: &str) -> Runbook {
         match event {
             Event::Start(Tag::Heading { level, .. }) => {
                 let end = Event::End(TagEnd::Heading(level));
-                let text: String = events
-                    .by_ref()
-                    .take_while(|event| *event != end)
-                    .filter_map(text_of)
-                    .collect();
+                let text: String =
+                    events.by_ref().take_while(|event| *event != end).filter_map(text_of).collect();
                 if level == HeadingLevel::H1 && title.is_empty() {
                     title = text;
                 } else {
                     let id = Some(anchor(&text).into());
-                    let start = Tag::Heading {
-                        level,
-                        id,
-                        classes: Vec::new(),
-                        attrs: Vec::new(),
-                    };
+                    let start = Tag::Heading { level, id, classes: Vec::new(), attrs: Vec::new() };
                     output.extend([Event::Start(start), Event::Text(text.into()), end]);
                 }
             }
@@ -138,10 +126,7 @@ fn render(markdown: &str) -> Runbook {
             }
             // Column alignment is rendered as inline styles, which the policy blocks.
             Event::Start(Tag::Table(columns)) => {
-                output.push(Event::Start(Tag::Table(vec![
-                    Alignment::None;
-                    columns.len()
-                ])));
+                output.push(Event::Start(Tag::Table(vec![Alignment::None; columns.len()])));
             }
             // Images are not embedded, so only their alternative text remains.
             Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image) => {}
@@ -179,9 +164,7 @@ fn text_of(event: Event<'_>) -> Option<String> {
 
 /// A heading's anchor, as GitHub derives it, so that the same links work in the repository and here.
 fn anchor(heading: &str) -> String {
-    let kept = heading
-        .chars()
-        .filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
 }
 
@@ -225,10 +208,7 @@ mod tests {
         for blocked in ["<script", "<img", "<b>", "style="] {
             assert!(!html.contains(blocked), "{html}");
         }
-        assert!(
-            html.contains("<td>1</td>") && html.contains("alt"),
-            "{html}"
-        );
+        assert!(html.contains("<td>1</td>") && html.contains("alt"), "{html}");
     }
 
     #[test]
@@ -240,14 +220,8 @@ mod tests {
             ("LEGACY_RECORDED_UNVERIFIED", None, "UNVERIFIED_EVENTS"),
         ] {
             let link = link_for_event(state, failure).into_string();
-            assert!(
-                link.contains(&format!("/console/runbooks/{runbook}\"")),
-                "{link}"
-            );
+            assert!(link.contains(&format!("/console/runbooks/{runbook}\"")), "{link}");
         }
-        assert_eq!(
-            link_for_event("SKIPPED", Some("TOO_OLD: waited")).into_string(),
-            ""
-        );
+        assert_eq!(link_for_event("SKIPPED", Some("TOO_OLD: waited")).into_string(), "");
     }
 }

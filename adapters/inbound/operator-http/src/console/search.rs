@@ -100,9 +100,7 @@ async fn indirect(context: &Context, text: &str) -> Result<Option<Match>, ErrorP
 async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String>, ErrorPage> {
     let mut cursor = Some("0".to_owned());
     while let Some(after) = cursor {
-        let page: Events = context
-            .get(&format!("/scopes?limit=1000&cursor={after}"))
-            .await?;
+        let page: Events = context.get(&format!("/scopes?limit=1000&cursor={after}")).await?;
         if let Some(first) = page.events.into_iter().find(|one| one.record_key == key) {
             return Ok(Some(first.aggregate));
         }
@@ -132,9 +130,7 @@ async fn schedule_key(context: &Context, key: &str) -> Result<Option<Match>, Err
         true => format!("/console/scheduled/{}", segment(id)),
         false => url("/console/scheduled", &query[..1]),
     };
-    Ok(found["events"][0]["eventId"]
-        .as_str()
-        .map(|id| ("Schedule key", page(id))))
+    Ok(found["events"][0]["eventId"].as_str().map(|id| ("Schedule key", page(id))))
 }
 
 async fn audited(

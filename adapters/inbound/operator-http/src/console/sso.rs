@@ -30,10 +30,7 @@ pub(crate) async fn begin(State(guard): State<Arc<Guard>>, params: Params) -> Re
         Err(error) => return failed(&guard, to, &Reason::SsoFailed.because(error)),
     };
     let kept = Some(params.only(&["to"])).filter(|kept| kept.query().len() <= RETURN_BYTES);
-    let value = kept
-        .unwrap_or_default()
-        .with("verifier", Some(&attempt.verifier))
-        .query();
+    let value = kept.unwrap_or_default().with("verifier", Some(&attempt.verifier)).query();
     let cookie = cookie(&attempt.state, &value, ATTEMPT_SECONDS, sso.is_https());
     ([(SET_COOKIE, cookie)], Redirect::to(url.as_str())).into_response()
 }
@@ -51,10 +48,7 @@ pub(crate) async fn callback(
         let detail = "no cookie matches the callback's `state`; the sign-in took too long, was already finished, or began in another browser or at another host than operators.sso.redirect-url";
         return failed(&guard, to, &Reason::SsoStale.because(detail));
     };
-    let attempt = Attempt {
-        state: state.to_owned(),
-        verifier: verifier.to_owned(),
-    };
+    let attempt = Attempt { state: state.to_owned(), verifier: verifier.to_owned() };
     let token = match params.get("code") {
         Some(code) => guard.authenticator.finish_sso(code, &attempt).await,
         None => {
@@ -67,11 +61,7 @@ pub(crate) async fn callback(
         Ok(token) => signed_in(&guard, &token, to),
         Err(rejection) => failed(&guard, to, &rejection),
     };
-    (
-        AppendHeaders([(SET_COOKIE, cookie(state, "", 0, false))]),
-        response,
-    )
-        .into_response()
+    (AppendHeaders([(SET_COOKIE, cookie(state, "", 0, false))]), response).into_response()
 }
 
 fn failed(guard: &Guard, to: &str, rejection: &Rejection) -> Response {

@@ -93,9 +93,7 @@ fn hint(action: &Action) -> String {
 
 /// A collapsed filter form, whose summary shows the values of `names` that are set.
 pub(crate) fn filter(path: &str, params: &Params, names: &[&str], fields: &Markup) -> Markup {
-    let set = names
-        .iter()
-        .filter_map(|name| Some((name, params.get(name)?)));
+    let set = names.iter().filter_map(|name| Some((name, params.get(name)?)));
     html! {
         details.filter {
             summary { "Filter" @for (name, text) in set { " · " (name) " " strong { (text) } } }

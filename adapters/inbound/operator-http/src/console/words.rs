@@ -62,10 +62,7 @@ pub(crate) fn indented(json: &str) -> String {
         if character.is_ascii_whitespace() {
             continue;
         }
-        let (opened, closes) = (
-            matches!(previous, '{' | '['),
-            matches!(character, '}' | ']'),
-        );
+        let (opened, closes) = (matches!(previous, '{' | '['), matches!(character, '}' | ']'));
         depth = depth + usize::from(opened) - usize::from(closes);
         if opened != closes || previous == ',' {
             text.push('\n');

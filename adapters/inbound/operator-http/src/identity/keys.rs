@@ -147,9 +147,9 @@ async fn load(source: KeySource) -> Result<JwkSet, String> {
             text.unwrap_or_else(|error| Err(error.into()))
                 .map_err(|error| format!("{shown}: {error}"))?
         }
-        KeySource::Url(url) => remote::get(&url, KEY_SET.bytes())
-            .await
-            .map_err(|error| chain(&*error))?,
+        KeySource::Url(url) => {
+            remote::get(&url, KEY_SET.bytes()).await.map_err(|error| chain(&*error))?
+        }
     };
     let mut set: JwkSet = serde_json::from_str(&text)
         .map_err(|error| format!("not a valid JWKS document: {error}"))?;

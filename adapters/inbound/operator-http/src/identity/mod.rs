@@ -101,9 +101,7 @@ impl Authenticator {
             name_claim: sign_in.name_claim.unwrap_or_else(|| "sub".to_owned()),
             person_claim: None,
             token_header: sign_in.token_header.and_then(|name| name.parse().ok()),
-            sso: sign_in
-                .sso
-                .map(|client| Sso::new(issuer.name.clone(), client)),
+            sso: sign_in.sso.map(|client| Sso::new(issuer.name.clone(), client)),
             issuer,
         })
     }
@@ -149,10 +147,7 @@ impl Authenticator {
         let (Self::Tokens(tokens), Some(sso)) = (self, self.sso()) else {
             return Err(failed("operators.sso is not configured in this process"));
         };
-        let token = sso
-            .exchange(code, attempt)
-            .await
-            .map_err(|error| failed(&error))?;
+        let token = sso.exchange(code, attempt).await.map_err(|error| failed(&error))?;
         let claims = tokens.claims(&token, &[&sso.client.id]).await?;
         if claims.get("nonce").and_then(Value::as_str) != Some(attempt.state.as_str()) {
             return Err(failed("the ID token's `nonce` is not that of this sign-in"));
@@ -256,20 +251,13 @@ impl Tokens {
                 "the {algorithm:?} signature does not match its key in operators.keys"
             )));
         }
-        let (claims, now) = (
-            &unverified.claims,
-            jsonwebtoken::get_current_timestamp() as f64,
-        );
+        let (claims, now) = (&unverified.claims, jsonwebtoken::get_current_timestamp() as f64);
         let time = |name: &str| {
             let seconds = claims.get(name).and_then(Value::as_f64);
-            seconds
-                .filter(|seconds| (0.0..u64::MAX as f64).contains(seconds))
-                .ok_or_else(|| {
-                    Reason::Malformed.because(format!(
-                        "`{name}` is {}, but must be a time in seconds",
-                        shown(name)
-                    ))
-                })
+            seconds.filter(|seconds| (0.0..u64::MAX as f64).contains(seconds)).ok_or_else(|| {
+                Reason::Malformed
+                    .because(format!("`{name}` is {}, but must be a time in seconds", shown(name)))
+            })
         };
         if time("exp")? < now {
             return Err(
@@ -304,9 +292,8 @@ impl Tokens {
             )));
         };
         // Users can often set an unverified address themselves, and would then approve under another name.
-        let unverified = claims
-            .get("email_verified")
-            .is_some_and(|flag| *flag == false || *flag == "false");
+        let unverified =
+            claims.get("email_verified").is_some_and(|flag| *flag == false || *flag == "false");
         if self.name_claim == "email" && unverified {
             return Err(Reason::InvalidSubject
                 .because(format!("the issuer has not verified the address {name}")));
@@ -316,9 +303,8 @@ impl Tokens {
         let roles = roles.iter().filter_map(|role| self.issuer.roles.get(*role));
         let principal = Principal::with_roles(name, roles);
         if needs_role && principal.permissions.is_empty() {
-            let elsewhere = claims
-                .get("_claim_names")
-                .and_then(|names| names.get(&self.issuer.roles_claim));
+            let elsewhere =
+                claims.get("_claim_names").and_then(|names| names.get(&self.issuer.roles_claim));
             if elsewhere.is_some() {
                 return Err(Reason::MissingRoles.because(format!(
                     "the provider left `{}` out of the token of {}, as Entra ID does for over 200 groups; use app roles, or send only the groups assigned to the application",
@@ -365,9 +351,7 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     let lowercase = subject.to_ascii_lowercase();
     if subject.trim().is_empty()
         || subject.contains(char::is_control)
-        || RESERVED_PREFIXES
-            .iter()
-            .any(|own| lowercase.starts_with(own))
+        || RESERVED_PREFIXES.iter().any(|own| lowercase.starts_with(own))
     {
         return None;
     }

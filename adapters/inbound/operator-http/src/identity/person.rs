@@ -50,12 +50,7 @@ impl Authenticator {
         let Self::Tokens(tokens) = self else {
             return None;
         };
-        let pairwise = tokens
-            .sso
-            .as_ref()?
-            .has_only_pairwise_subjects()
-            .await
-            .ok()?;
+        let pairwise = tokens.sso.as_ref()?.has_only_pairwise_subjects().await.ok()?;
         (pairwise && tokens.person_claim.is_none()).then_some(
             "the provider gives each client another `sub` for the same person, \
              so a two-person approval across the console and \

@@ -39,10 +39,7 @@ pub(crate) struct Rejection {
 
 impl Reason {
     pub(crate) fn because(self, detail: impl Into<String>) -> Rejection {
-        Rejection {
-            reason: self,
-            detail: detail.into(),
-        }
+        Rejection { reason: self, detail: detail.into() }
     }
 
     /// The log's `reason` field.
@@ -107,10 +104,7 @@ impl RejectionLog {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (total, logged) = &mut *state;
         *total += 1;
-        if logged
-            .get(&rejection.reason)
-            .is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
-        {
+        if logged.get(&rejection.reason).is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             logged.insert(rejection.reason, Instant::now());
             tracing::warn!(
                 code = "NO_TOKEN",

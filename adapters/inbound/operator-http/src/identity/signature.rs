@@ -40,10 +40,9 @@ pub(super) fn is_supported(header: &Header) -> bool {
 /// Whether the key allows the algorithm, and has signed the token with it.
 pub(super) fn verify(token: &str, algorithm: Algorithm, key: &Jwk) -> bool {
     let (message, signature) = token.rsplit_once('.').unwrap_or_default();
-    let (Ok(signature), Ok(decoded)) = (
-        URL_SAFE_NO_PAD.decode(signature),
-        DecodingKey::from_jwk(key),
-    ) else {
+    let (Ok(signature), Ok(decoded)) =
+        (URL_SAFE_NO_PAD.decode(signature), DecodingKey::from_jwk(key))
+    else {
         return false;
     };
     let message = message.as_bytes();

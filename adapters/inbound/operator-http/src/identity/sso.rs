@@ -52,9 +52,7 @@ pub struct SsoClient {
 
 impl fmt::Debug for SsoClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SsoClient")
-            .field("id", &self.id)
-            .finish_non_exhaustive()
+        f.debug_struct("SsoClient").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -138,23 +136,14 @@ pub(crate) fn describe_error(error: &str, description: Option<&str>, secrets: &[
         let encoded: String = byte_serialize(secret.as_bytes()).collect();
         text = text.replace(secret, REDACTED).replace(&encoded, REDACTED);
     }
-    let words = text
-        .split_whitespace()
-        .map(|word| if word.len() > 66 { REDACTED } else { word });
+    let words = text.split_whitespace().map(|word| if word.len() > 66 { REDACTED } else { word });
     let line = words.collect::<Vec<_>>().join(" ");
-    line.chars()
-        .filter(|one| !one.is_control())
-        .take(400)
-        .collect()
+    line.chars().filter(|one| !one.is_control()).take(400).collect()
 }
 
 impl Sso {
     pub(super) fn new(issuer: String, client: SsoClient) -> Self {
-        Self {
-            issuer,
-            client,
-            metadata: Mutex::default(),
-        }
+        Self { issuer, client, metadata: Mutex::default() }
     }
 
     /// Whether browsers reach the console over HTTPS.
@@ -193,10 +182,7 @@ impl Sso {
     pub(super) async fn exchange(&self, code: &str, attempt: &Attempt) -> Result<String, String> {
         let secret = self.secret()?;
         let oauth = self.oauth(secret.as_ref()).await?;
-        let secrets = [
-            code,
-            secret.as_ref().map_or("", ExposeSecret::expose_secret),
-        ];
+        let secrets = [code, secret.as_ref().map_or("", ExposeSecret::expose_secret)];
         let response = oauth
             .exchange_code(AuthorizationCode::new(code.to_owned()))
             .set_pkce_verifier(PkceCodeVerifier::new(attempt.verifier.clone()))
@@ -255,10 +241,7 @@ impl Sso {
         {
             return result.clone();
         }
-        let url = format!(
-            "{}/.well-known/openid-configuration",
-            self.issuer.trim_end_matches('/')
-        );
+        let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
         let result = match timeout(RESPONSE_TIME, remote::get(&url, RESPONSE_BYTES)).await {
             Ok(Ok(text)) => Metadata::parse(&text, &self.issuer),
             Ok(Err(error)) => Err(chain(&*error)),
@@ -283,10 +266,7 @@ impl Metadata {
         }
         let is_private = |url: &Url| {
             url.scheme() == "https"
-                || url
-                    .as_str()
-                    .parse::<Uri>()
-                    .is_ok_and(|uri| library_http::is_loopback(&uri))
+                || url.as_str().parse::<Uri>().is_ok_and(|uri| library_http::is_loopback(&uri))
         };
         match is_private(metadata.authorization_endpoint.url())
             && is_private(metadata.token_endpoint.url())
@@ -304,10 +284,8 @@ mod tests {
 
     #[test]
     fn quotes_an_error_description_without_secrets_or_line_breaks() {
-        let description = format!(
-            "AADSTS1: p@ss word\r\nor p%40ss+word in {} is wrong",
-            "e".repeat(90)
-        );
+        let description =
+            format!("AADSTS1: p@ss word\r\nor p%40ss+word in {} is wrong", "e".repeat(90));
         assert_eq!(
             describe_error("invalid_client", Some(&description), &["p@ss word", ""]),
             "`invalid_client` AADSTS1: [redacted] or [redacted] in [redacted] is wrong"
@@ -319,9 +297,7 @@ mod tests {
     fn rejects_metadata_of_another_issuer_or_without_tls() {
         let parse = |issuer: &str, token: &str| {
             let document = json!({ "issuer": issuer, "authorization_endpoint": "https://id.test/auth", "token_endpoint": token });
-            Metadata::parse(&document.to_string(), "https://id.test")
-                .err()
-                .unwrap_or_default()
+            Metadata::parse(&document.to_string(), "https://id.test").err().unwrap_or_default()
         };
         assert_eq!(parse("https://id.test", "https://id.test/token"), "");
         assert!(

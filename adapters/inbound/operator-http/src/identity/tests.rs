@@ -60,13 +60,8 @@ impl TestIssuer {
     }
 
     fn token(&self, header: &Value, claims: &Value) -> String {
-        let message = [header, claims]
-            .map(|part| encoded(part.to_string().as_bytes()))
-            .join(".");
-        let signature = self
-            .pair
-            .sign(&SystemRandom::new(), message.as_bytes())
-            .unwrap();
+        let message = [header, claims].map(|part| encoded(part.to_string().as_bytes())).join(".");
+        let signature = self.pair.sign(&SystemRandom::new(), message.as_bytes()).unwrap();
         format!("{message}.{}", encoded(signature.as_ref()))
     }
 }
@@ -83,28 +78,18 @@ async fn a_valid_token_yields_its_subject_and_known_roles() {
     let test_issuer = TestIssuer::new();
     let auth = test_issuer.authenticator();
     let header = json!({ "alg": "ES256", "kid": "k1" });
-    let ada = auth
-        .recognize(&test_issuer.token(&header, &claims()))
-        .await
-        .unwrap();
+    let ada = auth.recognize(&test_issuer.token(&header, &claims())).await.unwrap();
     assert_eq!(ada.name.as_str(), "ada@example.com");
     assert!(ada.may(Permission::Dispose) && !ada.may(Permission::Destroy));
     let mut others = claims();
     others["aud"] = json!(["billing", "countersign"]);
     others["roles"] = json!("baker on-call");
     assert!(
-        auth.recognize(&test_issuer.token(&header, &others))
-            .await
-            .unwrap()
-            .may(Permission::Read)
+        auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
     );
     others["roles"] = json!({ "on-call": true });
     assert!(
-        !auth
-            .recognize(&test_issuer.token(&header, &others))
-            .await
-            .unwrap()
-            .may(Permission::Read)
+        !auth.recognize(&test_issuer.token(&header, &others)).await.unwrap().may(Permission::Read)
     );
 }
 
@@ -160,32 +145,17 @@ async fn rejects_invalid_tokens() {
     let token = test_issuer.token(&good, &claims());
     let (message, _) = token.rsplit_once('.').unwrap();
     let other = TestIssuer::new().token(&good, &claims());
-    for forged in [
-        other,
-        format!("{message}."),
-        message.to_owned(),
-        String::new(),
-        "x".repeat(9_000),
-    ] {
+    for forged in
+        [other, format!("{message}."), message.to_owned(), String::new(), "x".repeat(9_000)]
+    {
         assert!(auth.recognize(&forged).await.is_none(), "{forged}");
     }
     // Algorithm confusion: the public key is used as an HMAC secret.
-    let header = encoded(
-        json!({ "alg": "HS256", "kid": "k1" })
-            .to_string()
-            .as_bytes(),
-    );
+    let header = encoded(json!({ "alg": "HS256", "kid": "k1" }).to_string().as_bytes());
     let message = format!("{header}.{}", encoded(claims().to_string().as_bytes()));
-    let key = ring::hmac::Key::new(
-        ring::hmac::HMAC_SHA256,
-        test_issuer.pair.public_key().as_ref(),
-    );
+    let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, test_issuer.pair.public_key().as_ref());
     let signature = encoded(ring::hmac::sign(&key, message.as_bytes()).as_ref());
-    assert!(
-        auth.recognize(&format!("{message}.{signature}"))
-            .await
-            .is_none()
-    );
+    assert!(auth.recognize(&format!("{message}.{signature}")).await.is_none());
 }
 
 #[tokio::test]
@@ -238,74 +208,31 @@ async fn tells_the_reasons_for_a_rejection_apart() {
             Reason::WrongIssuer,
             r#"`iss` is "https://login.example.com", but"#,
         ),
-        (
-            with(&other_key, "iss", json!("a\nb")),
-            Reason::WrongIssuer,
-            r#""a\nb""#,
-        ),
+        (with(&other_key, "iss", json!("a\nb")), Reason::WrongIssuer, r#""a\nb""#),
         (
             with(&header, "aud", json!(["billing"])),
             Reason::WrongAudience,
             r#"["billing"], but must include one of ["countersign"]"#,
         ),
-        (
-            with(&header, "aud", Value::Null),
-            Reason::WrongAudience,
-            "`aud` is null",
-        ),
-        (
-            with(&header, "exp", json!(1_000_000)),
-            Reason::Expired,
-            "1000000",
-        ),
-        (
-            with(&header, "exp", json!("soon")),
-            Reason::Malformed,
-            "`exp`",
-        ),
-        (
-            with(&header, "nbf", json!(now() + 3_600)),
-            Reason::NotYetValid,
-            "`nbf`",
-        ),
+        (with(&header, "aud", Value::Null), Reason::WrongAudience, "`aud` is null"),
+        (with(&header, "exp", json!(1_000_000)), Reason::Expired, "1000000"),
+        (with(&header, "exp", json!("soon")), Reason::Malformed, "`exp`"),
+        (with(&header, "nbf", json!(now() + 3_600)), Reason::NotYetValid, "`nbf`"),
         (
             with(&header, "roles", json!(["baker"])),
             Reason::MissingRoles,
             r#"["baker"], but must include one of ["on-call"]"#,
         ),
-        (
-            with(&header, "roles", json!(vec!["é"; 500])),
-            Reason::MissingRoles,
-            "…",
-        ),
-        (
-            with(&header, "sub", json!("local:root")),
-            Reason::InvalidSubject,
-            "local:root",
-        ),
-        (
-            with(&header, "groups", json!("x".repeat(TOKEN_BYTES))),
-            Reason::TooLong,
-            "32768",
-        ),
-        (
-            test_issuer.token(&other_key, &claims()),
-            Reason::UnknownKey,
-            r#""k2""#,
-        ),
-        (
-            TestIssuer::new().token(&header, &claims()),
-            Reason::BadSignature,
-            "ES256",
-        ),
+        (with(&header, "roles", json!(vec!["é"; 500])), Reason::MissingRoles, "…"),
+        (with(&header, "sub", json!("local:root")), Reason::InvalidSubject, "local:root"),
+        (with(&header, "groups", json!("x".repeat(TOKEN_BYTES))), Reason::TooLong, "32768"),
+        (test_issuer.token(&other_key, &claims()), Reason::UnknownKey, r#""k2""#),
+        (TestIssuer::new().token(&header, &claims()), Reason::BadSignature, "ES256"),
         ("opaque".to_owned(), Reason::Malformed, "not a signed JWT"),
     ] {
         let rejection = authenticator.verify(&token, true).await.unwrap_err();
         assert_eq!(rejection.reason, reason, "{rejection:?}");
-        assert!(
-            rejection.detail.contains(detail) && rejection.detail.len() < 400,
-            "{rejection:?}"
-        );
+        assert!(rejection.detail.contains(detail) && rejection.detail.len() < 400, "{rejection:?}");
     }
     let long = with(&header, "groups", json!("x".repeat(24_000)));
     assert!(authenticator.verify(&long, true).await.is_ok());
@@ -326,24 +253,13 @@ fn names_every_ordinary_subject_distinctly() {
 #[tokio::test]
 async fn names_the_operator_by_a_verified_email_address() {
     let test_issuer = TestIssuer::new();
-    let Authenticator::Tokens(mut tokens) = test_issuer.authenticator() else {
-        unreachable!()
-    };
+    let Authenticator::Tokens(mut tokens) = test_issuer.authenticator() else { unreachable!() };
     tokens.name_claim = "email".to_owned();
     let name = |claims: Value| {
-        tokens
-            .principal(claims.as_object().unwrap(), false)
-            .ok()
-            .map(|who| who.name.to_string())
+        tokens.principal(claims.as_object().unwrap(), false).ok().map(|who| who.name.to_string())
     };
-    assert_eq!(
-        name(json!({ "sub": "1", "email": "a@b.c" })).as_deref(),
-        Some("a@b.c")
-    );
-    assert_eq!(
-        name(json!({ "sub": "1", "email": "a@b.c", "email_verified": false })),
-        None
-    );
+    assert_eq!(name(json!({ "sub": "1", "email": "a@b.c" })).as_deref(), Some("a@b.c"));
+    assert_eq!(name(json!({ "sub": "1", "email": "a@b.c", "email_verified": false })), None);
     assert_eq!(name(json!({ "sub": "1" })), None);
 }
 
@@ -351,20 +267,11 @@ async fn names_the_operator_by_a_verified_email_address() {
 async fn preflight_needs_a_key_that_can_verify_a_token() {
     let test_issuer = TestIssuer::new();
     let authenticator = test_issuer.authenticator();
-    assert_eq!(
-        authenticator.preflight().await,
-        [("operators.keys", Ok(()))]
-    );
+    assert_eq!(authenticator.preflight().await, [("operators.keys", Ok(()))]);
     for (text, expected) in [
         (r#"{"keys":[]}"#, "no signing key"),
-        (
-            r#"{"keys":[{"kty":"oct","kid":"k","k":"AA"}]}"#,
-            "no signing key",
-        ),
-        (
-            r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"AA"}]}"#,
-            "no signing key",
-        ),
+        (r#"{"keys":[{"kty":"oct","kid":"k","k":"AA"}]}"#, "no signing key"),
+        (r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"AA"}]}"#, "no signing key"),
         ("<html>", "not a valid JWKS"),
         ("", "not a valid JWKS"),
     ] {
@@ -378,12 +285,6 @@ async fn preflight_needs_a_key_that_can_verify_a_token() {
 async fn leaves_the_process_wide_jwt_provider_to_the_host() {
     let test_issuer = TestIssuer::new();
     let token = test_issuer.token(&json!({ "alg": "ES256", "kid": "k1" }), &claims());
-    assert!(
-        test_issuer
-            .authenticator()
-            .recognize(&token)
-            .await
-            .is_some()
-    );
+    assert!(test_issuer.authenticator().recognize(&token).await.is_some());
     assert!(jsonwebtoken::crypto::CryptoProvider::try_get_default().is_none());
 }

@@ -60,9 +60,7 @@ pub(super) async fn follow(
         }
     };
     let place = endpoint.place()?;
-    let events = endpoint
-        .events(&who, &session, after, BATCH_UPDATES)
-        .await?;
+    let events = endpoint.events(&who, &session, after, BATCH_UPDATES).await?;
     let follower = Follower {
         endpoint,
         who,
@@ -105,9 +103,7 @@ impl Follower {
             if Instant::now() > self.end {
                 return None;
             }
-            let read = self
-                .endpoint
-                .events(&self.who, &self.session, self.after, BATCH_UPDATES);
+            let read = self.endpoint.events(&self.who, &self.session, self.after, BATCH_UPDATES);
             let read = read.await.inspect_err(super::log);
             self.read = read.ok()?.into();
             if self.read.is_empty() {
@@ -124,11 +120,7 @@ pub(super) async fn talk(
     upgrade: WebSocketUpgrade,
 ) -> Result<Response, ApiError> {
     let place = endpoint.place()?;
-    let talk = Talk {
-        endpoint,
-        who,
-        followed: BTreeMap::new(),
-    };
+    let talk = Talk { endpoint, who, followed: BTreeMap::new() };
     let upgrade = upgrade.max_message_size(super::MESSAGE_BYTES);
     Ok(upgrade.on_upgrade(async move |socket| {
         crate::request_scope::scope(talk.run(socket)).await;
@@ -200,11 +192,7 @@ impl Talk {
         let (code, reason) = why;
         let reason = reason.into();
         // The close frame is best effort.
-        let _ = timeout(
-            SEND,
-            socket.send(Message::Close(Some(CloseFrame { code, reason }))),
-        )
-        .await;
+        let _ = timeout(SEND, socket.send(Message::Close(Some(CloseFrame { code, reason })))).await;
     }
 
     async fn answer(&mut self, message: &[u8]) -> Option<Value> {
@@ -231,9 +219,8 @@ impl Talk {
         }
         let data = &reply.message["data"];
         if data["disposition"] == "accepted"
-            && let Some(session) = data["session_id"]
-                .as_str()
-                .and_then(|id| id.parse::<SessionId>().ok())
+            && let Some(session) =
+                data["session_id"].as_str().and_then(|id| id.parse::<SessionId>().ok())
             && let Some(attachment) = self.followed.get_mut(&session)
         {
             attachment.poll_soon();
@@ -247,10 +234,8 @@ impl Talk {
         let Some((session, attachment)) = first else {
             return Ok(Vec::new());
         };
-        let events = self
-            .endpoint
-            .events(&self.who, session, attachment.sent, BATCH_UPDATES)
-            .await?;
+        let events =
+            self.endpoint.events(&self.who, session, attachment.sent, BATCH_UPDATES).await?;
         if let Some((last, _)) = events.last() {
             attachment.sent = *last;
             attachment.poll_soon();

@@ -25,31 +25,15 @@ static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
 #[serde(tag = "type", content = "data")]
 pub(super) enum Operation {
     #[serde(rename = "dasp.v1.session.open")]
-    Open {
-        session_id: String,
-        actor_id: String,
-        profile: ProfileName,
-    },
+    Open { session_id: String, actor_id: String, profile: ProfileName },
     #[serde(rename = "dasp.v1.command")]
-    Command {
-        session_id: String,
-        command_id: String,
-        name: String,
-        input: Value,
-    },
+    Command { session_id: String, command_id: String, name: String, input: Value },
     #[serde(rename = "dasp.v1.view.read")]
     View { session_id: String },
     #[serde(rename = "dasp.v1.updates.read")]
-    Updates {
-        session_id: String,
-        after: i64,
-        limit: u32,
-    },
+    Updates { session_id: String, after: i64, limit: u32 },
     #[serde(rename = "dasp.v1.outcome.read")]
-    Outcome {
-        session_id: String,
-        command_id: String,
-    },
+    Outcome { session_id: String, command_id: String },
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -148,15 +132,9 @@ mod tests {
         assert!(parse_operation(command(&deep)).is_ok());
         let members: Vec<_> = (0..1_025).collect();
         for (input, part) in [
-            (
-                json!({ "a": 1.5 }),
-                "/data/input/…: a number must be an integer",
-            ),
+            (json!({ "a": 1.5 }), "/data/input/…: a number must be an integer"),
             (json!({ "a": 1.0 }), "a number must be an integer"),
-            (
-                json!({ "a": Session::LARGEST + 1 }),
-                "a number must be an integer",
-            ),
+            (json!({ "a": Session::LARGEST + 1 }), "a number must be an integer"),
             (json!({ "a": members }), "1,024 items"),
             (json!({ "a": "x".repeat(65_537) }), "65,536 bytes"),
             (json!({ "x".repeat(65_537): 1 }), "a key must have"),
@@ -174,9 +152,7 @@ mod tests {
         let with = |name: &str, value: Value| {
             let mut message = command(&json!({}));
             message[name] = value;
-            parse_operation(message)
-                .map(drop)
-                .map_err(|refusal| refusal.code())
+            parse_operation(message).map(drop).map_err(|refusal| refusal.code())
         };
         for (name, valid, invalid) in [
             ("subject", json!("s"), json!("another")),
@@ -185,11 +161,7 @@ mod tests {
             ("source", json!("urn:a"), json!("/relative")),
             ("time", json!("2026-01-02T03:04:05Z"), json!("yesterday")),
             ("dataschema", json!("urn:a"), json!("a b")),
-            (
-                "datacontenttype",
-                json!("application/json"),
-                json!("text/json"),
-            ),
+            ("datacontenttype", json!("application/json"), json!("text/json")),
             ("priority", json!(i32::MAX), json!(i64::from(i32::MAX) + 1)),
             ("priority", json!(i32::MIN), json!(i64::from(i32::MIN) - 1)),
             ("label", json!(true), json!({})),

@@ -109,8 +109,7 @@ impl Endpoint {
     async fn source(&self) -> Result<String, Refusal> {
         let source = self.host.source().await?;
         let last = self.last_source.lock();
-        last.unwrap_or_else(PoisonError::into_inner)
-            .clone_from(&source);
+        last.unwrap_or_else(PoisonError::into_inner).clone_from(&source);
         Ok(source)
     }
 
@@ -141,11 +140,7 @@ impl Endpoint {
         opened: &mut Option<(SessionId, i64)>,
     ) -> Result<(&'static str, Value), Refusal> {
         match ask {
-            Operation::Open {
-                session_id,
-                actor_id,
-                profile,
-            } => {
+            Operation::Open { session_id, actor_id, profile } => {
                 let session = known(SessionId::parse(session_id))?;
                 let actor = known(ActorId::parse(actor_id))?;
                 let name = format!("{}#{}", profile.id, profile.version);
@@ -159,12 +154,7 @@ impl Endpoint {
                 *opened = Some((session, head));
                 Ok(("session.opened", data))
             }
-            Operation::Command {
-                session_id,
-                command_id,
-                name,
-                mut input,
-            } => {
+            Operation::Command { session_id, command_id, name, mut input } => {
                 input.sort_all_objects();
                 let command = Command {
                     id: known(CommandId::parse(command_id))?,
@@ -204,11 +194,7 @@ impl Endpoint {
                 });
                 Ok(("view", data))
             }
-            Operation::Updates {
-                session_id,
-                after,
-                limit,
-            } => {
+            Operation::Updates { session_id, after, limit } => {
                 let session = known(SessionId::parse(session_id))?;
                 let (updates, head) = self.host.updates(who, &session, after, limit).await?;
                 let (mut events, mut next, mut bytes) = (Vec::new(), after, 0);
@@ -230,10 +216,7 @@ impl Endpoint {
                 });
                 Ok(("updates", data))
             }
-            Operation::Outcome {
-                session_id,
-                command_id,
-            } => {
+            Operation::Outcome { session_id, command_id } => {
                 let session = known(SessionId::parse(session_id))?;
                 let command = known(CommandId::parse(command_id))?;
                 let status = self.host.standing(who, &session, &command).await?;

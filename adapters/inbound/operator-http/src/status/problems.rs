@@ -82,11 +82,7 @@ fn actions(
     let is_running = lines().any(|one| one.paused_seconds.is_none());
     let mut actions = Vec::new();
     for (label, kind, suits) in [
-        (
-            format!("Pause subscription {name}"),
-            ActionKind::PauseSubscription,
-            pause,
-        ),
+        (format!("Pause subscription {name}"), ActionKind::PauseSubscription, pause),
         (
             "Retry all now".to_owned(),
             ActionKind::RetryNow,
@@ -119,29 +115,19 @@ fn list(problem: &StatusProblem) -> Option<(&'static str, String)> {
             None => ("Unpause", pause_url("lift", "EVERYTHING", "")),
         },
         ("FROZEN", "outbox") => ("Unfreeze", "/console/outbox/resume".to_owned()),
-        ("UNVERIFIED_EVENTS", _) => (
-            "Show the events",
-            url(
-                "/console/events",
-                &[("state", "LEGACY_RECORDED_UNVERIFIED")],
-            ),
-        ),
-        (code, _) if code.starts_with("BACKLOG_") => (
-            "Show the backlog",
-            "/console/deployment#destinations".to_owned(),
-        ),
+        ("UNVERIFIED_EVENTS", _) => {
+            ("Show the events", url("/console/events", &[("state", "LEGACY_RECORDED_UNVERIFIED")]))
+        }
+        (code, _) if code.starts_with("BACKLOG_") => {
+            ("Show the backlog", "/console/deployment#destinations".to_owned())
+        }
         (_, "events") => ("Show the failed events", "/console/events".to_owned()),
-        (_, "inbox") if command.contains("--retrying") => (
-            "Show the retrying records",
-            RETRYING.of_subscription(subscription),
-        ),
-        ("SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION", _) => (
-            "Unpause",
-            url(
-                "/console/actions/unpause_subscription",
-                &[("name", subscription)],
-            ),
-        ),
+        (_, "inbox") if command.contains("--retrying") => {
+            ("Show the retrying records", RETRYING.of_subscription(subscription))
+        }
+        ("SUBSCRIPTION_PAUSED" | "PAUSE_NEARS_RETENTION", _) => {
+            ("Unpause", url("/console/actions/unpause_subscription", &[("name", subscription)]))
+        }
         (_, "inbox") => ("Show the held records", HELD.of_subscription(subscription)),
         (_, "replay") => ("Start a replay", "/console/replays".to_owned()),
         (_, "subscriptions") => ("Show the subscriptions", "/console/inbox".to_owned()),

@@ -52,11 +52,7 @@ impl ApiHarness {
             leaving: false,
         };
         store.lease(&lease).await.unwrap();
-        let harness = Self {
-            store,
-            event: events[0].clone(),
-            worker,
-        };
+        let harness = Self { store, event: events[0].clone(), worker };
         harness.exhaust(&events[0]).await;
         harness
     }
@@ -64,11 +60,7 @@ impl ApiHarness {
     /// Marks an event EXHAUSTED, as the relay does when the broker rejects it.
     pub(crate) async fn exhaust(&self, event: &str) {
         let (lane, position) = self.lane_and_position(event).await;
-        let fetch = FetchRequest {
-            lane,
-            records: 100,
-            ..FetchRequest::default()
-        };
+        let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
         let read = self.store.read(&[fetch]).await.unwrap().remove(0);
         let entry = LaneWrite::Trouble {
             lane,
@@ -87,36 +79,19 @@ impl ApiHarness {
     /// Opens a batch with the event and never settles it, so the event stays in flight.
     pub(crate) async fn send(&self, event: &str) {
         let (lane, position) = self.lane_and_position(event).await;
-        let fetch = FetchRequest {
-            lane,
-            records: 100,
-            ..FetchRequest::default()
-        };
+        let fetch = FetchRequest { lane, records: 100, ..FetchRequest::default() };
         let revision = self.store.read(&[fetch]).await.unwrap()[0].revision;
-        let entry = LaneWrite::Open {
-            window: [9; 16],
-            lane,
-            revision,
-            positions: vec![position],
-        };
+        let entry = LaneWrite::Open { window: [9; 16], lane, revision, positions: vec![position] };
         self.store.write(self.worker, &[entry]).await.unwrap();
     }
 
     async fn lane_and_position(&self, event: &str) -> (i32, i64) {
-        let details = self
-            .store
-            .story(&EventId::parse(event).unwrap())
-            .await
-            .unwrap()
-            .unwrap();
+        let details = self.store.story(&EventId::parse(event).unwrap()).await.unwrap().unwrap();
         (details.lane, details.position)
     }
 
     pub(crate) fn operators(&self) -> Operators {
-        Operators {
-            store: self.store.clone(),
-            view: self.store.clone(),
-        }
+        Operators { store: self.store.clone(), view: self.store.clone() }
     }
 
     /// The routes behind token authentication. [`TOKEN`] grants every permission.
@@ -128,12 +103,7 @@ impl ApiHarness {
     pub(crate) fn authenticated_as(&self, principal: Principal) -> Router {
         let session_host = Host::new(self.store.clone(), [sessions::operators()]);
         let authenticator = Authenticator::for_one(TOKEN, principal);
-        surface(
-            self.operators(),
-            session_host,
-            authenticator,
-            Arc::new(findings),
-        )
+        surface(self.operators(), session_host, authenticator, Arc::new(findings))
     }
 
     /// The routes for an operator with these permissions, optionally limited to one destination.
@@ -175,10 +145,7 @@ impl ApiHarness {
 fn findings() -> Vec<(About, Finding)> {
     let found = [
         (About::Whole("brokers"), "BROKER_UNAVAILABLE"),
-        (
-            About::Destination(LogicalDestinationId::parse("mail").unwrap()),
-            "DESTINATION_CHANGED",
-        ),
+        (About::Destination(LogicalDestinationId::parse("mail").unwrap()), "DESTINATION_CHANGED"),
         (About::Subscription("billing".to_owned()), "CONSUMER_WAITS"),
     ];
     let found = found.into_iter().map(|(about, code)| {
@@ -192,9 +159,7 @@ fn findings() -> Vec<(About, Finding)> {
 pub(crate) fn action_body(members: &Value) -> Value {
     let mut body =
         serde_json::json!({ "reasonCode": "TEST", "reason": "it is a test", "reference": "INC-1" });
-    body.as_object_mut()
-        .unwrap()
-        .extend(members.as_object().unwrap().clone());
+    body.as_object_mut().unwrap().extend(members.as_object().unwrap().clone());
     body
 }
 

@@ -32,18 +32,8 @@ async fn lists_and_releases_a_held_record() {
     assert_eq!(status, StatusCode::OK, "{held}");
     let record = &held["records"][0];
     assert_eq!(
-        (
-            &record["record"],
-            &record["eventId"],
-            &record["trouble"],
-            &record["rowVersion"]
-        ),
-        (
-            &json!(RECORD),
-            &json!("e-1"),
-            &json!("HANDLER_FAILED: no stock"),
-            &json!(1)
-        )
+        (&record["record"], &record["eventId"], &record["trouble"], &record["rowVersion"]),
+        (&json!(RECORD), &json!("e-1"), &json!("HANDLER_FAILED: no stock"), &json!(1))
     );
     let (_, single) = call(&router, get(&format!("{INBOX}/{RECORD}"))).await;
     assert_eq!(single, *record);
@@ -54,22 +44,10 @@ async fn lists_and_releases_a_held_record() {
     };
     for (request, code) in [
         (decide(RECORD, "a", &decision("RETRY", 2)), Code::CHANGED),
-        (
-            decide(RECORD, "a", &decision("SKIP_WITH_GAP", 1)),
-            Code::NO_APPROVAL,
-        ),
-        (
-            decide(RECORD, "a", &decision("HOLD", 1)),
-            Code::INVALID_REQUEST,
-        ),
-        (
-            decide("revenue:shop.events:0:2", "a", &decision("RETRY", 1)),
-            Code::NOT_FOUND,
-        ),
-        (
-            decide("nonsense", "a", &decision("RETRY", 1)),
-            Code::NOT_FOUND,
-        ),
+        (decide(RECORD, "a", &decision("SKIP_WITH_GAP", 1)), Code::NO_APPROVAL),
+        (decide(RECORD, "a", &decision("HOLD", 1)), Code::INVALID_REQUEST),
+        (decide("revenue:shop.events:0:2", "a", &decision("RETRY", 1)), Code::NOT_FOUND),
+        (decide("nonsense", "a", &decision("RETRY", 1)), Code::NOT_FOUND),
     ] {
         let (status, problem) = call(&router, request).await;
         let found = (status, problem["code"].as_str().unwrap_or_default());
@@ -77,16 +55,10 @@ async fn lists_and_releases_a_held_record() {
     }
     let retry = || decide(RECORD, "a", &decision("RETRY", 1));
     let (status, done) = call(&router, retry()).await;
-    assert_eq!(
-        (status, &done["how"]),
-        (StatusCode::OK, &json!("RETRY")),
-        "{done}"
-    );
+    assert_eq!((status, &done["how"]), (StatusCode::OK, &json!("RETRY")), "{done}");
     assert_eq!(call(&router, retry()).await, (status, done));
     let (_, held) = call(&router, get(INBOX)).await;
-    let [held] = &held["records"].as_array().unwrap()[..] else {
-        panic!("{held}")
-    };
+    let [held] = &held["records"].as_array().unwrap()[..] else { panic!("{held}") };
     assert_eq!(held["released"], true, "no consumer has retried it yet");
 }
 
@@ -102,18 +74,9 @@ async fn skipping_a_record_needs_the_same_permissions_as_an_event() {
     let read = [Permission::Read];
     let dispose = [Permission::Read, Permission::Dispose];
     for (router, code) in [
-        (
-            harness.with_permissions(&read, None),
-            Code::MISSING_PERMISSION,
-        ),
-        (
-            harness.with_permissions(&dispose, None),
-            Code::MISSING_PERMISSION,
-        ),
-        (
-            harness.with_permissions(Permission::ALL, Some("shop-events")),
-            Code::BEYOND_ROLE,
-        ),
+        (harness.with_permissions(&read, None), Code::MISSING_PERMISSION),
+        (harness.with_permissions(&dispose, None), Code::MISSING_PERMISSION),
+        (harness.with_permissions(Permission::ALL, Some("shop-events")), Code::BEYOND_ROLE),
     ] {
         let (_, problem) = call(&router, skip()).await;
         assert_eq!(problem["code"], code.as_str(), "{problem}");

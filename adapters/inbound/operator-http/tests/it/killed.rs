@@ -37,11 +37,7 @@ impl ServiceProcess {
             .unwrap();
         let mut stdout = BufReader::new(process.stdout.take().unwrap()).lines();
         let address = read_after(&mut stdout, "listening on ").parse().unwrap();
-        Self {
-            process,
-            stdout,
-            address,
-        }
+        Self { process, stdout, address }
     }
 }
 
@@ -56,19 +52,14 @@ impl Drop for ServiceProcess {
 /// Reads up to the next line that contains `marker`, and returns the text after it.
 fn read_after(stdout: &mut Lines<BufReader<ChildStdout>>, marker: &str) -> String {
     let mut rests = stdout.map(|line| Some(line.unwrap().split_once(marker)?.1.to_owned()));
-    rests
-        .find_map(|rest| rest)
-        .expect("the service is still running")
+    rests.find_map(|rest| rest).expect("the service is still running")
 }
 
 async fn serve(settings: &str) {
     let [database, folder, step] = settings.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{settings}")
     };
-    let storage = ServiceStorage {
-        folder: folder.into(),
-        database: database.to_owned(),
-    };
+    let storage = ServiceStorage { folder: folder.into(), database: database.to_owned() };
     let service = Service::start(&storage).await;
     service.gate.close(step);
     // When blocking during admission, start no worker: it would dispatch the command before the kill.
@@ -122,27 +113,13 @@ async fn run_admission() {
             let next = ServiceProcess::start(storage, "");
             let (_, receipt) = call(next.address, "command", print(step, 1)).await;
             let new = step == "admission";
-            assert_eq!(
-                receipt["disposition"],
-                if new { "accepted" } else { "duplicate" }
-            );
+            assert_eq!(receipt["disposition"], if new { "accepted" } else { "duplicate" });
             let now = history(next.address, step).await;
             assert_eq!(now[..before.len()], before, "earlier updates are unchanged");
-            assert_eq!(
-                now.len(),
-                before.len() + 2,
-                "{step}: admitted once, ended once"
-            );
-            assert_eq!(
-                receipt["admission_sequence"],
-                now[before.len()]["data"]["sequence"]
-            );
+            assert_eq!(now.len(), before.len() + 2, "{step}: admitted once, ended once");
+            assert_eq!(receipt["admission_sequence"], now[before.len()]["data"]["sequence"]);
             let status = &now[before.len() + 1]["data"]["payload"]["status"];
-            assert_eq!(
-                (status, storage.printed(step)),
-                (&json!(ended), printed),
-                "{step}"
-            );
+            assert_eq!((status, storage.printed(step)), (&json!(ended), printed), "{step}");
             before = now;
         }
     })

@@ -48,10 +48,7 @@ async fn rejects_a_slow_body_or_an_invalid_content_length() {
         ("content-length: -1", "", "400"),
     ] {
         let response = send(&server, head, body).await;
-        assert!(
-            response.starts_with(&format!("HTTP/1.1 {status}")),
-            "{head}: {response}"
-        );
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{head}: {response}");
     }
 }
 

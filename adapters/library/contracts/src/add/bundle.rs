@@ -60,10 +60,7 @@ impl Bundle {
         Self {
             taken: names.cloned().collect(),
             opened: BTreeMap::from([(canonical(path), ROOT)]),
-            documents: vec![Document {
-                path: path.to_owned(),
-                schema,
-            }],
+            documents: vec![Document { path: path.to_owned(), schema }],
             bytes,
             current: ROOT,
             definitions: BTreeMap::new(),
@@ -87,11 +84,7 @@ impl Bundle {
     pub(super) fn resolve(&mut self, reference: &str) -> Result<Target, String> {
         self.target(reference).map_err(|problem| {
             let file = self.documents[self.current].path.display();
-            let file = if self.is_in_part() {
-                format!(" in {file}")
-            } else {
-                String::new()
-            };
+            let file = if self.is_in_part() { format!(" in {file}") } else { String::new() };
             format!("cannot resolve the `$ref` {reference:?}{file}: {problem}")
         })
     }
@@ -162,9 +155,7 @@ impl Bundle {
         let about = |error: std::io::Error| format!("{}: {error}", path.display());
         let bytes = SCHEMA.read(&path).map_err(about)?;
         self.bytes += bytes.len();
-        SCHEMA
-            .admit(self.bytes)
-            .map_err(|error| format!("the total of all files {error}"))?;
+        SCHEMA.admit(self.bytes).map_err(|error| format!("the total of all files {error}"))?;
         let schema = json::read(&to_utf8(&bytes), json::MAXIMUM_DEPTH)
             .map_err(|error| format!("{} is not strict JSON: {error}", path.display()))?;
         self.opened.insert(identity, self.documents.len());
@@ -187,10 +178,7 @@ fn anchored<'s>(schema: &'s Value, anchor: &str) -> Option<&'s Value> {
     if [schema["$anchor"].as_str(), id("$id"), id("id")].contains(&Some(anchor)) {
         return Some(schema);
     }
-    let members = schema
-        .as_object()
-        .into_iter()
-        .flat_map(|members| members.values());
+    let members = schema.as_object().into_iter().flat_map(|members| members.values());
     let mut children = members.chain(schema.as_array().into_iter().flatten());
     children.find_map(|child| anchored(child, anchor))
 }

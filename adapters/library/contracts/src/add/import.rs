@@ -19,15 +19,7 @@ const TIME: &str = r"^([01][0-9]|2[0-3]):[0-5][0-9](:[0-6][0-9](\.[0-9]+)?)?(Z|[
 const DURATION: &str = r"^[+-]?P([0-9.,]+[YMWD])*(T([0-9.,]+[HMS])+)?$";
 
 /// Subschemas under these keywords describe a part of their parent's object, so closing them would change its meaning.
-const PARTIAL: [&str; 7] = [
-    "allOf",
-    "contains",
-    "dependentSchemas",
-    "else",
-    "if",
-    "not",
-    "then",
-];
+const PARTIAL: [&str; 7] = ["allOf", "contains", "dependentSchemas", "else", "if", "not", "then"];
 
 const USE_SAMPLE: &str = "if the file is a sample event, pass it with --sample instead of --schema";
 
@@ -42,11 +34,7 @@ pub(crate) fn from_schema(
 ) -> Result<Draft, Findings> {
     let schema = json::read(&to_utf8(file), json::MAXIMUM_DEPTH)
         .map_err(|error| Findings::from(format!("the schema is not strict JSON: {error}")))?;
-    let import = |bundle| Import {
-        open,
-        bundle,
-        ..Import::default()
-    };
+    let import = |bundle| Import { open, bundle, ..Import::default() };
     // A reference that looks like a file can name an `$id` within the schema, so other files are the second choice.
     let drafted = draft(&stem, schema.clone(), import(None)).or_else(|_| {
         let bundle = Bundle::new(path, file.len(), schema.clone());
@@ -99,10 +87,9 @@ fn draft(stem: &str, mut schema: Value, mut import: Import) -> Result<Draft, Fin
     let dialect = dialect.as_ref().and_then(Value::as_str).unwrap_or_default();
     import.ignores_ref_siblings = dialect.contains("draft-0");
     match root.remove("type") {
-        None => import.note(
-            "",
-            "added `\"type\": \"object\"`, because a payload is always an object",
-        ),
+        None => {
+            import.note("", "added `\"type\": \"object\"`, because a payload is always an object")
+        }
         Some(kind) if kind == "object" => {}
         Some(kind) => {
             return Err(format!(
@@ -222,10 +209,7 @@ impl Import {
             let count = keywords.len();
             keywords.retain(|name, _| kept.contains(&name.as_str()));
             if keywords.len() < count {
-                self.note(
-                    at,
-                    "removed keywords next to `$ref`, which the original draft ignores",
-                );
+                self.note(at, "removed keywords next to `$ref`, which the original draft ignores");
             }
         }
         let mut rename = |keywords: &mut Keywords, old: &str, new: &str| {
@@ -242,10 +226,7 @@ impl Import {
             rename(keywords, "items", "prefixItems");
             rename(keywords, "additionalItems", "items");
         }
-        for (flag, bound) in [
-            ("exclusiveMinimum", "minimum"),
-            ("exclusiveMaximum", "maximum"),
-        ] {
+        for (flag, bound) in [("exclusiveMinimum", "minimum"), ("exclusiveMaximum", "maximum")] {
             if keywords.get(flag).is_some_and(Value::is_boolean)
                 && keywords.remove(flag) == Some(true.into())
             {
@@ -254,19 +235,13 @@ impl Import {
         }
         if let Some(Value::Object(dependencies)) = keywords.remove("dependencies") {
             for (name, rule) in dependencies {
-                let keyword = if rule.is_array() {
-                    "dependentRequired"
-                } else {
-                    "dependentSchemas"
-                };
+                let keyword =
+                    if rule.is_array() { "dependentRequired" } else { "dependentSchemas" };
                 if let Value::Object(rules) = keywords.entry(keyword).or_insert_with(|| json!({})) {
                     rules.insert(name, rule);
                 }
             }
-            self.note(
-                at,
-                "split `dependencies` into `dependentRequired` and `dependentSchemas`",
-            );
+            self.note(at, "split `dependencies` into `dependentRequired` and `dependentSchemas`");
         }
         if !at.is_empty() && keywords.remove("nullable") == Some(true.into()) {
             let schema = std::mem::take(keywords);
@@ -277,21 +252,15 @@ impl Import {
 
     /// Warns about rules that a model's own validator can apply more leniently than a contract does.
     fn warn(&mut self, keywords: &Keywords, at: &str) {
-        let text = |keyword: &str| {
-            keywords
-                .get(keyword)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-        };
+        let text =
+            |keyword: &str| keywords.get(keyword).and_then(Value::as_str).unwrap_or_default();
         let fractional = keywords
             .get("multipleOf")
             .and_then(Value::as_f64)
             .is_some_and(|step| step.fract() != 0.0);
         let is_flags = |values: &Vec<Value>| {
             values.len() > 1
-                && values
-                    .iter()
-                    .all(|value| value.as_u64().is_some_and(u64::is_power_of_two))
+                && values.iter().all(|value| value.as_u64().is_some_and(u64::is_power_of_two))
         };
         for (applies, warning) in [
             (
@@ -311,10 +280,7 @@ impl Import {
                 "warning: `multipleOf` is exact, so a rounding error of a float will be rejected",
             ),
             (
-                keywords
-                    .get("enum")
-                    .and_then(Value::as_array)
-                    .is_some_and(is_flags),
+                keywords.get("enum").and_then(Value::as_array).is_some_and(is_flags),
                 "warning: if these values are flags, their combinations will be rejected",
             ),
         ] {
@@ -337,11 +303,7 @@ impl Import {
                 self.note(at, "removed a `pattern` that not every client can run, such as one with look-around");
             }
         }
-        let Some(format) = keywords
-            .get("format")
-            .and_then(Value::as_str)
-            .map(str::to_owned)
-        else {
+        let Some(format) = keywords.get("format").and_then(Value::as_str).map(str::to_owned) else {
             return;
         };
         let has_pattern = keywords.contains_key("pattern");
@@ -392,13 +354,7 @@ impl Import {
 
     fn close(&mut self, schema: &mut Value, at: &str, parts: &BTreeSet<String>) {
         let has = |keyword: &str| schema.get(keyword).is_some();
-        let settled = [
-            "additionalProperties",
-            "unevaluatedProperties",
-            "oneOf",
-            "anyOf",
-            "$ref",
-        ];
+        let settled = ["additionalProperties", "unevaluatedProperties", "oneOf", "anyOf", "$ref"];
         if (has("properties") || schema.get("type").is_some_and(|kind| kind == "object"))
             && !settled.into_iter().any(has)
         {
@@ -434,11 +390,7 @@ fn find_parts(schema: &mut Value, at: &str, is_part: bool, parts: &mut BTreeSet<
     if is_part {
         parts.insert(at.to_owned());
     }
-    if let Some(target) = schema
-        .get("$ref")
-        .and_then(Value::as_str)
-        .filter(|_| shares_fields)
-    {
+    if let Some(target) = schema.get("$ref").and_then(Value::as_str).filter(|_| shares_fields) {
         parts.insert(target.trim_start_matches('#').to_owned());
     }
     // Pydantic 1 wraps a described reference in an `allOf` of one.
@@ -479,9 +431,7 @@ fn moved(reference: &str) -> String {
     let steps: Vec<&str> = reference.split('/').collect();
     let mut is_name = false;
     let renamed = steps.iter().enumerate().map(|(index, step)| {
-        let indexed = steps
-            .get(index + 1)
-            .is_some_and(|next| next.parse::<usize>().is_ok());
+        let indexed = steps.get(index + 1).is_some_and(|next| next.parse::<usize>().is_ok());
         let step = match *step {
             "definitions" if !is_name => "$defs",
             "items" if !is_name && indexed => "prefixItems",
@@ -502,12 +452,8 @@ fn render(mut schema: Value) -> String {
         }
     }
     schema["$schema"] = DIALECT.into();
-    let mut members: Vec<_> = schema
-        .as_object_mut()
-        .map(std::mem::take)
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut members: Vec<_> =
+        schema.as_object_mut().map(std::mem::take).into_iter().flatten().collect();
     members.sort_by_key(|(name, _)| match name.as_str() {
         "$schema" => 0,
         "type" => 1,

@@ -59,10 +59,8 @@ fn document(schema: Json, definitions: Vec<(String, Json)>) -> String {
     let Json::Object(members) = schema else {
         return String::new();
     };
-    let mut whole = vec![(
-        "$schema".to_owned(),
-        Json::from("https://json-schema.org/draft/2020-12/schema"),
-    )];
+    let mut whole =
+        vec![("$schema".to_owned(), Json::from("https://json-schema.org/draft/2020-12/schema"))];
     if !members.iter().any(|(name, _)| name == "type") {
         whole.push(("type".to_owned(), Json::from("object")));
     }

@@ -102,28 +102,18 @@ impl Reader<'_> {
             Item::Enum(item) => {
                 let variants = item.variants.iter();
                 let variants = variants.map(|one| {
-                    (
-                        format!("{}::{}", item.ident, one.ident),
-                        &one.attrs,
-                        Some(&one.fields),
-                    )
+                    (format!("{}::{}", item.ident, one.ident), &one.attrs, Some(&one.fields))
                 });
-                variants
-                    .chain([(item.ident.to_string(), &item.attrs, None)])
-                    .collect()
+                variants.chain([(item.ident.to_string(), &item.attrs, None)]).collect()
             }
             _ => Vec::new(),
         };
         for (part, attributes, fields) in parts {
             let fields =
-                fields
-                    .into_iter()
-                    .flatten()
-                    .enumerate()
-                    .map(|(index, field)| match &field.ident {
-                        Some(name) => (format!("{part}.{name}"), &field.attrs),
-                        None => (format!("{part}.{index}"), &field.attrs),
-                    });
+                fields.into_iter().flatten().enumerate().map(|(index, field)| match &field.ident {
+                    Some(name) => (format!("{part}.{name}"), &field.attrs),
+                    None => (format!("{part}.{index}"), &field.attrs),
+                });
             for (at, attributes) in fields.chain([(part.clone(), attributes)]) {
                 self.notes.extend(attributes.iter().filter_map(unevaluated).map(|name| {
                     format!("{at}: warning: #[{name}] is not evaluated; make the schema match the JSON that your build writes")
@@ -140,9 +130,7 @@ impl Reader<'_> {
             _ => &[],
         });
         if let Some(into) = serde.into {
-            let written = nesting::admit(&into)
-                .ok()
-                .and_then(|()| syn::parse_str(&into).ok());
+            let written = nesting::admit(&into).ok().and_then(|()| syn::parse_str(&into).ok());
             return match written {
                 Some(written) => self.of(&written, at),
                 None => self.left_open(at, "the serialized type"),
@@ -155,9 +143,7 @@ impl Reader<'_> {
                     let one = written.find(|field| !Serde::of(&field.attrs).skipped);
                     match one.filter(|_| serde.transparent) {
                         Some(field) => self.of(&field.ty, at),
-                        None => self
-                            .fields(fields, serde.rename_all.as_deref(), at)
-                            .closed(),
+                        None => self.fields(fields, serde.rename_all.as_deref(), at).closed(),
                     }
                 }
                 syn::Fields::Unnamed(fields) => {
@@ -190,11 +176,8 @@ impl Reader<'_> {
                 Some(with) => self.with(with, &at),
                 None => self.of_plain(written, &at),
             };
-            let schema = if inner.is_some() && !serde.sometimes {
-                nullable(schema)
-            } else {
-                schema
-            };
+            let schema =
+                if inner.is_some() && !serde.sometimes { nullable(schema) } else { schema };
             all.add(&name, schema, inner.is_none() && !serde.sometimes);
         }
         all
@@ -214,9 +197,7 @@ impl Reader<'_> {
         } else if let Some(value) =
             last(of).filter(|segment| segment.ident.to_string().ends_with("Map"))
         {
-            all.further = arguments(value)
-                .get(1)
-                .map_or_else(unknown, |value| self.of(value, at));
+            all.further = arguments(value).get(1).map_or_else(unknown, |value| self.of(value, at));
         } else {
             all.further = self.left_open(at, "the flattened fields");
         }
@@ -239,35 +220,20 @@ impl Reader<'_> {
 
     fn variants(&mut self, item: &ItemEnum, at: &str) -> Json {
         let serde = Serde::of(&item.attrs);
-        let variants = item
-            .variants
-            .iter()
-            .map(|variant| (variant, Serde::of(&variant.attrs)));
+        let variants = item.variants.iter().map(|variant| (variant, Serde::of(&variant.attrs)));
         let variants: Vec<_> = variants.filter(|(_, own)| !own.skipped).collect();
         let name = |(variant, own): &(&Variant, Serde)| {
-            own.name(
-                &variant.ident.unraw().to_string(),
-                serde.rename_all.as_deref(),
-                true,
-            )
+            own.name(&variant.ident.unraw().to_string(), serde.rename_all.as_deref(), true)
         };
-        let plain = variants
-            .iter()
-            .all(|(variant, _)| matches!(variant.fields, syn::Fields::Unit));
+        let plain = variants.iter().all(|(variant, _)| matches!(variant.fields, syn::Fields::Unit));
         if plain && serde.tag.is_none() && !serde.untagged {
-            let names = variants
-                .iter()
-                .map(|variant| Json::Text(name(variant)))
-                .collect();
+            let names = variants.iter().map(|variant| Json::Text(name(variant))).collect();
             return object([("type", "string".into()), ("enum", Json::List(names))]);
         }
         let mut forms = Vec::new();
         for one in &variants {
             let (variant, own) = one;
-            let rule = own
-                .rename_all
-                .as_deref()
-                .or(serde.rename_all_fields.as_deref());
+            let rule = own.rename_all.as_deref().or(serde.rename_all_fields.as_deref());
             let at = format!("{at}::{}", variant.ident);
             let named = object([("const", Json::Text(name(one)))]);
             if let (Some(tag), None) = (&serde.tag, &serde.content) {
@@ -300,9 +266,7 @@ impl Reader<'_> {
             forms.push(match (&serde.tag, &serde.content, inside) {
                 (Some(tag), Some(content), inside) => {
                     fields.add(tag, named, true);
-                    inside
-                        .into_iter()
-                        .for_each(|inside| fields.add(content, inside, true));
+                    inside.into_iter().for_each(|inside| fields.add(content, inside, true));
                     fields.closed()
                 }
                 (_, _, inside) if serde.untagged => inside.unwrap_or_else(|| kind("null")),
@@ -328,10 +292,7 @@ impl Reader<'_> {
             ("type", "array".into()),
             ("prefixItems", Json::List(items)),
             ("items", Json::Bool(false)),
-            (
-                "minItems",
-                Json::Number(i64::try_from(count).unwrap_or(i64::MAX)),
-            ),
+            ("minItems", Json::Number(i64::try_from(count).unwrap_or(i64::MAX))),
         ])
     }
 
@@ -343,8 +304,7 @@ impl Reader<'_> {
     }
 
     fn of_plain(&mut self, of: &Type, at: &str) -> Json {
-        self.nested(|reader| reader.describe(of, at))
-            .unwrap_or_else(unknown)
+        self.nested(|reader| reader.describe(of, at)).unwrap_or_else(unknown)
     }
 
     fn describe(&mut self, of: &Type, at: &str) -> Json {
@@ -392,11 +352,7 @@ impl Reader<'_> {
                     "{WARNING}{at}: `{name}` is limited to {MAXIMUM_SAFE_INTEGER}, because some JSON parsers round larger \
                      integers; if it can be larger, serialize it as a string"
                 ));
-                let least = if name.starts_with('i') {
-                    -MAXIMUM_SAFE_INTEGER
-                } else {
-                    0
-                };
+                let least = if name.starts_with('i') { -MAXIMUM_SAFE_INTEGER } else { 0 };
                 between(least, MAXIMUM_SAFE_INTEGER)
             }
             ("Uuid", _) => text_of("uuid"),

@@ -36,9 +36,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
     let mut total = 0;
     let read = |file: &PathBuf| {
         let file_error = |problem: String| Findings::from(format!("{}: {problem}", file.display()));
-        let sample = SAMPLES
-            .read(file)
-            .map_err(|error| file_error(error.to_string()))?;
+        let sample = SAMPLES.read(file).map_err(|error| file_error(error.to_string()))?;
         total += sample.len();
         SAMPLES
             .admit(total)
@@ -47,16 +45,13 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
             .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
         match sample.is_object() {
             true => Ok(sample),
-            false => Err(file_error(
-                "the sample must be a JSON object, like every payload".to_owned(),
-            )),
+            false => {
+                Err(file_error("the sample must be a JSON object, like every payload".to_owned()))
+            }
         }
     };
     let samples = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    let mut inference = Inference {
-        open,
-        notes: Notes::default(),
-    };
+    let mut inference = Inference { open, notes: Notes::default() };
     let is_schema = |sample: &Value| sample["type"] == "object" && sample["properties"].is_object();
     if samples.iter().any(is_schema) {
         inference.notes.add(
@@ -77,9 +72,7 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
 /// The schema of all sample values at one JSON pointer.
 fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     let mut cannot_infer = |what: &str| {
-        inference
-            .notes
-            .add(at, format!("cannot infer {what}; specify it in the schema"));
+        inference.notes.add(at, format!("cannot infer {what}; specify it in the schema"));
         unknown()
     };
     let non_null: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
@@ -96,11 +89,8 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     } else if are(Value::is_string) {
         text_schema(&non_null, at, &mut inference.notes)
     } else if are(Value::is_array) {
-        let items: Vec<&Value> = non_null
-            .iter()
-            .filter_map(|list| list.as_array())
-            .flatten()
-            .collect();
+        let items: Vec<&Value> =
+            non_null.iter().filter_map(|list| list.as_array()).flatten().collect();
         let items = match items.is_empty() {
             true => cannot_infer("the item type, because every sample array is empty"),
             false => schema_of(&items, &format!("{at}/0"), inference),

@@ -26,10 +26,7 @@ impl Serde {
     /// Parses the attributes. Invalid ones are left for the compiler to report.
     pub(super) fn of(attributes: &[Attribute]) -> Self {
         let mut serde = Self::default();
-        for attribute in attributes
-            .iter()
-            .filter(|attribute| attribute.path().is_ident("serde"))
-        {
+        for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("serde")) {
             let _understood = attribute.parse_nested_meta(|meta| {
                 let mut value = None;
                 if meta.input.peek(Token![=]) {
@@ -44,11 +41,7 @@ impl Serde {
                         Ok(())
                     })?;
                 }
-                let name = meta
-                    .path
-                    .get_ident()
-                    .map(ToString::to_string)
-                    .unwrap_or_default();
+                let name = meta.path.get_ident().map(ToString::to_string).unwrap_or_default();
                 match name.as_str() {
                     "rename" => serde.rename = value,
                     "rename_all" => serde.rename_all = value,
@@ -88,12 +81,9 @@ impl Serde {
             Some("lowercase") if variant => words.concat(),
             Some("UPPERCASE") if variant => words.concat().to_uppercase(),
             Some("PascalCase") => capitals.concat(),
-            Some("camelCase") => words
-                .iter()
-                .take(1)
-                .chain(capitals.iter().skip(1))
-                .map(String::as_str)
-                .collect(),
+            Some("camelCase") => {
+                words.iter().take(1).chain(capitals.iter().skip(1)).map(String::as_str).collect()
+            }
             Some("snake_case") => words.join("_"),
             Some("UPPERCASE" | "SCREAMING_SNAKE_CASE") => words.join("_").to_uppercase(),
             Some("kebab-case") => words.join("-"),
@@ -106,11 +96,8 @@ impl Serde {
 /// The name of an attribute that can change the JSON form, and that [`Serde::of`] does not evaluate.
 pub(super) fn unevaluated(attribute: &Attribute) -> Option<String> {
     let name = attribute.path().segments.last()?.ident.to_string();
-    let arguments = attribute
-        .meta
-        .require_list()
-        .map(|list| list.tokens.to_string())
-        .unwrap_or_default();
+    let arguments =
+        attribute.meta.require_list().map(|list| list.tokens.to_string()).unwrap_or_default();
     let arguments = arguments.replace(char::is_whitespace, "");
     let changes_json = match name.as_str() {
         "serde_as" => !arguments.is_empty(),

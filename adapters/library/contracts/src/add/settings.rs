@@ -15,12 +15,8 @@ const DEFAULTS: &str =
 impl Draft {
     /// The settings that a flag or an attribute gives, by key.
     fn given(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        let all = [
-            ("destination", &self.destination),
-            ("aggregate", &self.aggregate),
-        ];
-        all.into_iter()
-            .filter_map(|(key, value)| Some((key, value.as_deref()?)))
+        let all = [("destination", &self.destination), ("aggregate", &self.aggregate)];
+        all.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?)))
     }
 }
 
@@ -28,15 +24,11 @@ impl Draft {
 pub(crate) fn validate(draft: &Draft) -> Result<(), Findings> {
     let destination = draft.destination.as_deref().and_then(|name| {
         let error = name.parse::<LogicalDestinationId>().err()?;
-        Some(format!(
-            "{error}; `to` names a destination of the profile, not its topic"
-        ))
+        Some(format!("{error}; `to` names a destination of the profile, not its topic"))
     });
     let aggregate = draft.aggregate.as_deref().and_then(|name| {
         let error = name.parse::<AggregateType>().err()?;
-        Some(format!(
-            "{error}; `aggregate` names a type of entity, such as order"
-        ))
+        Some(format!("{error}; `aggregate` names a type of entity, such as order"))
     });
     let found = destination.into_iter().chain(aggregate);
     let found = found.map(|problem| format!("{} was not written: {problem}", draft.stem));
@@ -71,9 +63,7 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
             )
         })?;
         let mut entries = table.get_ref().iter();
-        let place = entries
-            .find(|(name, _)| name.get_ref() == key)
-            .map(|(_, old)| old.span());
+        let place = entries.find(|(name, _)| name.get_ref() == key).map(|(_, old)| old.span());
         match place {
             Some(place) => text.replace_range(place, &format!("{value:?}")),
             None => text.insert_str(0, &format!("{key} = {value:?}\n")),
@@ -112,9 +102,5 @@ pub(crate) fn changes(draft: &Draft, before: &str, after: &str) -> String {
         (read_setting(before, key).as_ref() != Some(&value))
             .then(|| format!("{key} is now {value}"))
     };
-    draft
-        .given()
-        .filter_map(change)
-        .collect::<Vec<_>>()
-        .join(", ")
+    draft.given().filter_map(change).collect::<Vec<_>>().join(", ")
 }

@@ -49,10 +49,7 @@ pub(super) fn text_of(format: &str) -> Json {
 
 /// The schema of a decimal number in a string.
 pub(super) fn decimal() -> Json {
-    object([
-        ("type", "string".into()),
-        ("pattern", "^-?[0-9]+(\\.[0-9]+)?$".into()),
-    ])
+    object([("type", "string".into()), ("pattern", "^-?[0-9]+(\\.[0-9]+)?$".into())])
 }
 
 /// The empty schema, a placeholder that the user must fill in.
@@ -77,10 +74,7 @@ pub(super) fn nullable(schema: Json) -> Json {
         members[0].1 = both;
         return Json::Object(members);
     }
-    object([(
-        "anyOf",
-        Json::List(vec![Json::Object(members), kind("null")]),
-    )])
+    object([("anyOf", Json::List(vec![Json::Object(members), kind("null")]))])
 }
 
 /// The fields of an object.
@@ -94,11 +88,7 @@ pub(super) struct Fields {
 
 impl Fields {
     pub(super) fn none() -> Self {
-        Self {
-            properties: Vec::new(),
-            required: Vec::new(),
-            further: Json::Bool(false),
-        }
+        Self { properties: Vec::new(), required: Vec::new(), further: Json::Bool(false) }
     }
 
     pub(super) fn add(&mut self, name: &str, schema: Json, required: bool) {

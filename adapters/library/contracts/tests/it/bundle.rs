@@ -16,18 +16,8 @@ fn import(files: &[(&str, Value)]) -> Result<(String, Schema), String> {
         fs::create_dir_all(file.parent().expect("a parent")).expect("created");
         fs::write(file, schema.to_string()).expect("written");
     }
-    let (contracts, root) = (
-        folder.path().join("contracts"),
-        folder.path().join(files[0].0),
-    );
-    let added = add_schema(
-        &contracts,
-        &root,
-        "shop.order.paid",
-        1,
-        Some("shop"),
-        Some("order"),
-    );
+    let (contracts, root) = (folder.path().join("contracts"), folder.path().join(files[0].0));
+    let added = add_schema(&contracts, &root, "shop.order.paid", 1, Some("shop"), Some("order"));
     assert_eq!(contracts.exists(), added.is_ok());
     let report = added.map_err(|error| error.to_string())?;
     let contract = contracts::load(&contracts).expect("valid").remove(0);
@@ -56,10 +46,7 @@ fn resolves_each_reference_from_its_own_file() {
     let (report, schema) = import(&[
         ("events/paid.json", root),
         ("events/price.json", json!({"type": "integer"})),
-        (
-            "definitions/order item.json",
-            json!({"properties": {"price": {"$ref": "price.json"}}}),
-        ),
+        ("definitions/order item.json", json!({"properties": {"price": {"$ref": "price.json"}}})),
         (
             "definitions/price.json",
             json!({"$id": "https://example.com/price.json", "$ref": "#/definitions/text",
@@ -105,11 +92,7 @@ fn follows_pointers_anchors_ids_and_cycles() {
     assert_accepts(
         &schema,
         &json!({"a": null, "b": 1, "c": {"next": {"root": {"a": "text"}}}}),
-        &[
-            json!({"a": 1}),
-            json!({"b": "1"}),
-            json!({"c": {"next": {"root": {"a": 1}}}}),
-        ],
+        &[json!({"a": 1}), json!({"b": "1"}), json!({"c": {"next": {"root": {"a": 1}}}})],
     );
 }
 
@@ -125,11 +108,7 @@ fn converts_each_file_by_its_own_draft() {
         ("text.json", text),
     ];
     let (_, schema) = import(&files).expect("imported");
-    assert_accepts(
-        &schema,
-        &json!({"old": "long", "new": "a"}),
-        &[json!({"new": "long"})],
-    );
+    assert_accepts(&schema, &json!({"old": "long", "new": "a"}), &[json!({"new": "long"})]);
 }
 
 #[test]
@@ -146,26 +125,14 @@ fn an_embedded_id_wins_over_a_file_of_that_name() {
 fn names_the_reference_that_cannot_be_resolved() {
     let large = json!({"description": "x".repeat(5 << 20), "$ref": "large2.json"});
     for (files, expected) in [
-        (
-            vec![("a.json", field("absent.json"))],
-            "cannot resolve the `$ref` \"absent.json\" in ",
-        ),
+        (vec![("a.json", field("absent.json"))], "cannot resolve the `$ref` \"absent.json\" in "),
         (
             vec![("a.json", field("https://example.com/a.json"))],
             "URLs and absolute paths are not read",
         ),
-        (
-            vec![("a.json", field("/dev/zero"))],
-            "URLs and absolute paths are not read",
-        ),
-        (
-            vec![("a.json", field("#/$defs/lost"))],
-            "has no schema at #/$defs/lost",
-        ),
-        (
-            vec![("a.json", json!({"$dynamicRef": "#node"}))],
-            "cannot be bundled",
-        ),
+        (vec![("a.json", field("/dev/zero"))], "URLs and absolute paths are not read"),
+        (vec![("a.json", field("#/$defs/lost"))], "has no schema at #/$defs/lost"),
+        (vec![("a.json", json!({"$dynamicRef": "#node"}))], "cannot be bundled"),
         (
             vec![("a.json", large.clone()), ("large2.json", large)],
             "the total of all files exceeds the limit of 8 MiB",
@@ -173,9 +140,6 @@ fn names_the_reference_that_cannot_be_resolved() {
     ] {
         let files = [vec![("root.json", field("a.json"))], files].concat();
         let error = import(&files).expect_err(expected);
-        assert!(
-            error.contains("root.json: ") && error.contains(expected),
-            "{error}"
-        );
+        assert!(error.contains("root.json: ") && error.contains(expected), "{error}");
     }
 }

@@ -31,9 +31,7 @@ struct Folder {
 
 impl Folder {
     fn new() -> Self {
-        Self {
-            root: tempfile::tempdir().expect("a folder"),
-        }
+        Self { root: tempfile::tempdir().expect("a folder") }
     }
 
     fn contracts(&self) -> PathBuf {
@@ -67,55 +65,28 @@ fn adds_and_locks_a_type_and_rejects_later_changes() {
     let report = add_type(&contracts, &source, "OrderPlaced").expect("written");
     assert!(!report.contains("Review"), "{report}");
     assert!(check(&contracts).expect("right").contains("not locked yet"));
-    assert!(
-        locked(&contracts)
-            .expect_err("not locked")
-            .to_string()
-            .contains("contracts lock")
-    );
+    assert!(locked(&contracts).expect_err("not locked").to_string().contains("contracts lock"));
 
-    assert_eq!(
-        lock(&contracts).expect("locked"),
-        "Locked: shop.order.placed.v1"
-    );
-    assert_eq!(
-        lock(&contracts).expect("locked"),
-        "All contract versions are already locked."
-    );
+    assert_eq!(lock(&contracts).expect("locked"), "Locked: shop.order.placed.v1");
+    assert_eq!(lock(&contracts).expect("locked"), "All contract versions are already locked.");
     assert_eq!(locked(&contracts).expect("publishable").len(), 1);
 
     // Each change to a locked version is reported with its old and new value.
     folder.change("shop.order.placed.v1.toml", "shop-events", "other-events");
     folder.change("shop.order.placed.v1.toml", "7d", "168h");
-    folder.change(
-        "shop.order.placed.v1.schema.json",
-        "\"coupon\"",
-        "\"voucher\"",
-    );
+    folder.change("shop.order.placed.v1.schema.json", "\"coupon\"", "\"voucher\"");
     let before = fs::read_to_string(contracts.join("contracts.lock")).expect("read");
     let message = refusal(lock(&contracts));
-    assert!(
-        message.contains("destination changed from shop-events to other-events"),
-        "{message}"
-    );
-    assert!(
-        message.contains("schema-sha256") && message.contains("version 2"),
-        "{message}"
-    );
+    assert!(message.contains("destination changed from shop-events to other-events"), "{message}");
+    assert!(message.contains("schema-sha256") && message.contains("version 2"), "{message}");
     assert_eq!(message.lines().count(), 2, "{message}");
-    assert_eq!(
-        fs::read_to_string(contracts.join("contracts.lock")).expect("read"),
-        before
-    );
+    assert_eq!(fs::read_to_string(contracts.join("contracts.lock")).expect("read"), before);
 
     // Adding the type again cannot overwrite a locked version, but can create the next one.
     let changed = SOURCE.replace("coupon", "voucher");
     let source = folder.file("events.rs", &changed);
     assert!(refusal(add_type(&contracts, &source, "OrderPlaced")).contains("version 2"));
-    let source = folder.file(
-        "events.rs",
-        &changed.replace("placed\",", "placed\", version = 2,"),
-    );
+    let source = folder.file("events.rs", &changed.replace("placed\",", "placed\", version = 2,"));
     add_type(&contracts, &source, "OrderPlaced").expect("a new version");
     assert!(contracts.join("shop.order.placed.v2.toml").is_file());
 }
@@ -190,14 +161,7 @@ fn adds_a_contract_from_a_sample() {
     let sample = |text| folder.file("order.json", text);
     let add = |path: &Path, to| {
         let samples = [path.to_owned()];
-        add_sample(
-            &contracts,
-            &samples,
-            "shop.order.placed",
-            1,
-            to,
-            Some("order"),
-        )
+        add_sample(&contracts, &samples, "shop.order.placed", 1, to, Some("order"))
     };
     let whole = sample(
         r#"{"id":"7b0e3c52-6d0f-4a53-9b59-0f6f5b1f6a11","at":"2026-07-28T05:10:30Z","total":1.5,
@@ -229,25 +193,14 @@ fn warns_of_a_newly_required_field() {
     ];
     let named = |version, samples| -> Vec<String> {
         let (to, about) = (Some("shop-events"), Some("order"));
-        let report = add_sample(
-            &folder.contracts(),
-            samples,
-            "shop.order.placed",
-            version,
-            to,
-            about,
-        )
-        .expect("written");
-        let notes = report
-            .lines()
-            .filter_map(|line| line.split_once(": it is now required"));
+        let report =
+            add_sample(&folder.contracts(), samples, "shop.order.placed", version, to, about)
+                .expect("written");
+        let notes = report.lines().filter_map(|line| line.split_once(": it is now required"));
         notes.map(|(field, _)| field.to_owned()).collect()
     };
     assert!(named(1, &samples).is_empty() && named(2, &samples).is_empty());
-    assert_eq!(
-        named(2, &samples[..1]),
-        ["Review /lines", "Review /lines/0/note"]
-    );
+    assert_eq!(named(2, &samples[..1]), ["Review /lines", "Review /lines/0/note"]);
 }
 
 #[test]
@@ -296,27 +249,17 @@ fn fields_missing_from_a_sample_are_optional() {
     let schema = fs::read(contracts.join("shop.order.placed.v1.schema.json")).expect("read");
     let schema: serde_json::Value = serde_json::from_slice(&schema).expect("JSON");
     let fields = &schema["properties"];
-    let mut required: Vec<_> = schema["required"]
-        .as_array()
-        .expect("a list")
-        .iter()
-        .collect();
+    let mut required: Vec<_> = schema["required"].as_array().expect("a list").iter().collect();
     required.sort_by_key(|name| name.as_str());
     assert_eq!(required, ["lines", "note", "total"]);
     assert_eq!(fields["total"]["type"], "number");
-    assert_eq!(
-        fields["note"]["type"],
-        serde_json::json!(["string", "null"])
-    );
+    assert_eq!(fields["note"]["type"], serde_json::json!(["string", "null"]));
     let line = &fields["lines"]["items"];
     assert_eq!(line["required"], serde_json::json!(["price", "sku"]));
     // The same schema as for a Rust type with an `Option` and a `Decimal`.
     let or_null = serde_json::json!(["boolean", "null"]);
     assert_eq!(line["properties"]["gift"]["type"], or_null);
-    assert_eq!(
-        line["properties"]["sku"]["pattern"],
-        serde_json::Value::Null
-    );
+    assert_eq!(line["properties"]["sku"]["pattern"], serde_json::Value::Null);
     let decimal = "^-?[0-9]+(\\.[0-9]+)?$";
     assert_eq!(line["properties"]["price"]["pattern"], decimal);
 }
@@ -327,21 +270,11 @@ fn reports_all_problems_in_a_directory() {
     let contracts = folder.contracts();
     assert!(refusal(check(&contracts)).contains("messaging/contracts"));
     fs::create_dir_all(&contracts).expect("made");
-    assert!(
-        check(&contracts)
-            .expect("empty")
-            .contains("no contracts yet")
-    );
-    folder.file(
-        "messaging/contracts/a.b.v1.toml",
-        "destination = \"A\"\naggregate = \"a\"",
-    );
+    assert!(check(&contracts).expect("empty").contains("no contracts yet"));
+    folder.file("messaging/contracts/a.b.v1.toml", "destination = \"A\"\naggregate = \"a\"");
     folder.file("messaging/contracts/a.c.v1.schema.json", "{}");
     folder.file("messaging/contracts/lone.toml", "");
-    folder.file(
-        "messaging/contracts/lone.schema.json",
-        "{\"type\":\"object\"}",
-    );
+    folder.file("messaging/contracts/lone.schema.json", "{\"type\":\"object\"}");
     let message = refusal(check(&contracts));
     for part in [
         "a.b.v1.schema.json is missing",
@@ -382,10 +315,8 @@ fn golden_contracts_pass_the_checks() {
 #[test]
 fn arguments_supply_what_the_attribute_omits() {
     let folder = Folder::new();
-    let source = folder.file(
-        "events.rs",
-        &SOURCE.replace(r#", to = "shop-events", aggregate = "order""#, ""),
-    );
+    let source = folder
+        .file("events.rs", &SOURCE.replace(r#", to = "shop-events", aggregate = "order""#, ""));
     contracts::command::add_type_to(
         &folder.contracts(),
         &source,
@@ -394,11 +325,7 @@ fn arguments_supply_what_the_attribute_omits() {
         Some("order"),
     )
     .expect("added");
-    assert!(
-        check(&folder.contracts())
-            .expect("valid")
-            .contains("→ sales")
-    );
+    assert!(check(&folder.contracts()).expect("valid").contains("→ sales"));
 }
 
 #[test]

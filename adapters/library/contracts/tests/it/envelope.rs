@@ -24,10 +24,7 @@ fn every_golden_envelope_is_read_and_keeps_its_payload() {
         let given = &vector["append"];
         assert_eq!(
             event.payload,
-            given["payload"]
-                .as_str()
-                .expect("a text")
-                .trim_matches(['\r', '\n', '\t', ' '])
+            given["payload"].as_str().expect("a text").trim_matches(['\r', '\n', '\t', ' '])
         );
         assert_eq!(event.event_id.as_str(), given["event_id"]);
         assert_eq!(event.aggregate.id().as_str(), given["aggregate_id"]);
@@ -64,16 +61,8 @@ fn the_encoder_in_rust_makes_the_golden_bytes() {
             &envelope.aggregate_id,
         );
         assert_eq!(key.as_str(), vector["key"], "{name}");
-        let partitions = if envelope.destination == "shop-events" {
-            12
-        } else {
-            7
-        };
-        assert_eq!(
-            partition_of(key.as_bytes(), partitions),
-            vector["partition"],
-            "{name}"
-        );
+        let partitions = if envelope.destination == "shop-events" { 12 } else { 7 };
+        assert_eq!(partition_of(key.as_bytes(), partitions), vector["partition"], "{name}");
     }
 }
 
@@ -82,125 +71,41 @@ fn names_each_invalid_member() {
     let document = golden()[0]["envelope"].as_str().expect("a text").to_owned();
     for (from, to, place) in [
         ("\"eventId\":\"019f", "\"eventId\":\" 019f", "/eventId"),
-        (
-            "\"eventId\":\"019f2d1c-7a6b-7c11-9d55-3f0e8a1b2c3d\"",
-            "\"eventId\":null",
-            "/eventId",
-        ),
+        ("\"eventId\":\"019f2d1c-7a6b-7c11-9d55-3f0e8a1b2c3d\"", "\"eventId\":null", "/eventId"),
         ("\"eventId\":", "\"eventid\":", "/eventid"),
         ("\"eventId\":", "\"event\u{200b}Id\":", "/eventId"),
-        (
-            "\"envelopeVersion\":1",
-            "\"envelopeVersion\":2",
-            "/envelopeVersion",
-        ),
-        (
-            "\"envelopeVersion\":1",
-            "\"envelopeVersion\":\"1\"",
-            "/envelopeVersion",
-        ),
+        ("\"envelopeVersion\":1", "\"envelopeVersion\":2", "/envelopeVersion"),
+        ("\"envelopeVersion\":1", "\"envelopeVersion\":\"1\"", "/envelopeVersion"),
         ("application/json", "text/json", "/contentType"),
-        (
-            "\"contractId\":\"shop.order.placed\"",
-            "\"contractId\":\"shop\"",
-            "/contractId",
-        ),
-        (
-            "\"payloadVersion\":1",
-            "\"payloadVersion\":0",
-            "/payloadVersion",
-        ),
-        (
-            "\"payloadVersion\":1",
-            "\"payloadVersion\":2147483648",
-            "/payloadVersion",
-        ),
+        ("\"contractId\":\"shop.order.placed\"", "\"contractId\":\"shop\"", "/contractId"),
+        ("\"payloadVersion\":1", "\"payloadVersion\":0", "/payloadVersion"),
+        ("\"payloadVersion\":1", "\"payloadVersion\":2147483648", "/payloadVersion"),
         ("shop-events", "Shop-events", "/logicalDestination"),
         ("\"sequence\":17", "\"sequence\":-1", "/aggregate/sequence"),
         ("\"sequence\":17", "\"sequence\":-0", "/aggregate/sequence"),
-        (
-            "\"sequence\":17",
-            "\"sequence\":17.0",
-            "/aggregate/sequence",
-        ),
+        ("\"sequence\":17", "\"sequence\":17.0", "/aggregate/sequence"),
         ("\"sequence\":17", "\"sequence\":1e2", "/aggregate/sequence"),
-        (
-            "\"sequence\":17",
-            "\"sequence\":\"17\"",
-            "/aggregate/sequence",
-        ),
-        (
-            "\"sequence\":17",
-            "\"sequence\":9007199254740993",
-            "/aggregate/sequence",
-        ),
-        (
-            "\"sequence\":17",
-            "\"sequence\":18446744073709551616",
-            "/aggregate/sequence",
-        ),
-        (
-            "\"eventIndex\":0",
-            "\"eventIndex\":2147483648",
-            "/aggregate/eventIndex",
-        ),
-        (
-            "\"eventIndex\":0",
-            "\"eventIndex\":0,\"more\":0",
-            "/aggregate/more",
-        ),
+        ("\"sequence\":17", "\"sequence\":\"17\"", "/aggregate/sequence"),
+        ("\"sequence\":17", "\"sequence\":9007199254740993", "/aggregate/sequence"),
+        ("\"sequence\":17", "\"sequence\":18446744073709551616", "/aggregate/sequence"),
+        ("\"eventIndex\":0", "\"eventIndex\":2147483648", "/aggregate/eventIndex"),
+        ("\"eventIndex\":0", "\"eventIndex\":0,\"more\":0", "/aggregate/more"),
         ("\"type\":\"order\",", "", "/aggregate/type"),
         ("\"id\":\"order-1\"", "\"id\":\"e\u{301}\"", "/aggregate/id"),
-        (
-            "\"id\":\"order-1\"",
-            "\"id\":\"a\u{200b}\"",
-            "/aggregate/id",
-        ),
+        ("\"id\":\"order-1\"", "\"id\":\"a\u{200b}\"", "/aggregate/id"),
         ("30.123Z\",\"cor", "30.123456Z\",\"cor", "/occurredAt"),
         ("30.123Z\",\"cor", "30.123+00:00\",\"cor", "/occurredAt"),
         ("30.123Z\",\"cor", "60.123Z\",\"cor", "/occurredAt"),
-        (
-            "\"occurredAt\":\"2026-07-28",
-            "\"occurredAt\":\"2026-02-30",
-            "/occurredAt",
-        ),
-        (
-            "\"occurredAt\":\"2026",
-            "\"occurredAt\":\"0000",
-            "/occurredAt",
-        ),
-        (
-            "\"occurredAt\":\"2026",
-            "\"occurredAt\":\"+026",
-            "/occurredAt",
-        ),
-        (
-            "\"correlationId\":\"019f",
-            "\"correlationId\":\"019f ",
-            "/correlationId",
-        ),
-        (
-            "\"contentType\"",
-            "\"causationId\":null,\"contentType\"",
-            "/causationId",
-        ),
-        (
-            "\"contentType\"",
-            "\"tenantId\":\"System\",\"contentType\"",
-            "/tenantId",
-        ),
+        ("\"occurredAt\":\"2026-07-28", "\"occurredAt\":\"2026-02-30", "/occurredAt"),
+        ("\"occurredAt\":\"2026", "\"occurredAt\":\"0000", "/occurredAt"),
+        ("\"occurredAt\":\"2026", "\"occurredAt\":\"+026", "/occurredAt"),
+        ("\"correlationId\":\"019f", "\"correlationId\":\"019f ", "/correlationId"),
+        ("\"contentType\"", "\"causationId\":null,\"contentType\"", "/causationId"),
+        ("\"contentType\"", "\"tenantId\":\"System\",\"contentType\"", "/tenantId"),
         ("\"payload\":{", "\"payload\":[{", "not strict JSON"),
         ("\"payload\":", "\"payload\":{},\"payload\":", "twice"),
-        (
-            "\"quantity\":2",
-            "\"quantity\":2,\"quantit\\u0079\":2",
-            "twice",
-        ),
-        (
-            "{\"envelopeVersion\"",
-            "[{\"envelopeVersion\"",
-            "not strict JSON",
-        ),
+        ("\"quantity\":2", "\"quantity\":2,\"quantit\\u0079\":2", "twice"),
+        ("{\"envelopeVersion\"", "[{\"envelopeVersion\"", "not strict JSON"),
         ("tea", "\\ud83d", "not strict JSON"),
         ("tea", "\\u0000", "U+0000"),
     ] {
@@ -209,12 +114,9 @@ fn names_each_invalid_member() {
         let refusal = decode(changed.as_bytes()).expect_err(to).to_string();
         assert!(refusal.contains(place), "{to}: {refusal}");
     }
-    for (whole, rule) in [
-        ("[]", "object"),
-        ("null", "object"),
-        ("{}", "/payload"),
-        ("{\"payload\":[]}", "/payload"),
-    ] {
+    for (whole, rule) in
+        [("[]", "object"), ("null", "object"), ("{}", "/payload"), ("{\"payload\":[]}", "/payload")]
+    {
         let refusal = decode(whole.as_bytes()).expect_err(whole).to_string();
         assert!(refusal.contains(rule), "{refusal}");
     }

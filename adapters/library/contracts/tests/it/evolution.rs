@@ -25,15 +25,8 @@ impl Project {
     }
 
     fn add(&self, version: u32, origin: Origin<'_>) -> String {
-        add(
-            &self.contracts(),
-            origin,
-            "shop.order.paid",
-            version,
-            Some("shop"),
-            Some("order"),
-        )
-        .expect("added")
+        add(&self.contracts(), origin, "shop.order.paid", version, Some("shop"), Some("order"))
+            .expect("added")
     }
 
     fn add_schema(&self, version: u32, schema: &Value, open: bool) -> String {
@@ -43,10 +36,7 @@ impl Project {
 
     fn accepts(&self, payload: Value) -> bool {
         let contract = contracts::load(&self.contracts()).expect("valid").remove(0);
-        Schema::compile(&contract.schema)
-            .expect("compiles")
-            .check(&payload)
-            .is_ok()
+        Schema::compile(&contract.schema).expect("compiles").check(&payload).is_ok()
     }
 }
 
@@ -56,9 +46,7 @@ fn a_sample_warns_about_each_guess_that_can_reject_a_payload() {
     let sample = r#"{"count":1,"day":"2026-01-31","extra":{},"name":"a","price":"1.50","rate":0.5,"total":10}"#;
     // As a redirection in Windows PowerShell saves it.
     let utf16 = format!("\u{feff}{sample}");
-    let files = &[project.file(Vec::from_iter(
-        utf16.encode_utf16().flat_map(u16::to_le_bytes),
-    ))];
+    let files = &[project.file(Vec::from_iter(utf16.encode_utf16().flat_map(u16::to_le_bytes)))];
     let report = project.add(1, Origin::Samples { files, open: false });
     for warning in [
         "Review /count, /total: warning: inferred an integer",
@@ -86,11 +74,7 @@ fn open_keeps_only_explicitly_closed_objects_closed() {
         "a": {"properties": {"n": {"type": "integer"}}},
         "b": {"properties": {"n": {"type": "integer"}}, "additionalProperties": false},
     }});
-    assert!(
-        project
-            .add_schema(1, &schema, false)
-            .contains("pass --open")
-    );
+    assert!(project.add_schema(1, &schema, false).contains("pass --open"));
     assert!(!project.accepts(json!({"new": 1})));
     project.add_schema(1, &schema, true);
     assert!(project.accepts(json!({"new": 1, "a": {"new": 1}})));
@@ -104,11 +88,7 @@ fn a_contract_can_start_without_a_schema() {
     let project = Project::new();
     project.add(1, Origin::NoSchema);
     assert!(project.accepts(json!({})) && project.accepts(json!({"a": [1, {"b": null}]})));
-    project.add_schema(
-        2_000_000_000,
-        &json!({"properties": {"a": {"type": "string"}}}),
-        true,
-    );
+    project.add_schema(2_000_000_000, &json!({"properties": {"a": {"type": "string"}}}), true);
     let report = check(&project.contracts()).expect("valid");
     let expected = "\n  not backward compatible with version 1: /a is now restricted, but could be any value before\
                     \n  forward compatible with version 1";
@@ -119,16 +99,8 @@ fn a_contract_can_start_without_a_schema() {
 fn a_wider_version_is_backward_but_not_forward_compatible() {
     let text = json!({"type": "string"});
     for (narrow, wide, reason) in [
-        (
-            json!({"enum": ["a"]}),
-            json!({"enum": ["a", "b"]}),
-            "/x now accepts \"b\"",
-        ),
-        (
-            text.clone(),
-            json!({"type": ["string", "null"]}),
-            "/x now accepts the type null",
-        ),
+        (json!({"enum": ["a"]}), json!({"enum": ["a", "b"]}), "/x now accepts \"b\""),
+        (text.clone(), json!({"type": ["string", "null"]}), "/x now accepts the type null"),
         (
             json!({"type": "string", "maxLength": 1}),
             text.clone(),
@@ -150,32 +122,20 @@ fn a_wider_version_is_backward_but_not_forward_compatible() {
         for (version, field) in [(9, narrow), (10, wide)] {
             project.add_schema(version, &json!({"properties": {"x": field}}), false);
         }
-        let (folder, verdict) = (
-            project.contracts(),
-            format!("not forward compatible with version 9: {reason}"),
-        );
+        let (folder, verdict) =
+            (project.contracts(), format!("not forward compatible with version 9: {reason}"));
         let report = check(&folder).expect("compatibility is advice");
         assert!(
-            report.contains(&format!(
-                "\n  backward compatible with version 9\n  {verdict}\n"
-            )),
+            report.contains(&format!("\n  backward compatible with version 9\n  {verdict}\n")),
             "{report}"
         );
 
         let require =
             |direction, allowed: &[String]| require_compatibility(&folder, &[direction], allowed);
         assert_eq!(require(Direction::Backward, &[]), Ok(()));
-        let error = require(Direction::Forward, &[])
-            .expect_err(reason)
-            .to_string();
-        assert!(
-            error.starts_with(&format!("shop.order.paid.v10 is {verdict}.")),
-            "{error}"
-        );
-        assert_eq!(
-            require(Direction::Forward, &["shop.order.paid.v10".to_owned()]),
-            Ok(())
-        );
+        let error = require(Direction::Forward, &[]).expect_err(reason).to_string();
+        assert!(error.starts_with(&format!("shop.order.paid.v10 is {verdict}.")), "{error}");
+        assert_eq!(require(Direction::Forward, &["shop.order.paid.v10".to_owned()]), Ok(()));
         require(Direction::Backward, &["shop.order.paid.v11".to_owned()])
             .expect_err("no such version");
     }

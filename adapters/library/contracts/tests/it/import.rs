@@ -12,45 +12,26 @@ fn add(folder: &Path, version: u32, schema: impl AsRef<[u8]>) -> Result<String, 
     let file = folder.join("exported.json");
     fs::write(&file, schema).expect("written");
     let contracts = folder.join("contracts");
-    add_schema(
-        &contracts,
-        &file,
-        "shop.order.placed",
-        version,
-        Some("shop-events"),
-        Some("order"),
-    )
-    .map_err(|error| error.to_string())
+    add_schema(&contracts, &file, "shop.order.placed", version, Some("shop-events"), Some("order"))
+        .map_err(|error| error.to_string())
 }
 
 /// Imports a schema and checks which values of the field `x` it accepts. Returns the report.
 fn imported(schema: impl AsRef<[u8]>, valid: &[Value], invalid: &[Value]) -> String {
     let folder = tempfile::tempdir().expect("a folder");
     let report = add(folder.path(), 1, schema).expect("imported");
-    let contract = load(&folder.path().join("contracts"))
-        .expect("valid")
-        .remove(0);
+    let contract = load(&folder.path().join("contracts")).expect("valid").remove(0);
     let schema = Schema::compile(&contract.schema).expect("compiles");
     for (values, expected) in [(valid, true), (invalid, false)] {
         for value in values {
-            assert_eq!(
-                schema.check(value).is_ok(),
-                expected,
-                "{value} under {}",
-                contract.schema
-            );
+            assert_eq!(schema.check(value).is_ok(), expected, "{value} under {}", contract.schema);
         }
     }
     report
 }
 
 fn x(values: Value) -> Vec<Value> {
-    values
-        .as_array()
-        .expect("a list")
-        .iter()
-        .map(|value| json!({"x": value}))
-        .collect()
+    values.as_array().expect("a list").iter().map(|value| json!({"x": value})).collect()
 }
 
 #[test]
@@ -59,17 +40,9 @@ fn exported_schemas_accept_their_models_json() {
         ("draft07", x(json!(["a"])), x(json!([1]))),
         ("pyd-raw-decimal", x(json!(["1.10", 2])), x(json!([null]))),
         ("pyd-raw-dictany", x(json!([{"a": [1]}])), x(json!([1]))),
-        (
-            "pyd-raw-nested",
-            x(json!([{"name": "a"}])),
-            x(json!([{"name": "a", "nmae": "a"}])),
-        ),
+        ("pyd-raw-nested", x(json!([{"name": "a"}])), x(json!([{"name": "a", "nmae": "a"}]))),
         ("pyd-raw-optional", x(json!([null, "a"])), x(json!([1]))),
-        (
-            "pyd-raw-plain",
-            x(json!(["a"])),
-            vec![json!({"x": "a", "y": 1})],
-        ),
+        ("pyd-raw-plain", x(json!(["a"])), vec![json!({"x": "a", "y": 1})]),
         (
             "pyd-raw-time",
             x(json!(["09:30:00", "09:30:00.000500Z", "23:59:59+02:00"])),
@@ -88,20 +61,14 @@ fn exported_schemas_accept_their_models_json() {
         ),
     ];
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/schemas");
-    assert_eq!(
-        fs::read_dir(&folder).expect("the cases").count(),
-        cases.len()
-    );
+    assert_eq!(fs::read_dir(&folder).expect("the cases").count(), cases.len());
     for (name, valid, invalid) in cases {
         let report = imported(
             fs::read(folder.join(format!("{name}.json"))).expect("a case"),
             &valid,
             &invalid,
         );
-        assert!(
-            report.contains("Review "),
-            "{name} changed silently: {report}"
-        );
+        assert!(report.contains("Review "), "{name} changed silently: {report}");
     }
 }
 
@@ -117,16 +84,8 @@ fn earlier_drafts_keep_their_meaning() {
             json!([[1, 2]]),
             json!([[1, "a"], [1, 2, 3]]),
         ),
-        (
-            json!({"$ref": "#/definitions/text", "maxLength": 1}),
-            json!(["long"]),
-            json!([1]),
-        ),
-        (
-            json!({"type": "number", "minimum": 0, "exclusiveMinimum": true}),
-            json!([1]),
-            json!([0]),
-        ),
+        (json!({"$ref": "#/definitions/text", "maxLength": 1}), json!(["long"]), json!([1])),
+        (json!({"type": "number", "minimum": 0, "exclusiveMinimum": true}), json!([1]), json!([0])),
         (
             json!({"type": "string", "enum": ["a"], "nullable": true}),
             json!(["a", null]),
@@ -174,11 +133,8 @@ fn a_date_time_is_imported_with_a_warning_from_any_encoding() {
     let marked = format!("\u{feff}{schema}\r\n");
     let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for file in [schema.as_bytes(), marked.as_bytes(), &utf16] {
-        let report = imported(
-            file,
-            &x(json!(["2026-01-01T10:00:00Z"])),
-            &x(json!(["2026-01-01T10:00:00"])),
-        );
+        let report =
+            imported(file, &x(json!(["2026-01-01T10:00:00Z"])), &x(json!(["2026-01-01T10:00:00"])));
         assert!(
             report.contains("/properties/x: warning: a date-time without a time zone"),
             "{report}"
@@ -196,10 +152,7 @@ fn rules_that_pydantic_applies_more_leniently_get_a_warning() {
         json!({"type": "integer", "enum": [1, 2, 4]}),
     ] {
         let report = imported(json!({"properties": {"x": field}}).to_string(), &[], &[]);
-        assert!(
-            report.contains("/properties/x: warning: "),
-            "{field}: {report}"
-        );
+        assert!(report.contains("/properties/x: warning: "), "{field}: {report}");
     }
 }
 
@@ -208,18 +161,12 @@ fn a_schema_that_cannot_be_imported_writes_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     for (schema, expected) in [
         (r#"{"type": "array"}"#, "must be an object"),
-        (
-            r#"{"properties": {"x": {"$ref": "other.json"}}}"#,
-            "other.json",
-        ),
+        (r#"{"properties": {"x": {"$ref": "other.json"}}}"#, "other.json"),
         ("{'type': 'object'}", "not strict JSON"),
         ("[]", "must be a JSON object"),
     ] {
         let error = add(folder.path(), 1, schema).expect_err(schema);
-        assert!(
-            error.contains(expected) && error.contains("exported.json"),
-            "{error}"
-        );
+        assert!(error.contains(expected) && error.contains("exported.json"), "{error}");
     }
     assert!(!folder.path().join("contracts").exists());
 }
@@ -236,10 +183,7 @@ fn check_says_whether_a_version_is_backward_compatible() {
         add(folder.path(), version, schema.to_string()).expect("imported");
     }
     let report = check(&folder.path().join("contracts")).expect("compatibility is advice");
-    assert!(
-        report.contains("\n  backward compatible with version 1\n"),
-        "{report}"
-    );
+    assert!(report.contains("\n  backward compatible with version 1\n"), "{report}");
     assert!(
         report.contains("\n  not backward compatible with version 2: /b is now required\n"),
         "{report}"
@@ -253,10 +197,8 @@ fn reformatting_a_locked_schema_is_no_change() {
     add(folder.path(), 1, source).expect("imported");
     let contracts = folder.path().join("contracts");
     lock(&contracts).expect("locked");
-    let (file, lock_file) = (
-        contracts.join("shop.order.placed.v1.schema.json"),
-        contracts.join("contracts.lock"),
-    );
+    let (file, lock_file) =
+        (contracts.join("shop.order.placed.v1.schema.json"), contracts.join("contracts.lock"));
     let read = |path| fs::read_to_string(path).expect("a file");
     let (original, current_lock) = (read(&file), read(&lock_file));
     let reordered = serde_json::from_str::<Value>(&original)
@@ -264,11 +206,8 @@ fn reformatting_a_locked_schema_is_no_change() {
         .to_string()
         .replace("1.0", "1")
         .replace('é', "\\u00e9");
-    let reindented = original
-        .replace("  ", "\t")
-        .replace("\"x\": {\n", "\"x\":{")
-        .trim_end()
-        .to_owned();
+    let reindented =
+        original.replace("  ", "\t").replace("\"x\": {\n", "\"x\":{").trim_end().to_owned();
 
     fs::write(&file, &reordered).expect("written");
     locked(&contracts).expect("equal JSON");
@@ -277,18 +216,11 @@ fn reformatting_a_locked_schema_is_no_change() {
     locked(&contracts).expect_err("another bound");
 
     // A lock of the first release has only the hash of the bytes.
-    let lines = current_lock
-        .lines()
-        .filter(|line| !line.starts_with("schema-json-sha256"));
-    fs::write(
-        &lock_file,
-        lines.map(|line| format!("{line}\n")).collect::<String>(),
-    )
-    .expect("written");
+    let lines = current_lock.lines().filter(|line| !line.starts_with("schema-json-sha256"));
+    fs::write(&lock_file, lines.map(|line| format!("{line}\n")).collect::<String>())
+        .expect("written");
     fs::write(&file, &reordered).expect("written");
-    let error = locked(&contracts)
-        .expect_err("it cannot be compared")
-        .to_string();
+    let error = locked(&contracts).expect_err("it cannot be compared").to_string();
     assert!(error.contains("delete this version's entry"), "{error}");
     fs::write(&file, reindented).expect("written");
     locked(&contracts).expect("only the white space differs");
@@ -319,9 +251,6 @@ fn an_event_type_given_as_the_name_gets_a_hint() {
     let added = add_schema(folder, &file, name, 1, Some("clinic"), Some("visit"));
     for result in [added, check(folder)] {
         let error = result.expect_err("an invalid name").to_string();
-        assert!(
-            error.contains(r#"`event-type = "AppointmentBooked"`"#),
-            "{error}"
-        );
+        assert!(error.contains(r#"`event-type = "AppointmentBooked"`"#), "{error}");
     }
 }

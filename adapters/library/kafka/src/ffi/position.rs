@@ -23,10 +23,7 @@ impl Position {
     pub fn of(message: &BorrowedMessage<'_>) -> Self {
         // SAFETY: the message is borrowed for the call, which only reads it.
         let epoch = unsafe { rd_kafka_message_leader_epoch(message.ptr()) };
-        Self {
-            offset: message.offset(),
-            epoch,
-        }
+        Self { offset: message.offset(), epoch }
     }
 
     /// Makes this the next record that the consumer returns for a partition.
@@ -44,9 +41,6 @@ impl Position {
         // SAFETY: the list is alive, is not shared, and has one element.
         unsafe { rd_kafka_topic_partition_set_leader_epoch((*list.ptr()).elems, self.epoch) };
         let results = consumer.seek_partitions(list, SEEK_TIMEOUT)?;
-        results
-            .elements()
-            .iter()
-            .try_for_each(|result| result.error())
+        results.elements().iter().try_for_each(|result| result.error())
     }
 }

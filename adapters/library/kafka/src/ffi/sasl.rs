@@ -12,19 +12,14 @@ use std::time::UNIX_EPOCH;
 pub(crate) fn take_token_request<C: ClientContext>(client: &Client<C>) -> bool {
     // SAFETY: the client outlives the queue handle and the event, each of which is destroyed once.
     unsafe {
-        let Ok(queue) = Owned::take(
-            rd_kafka_queue_get_sasl(client.native_ptr()),
-            rd_kafka_queue_destroy,
-        ) else {
+        let Ok(queue) =
+            Owned::take(rd_kafka_queue_get_sasl(client.native_ptr()), rd_kafka_queue_destroy)
+        else {
             return false;
         };
-        Owned::take(
-            rd_kafka_queue_poll(queue.pointer, 0),
-            rd_kafka_event_destroy,
+        Owned::take(rd_kafka_queue_poll(queue.pointer, 0), rd_kafka_event_destroy).is_ok_and(
+            |event| rd_kafka_event_type(event.pointer) == RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH,
         )
-        .is_ok_and(|event| {
-            rd_kafka_event_type(event.pointer) == RD_KAFKA_EVENT_OAUTHBEARER_TOKEN_REFRESH
-        })
     }
 }
 
@@ -32,18 +27,10 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
     // librdkafka's own error text may quote the token.
     const INVALID: &str = "the SASL token is malformed or has already expired";
     let value = CString::new(token.value.expose_secret()).map_err(|_| INVALID)?;
-    let extensions = token
-        .extensions
-        .iter()
-        .flatten()
-        .map(|text| CString::new(text.as_str()));
-    let extensions = extensions
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|_| INVALID)?;
+    let extensions = token.extensions.iter().flatten().map(|text| CString::new(text.as_str()));
+    let extensions = extensions.collect::<Result<Vec<_>, _>>().map_err(|_| INVALID)?;
     let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
-    let expiry = (token.issued + token.lifetime)
-        .duration_since(UNIX_EPOCH)
-        .map_err(|_| INVALID)?;
+    let expiry = (token.issued + token.lifetime).duration_since(UNIX_EPOCH).map_err(|_| INVALID)?;
     let expiry = i64::try_from(expiry.as_millis()).map_err(|_| INVALID)?;
     // SAFETY: every string is NUL-terminated and outlives the call, which copies it. With a buffer size of zero no
     // error text is written.

@@ -41,16 +41,8 @@ impl ProvideCredential for Chain {
                 Box::new(web_identity),
                 Some(["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"]),
             ),
-            (
-                "credential_process",
-                Box::new(ProcessCredentialProvider::new()),
-                None,
-            ),
-            (
-                "container endpoint",
-                Box::new(ECSCredentialProvider::default()),
-                None,
-            ),
+            ("credential_process", Box::new(ProcessCredentialProvider::new()), None),
+            ("container endpoint", Box::new(ECSCredentialProvider::default()), None),
             (
                 "no other source is configured, and instance metadata failed",
                 Box::new(IMDSv2CredentialProvider::new()),
@@ -95,25 +87,16 @@ async fn check_profile(context: &Context) -> Result<()> {
         return Ok(());
     };
     for (setting, default, header) in [
-        (
-            "AWS_CONFIG_FILE",
-            "~/.aws/config",
-            format!("profile {name}"),
-        ),
-        (
-            "AWS_SHARED_CREDENTIALS_FILE",
-            "~/.aws/credentials",
-            name.clone(),
-        ),
+        ("AWS_CONFIG_FILE", "~/.aws/config", format!("profile {name}")),
+        ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials", name.clone()),
     ] {
         let path = variable(context, setting).unwrap_or_else(|| default.to_owned());
         let Some(path) = context.expand_home_dir(&path) else {
             continue;
         };
         let text = context.file_read_as_string(&path).await.unwrap_or_default();
-        let mut headers = text
-            .lines()
-            .filter_map(|line| line.trim().strip_prefix('[')?.split_once(']'));
+        let mut headers =
+            text.lines().filter_map(|line| line.trim().strip_prefix('[')?.split_once(']'));
         if headers.any(|(found, _)| found.trim() == header) {
             return Ok(());
         }
@@ -161,10 +144,7 @@ mod tests {
                 ),
                 _ => (StatusCode::OK, "node"),
             };
-            Ok(Response::builder()
-                .status(status)
-                .body(body.into())
-                .unwrap())
+            Ok(Response::builder().status(status).body(body.into()).unwrap())
         }
     }
 
@@ -196,10 +176,7 @@ mod tests {
             .with_crypto(Host)
             .with_http_send(aws.clone())
             .with_file_read(aws.clone())
-            .with_env(StaticEnv {
-                home_dir: None,
-                envs: envs.collect(),
-            });
+            .with_env(StaticEnv { home_dir: None, envs: envs.collect() });
         let result = iam.fetch(&context, UNIX_EPOCH).await.map(drop);
         let ports = aws.0.lock().unwrap().clone();
         (result, ports)
@@ -225,35 +202,21 @@ mod tests {
                 format!("{role} AWS_WEB_IDENTITY_TOKEN_FILE=/absent"),
                 "web identity: failed to read web identity token file",
             ),
-            (
-                "AWS_WEB_IDENTITY_TOKEN_FILE=/token".to_owned(),
-                "is set without AWS_ROLE_ARN",
-            ),
-            (
-                "AWS_ACCESS_KEY_ID=AKIDEXAMPLE".to_owned(),
-                "is set without AWS_SECRET_ACCESS_KEY",
-            ),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE=/token".to_owned(), "is set without AWS_ROLE_ARN"),
+            ("AWS_ACCESS_KEY_ID=AKIDEXAMPLE".to_owned(), "is set without AWS_SECRET_ACCESS_KEY"),
             (
                 "AWS_CONFIG_FILE=/malformed".to_owned(),
                 "shared profile: invalid AWS shared configuration on line 1",
             ),
-            (
-                "AWS_CONFIG_FILE=/config AWS_PROFILE=typo".to_owned(),
-                "has the profile typo",
-            ),
-            (
-                "AWS_CONFIG_FILE=/config AWS_PROFILE=helper".to_owned(),
-                "credential_process: ",
-            ),
+            ("AWS_CONFIG_FILE=/config AWS_PROFILE=typo".to_owned(), "has the profile typo"),
+            ("AWS_CONFIG_FILE=/config AWS_PROFILE=helper".to_owned(), "credential_process: "),
             (
                 format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:{CONTAINER}/"),
                 "container endpoint: ECS metadata service error: agent is restarting",
             ),
         ];
         let direct = MskIam::new("eu-west-1").unwrap();
-        let assumed = direct
-            .clone()
-            .assume_role("arn:aws:iam::111122223333:role/billing");
+        let assumed = direct.clone().assume_role("arn:aws:iam::111122223333:role/billing");
         for iam in [direct, assumed] {
             for (variables, expected) in &cases {
                 let (result, ports) = fetch(&iam, variables).await;

@@ -34,9 +34,7 @@ impl FileRead for Host {
 
 impl HttpSend for Host {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
-        send(request)
-            .await
-            .map_err(|error| Error::unexpected(with_causes(&error)))
+        send(request).await.map_err(|error| Error::unexpected(with_causes(&error)))
     }
 }
 
@@ -51,11 +49,7 @@ impl CommandExecute for Host {
             .spawn()?;
         let (stdout, stderr) =
             tokio::try_join!(output(child.stdout.take()), output(child.stderr.take()))?;
-        Ok(CommandOutput {
-            status: child.wait().await?.code().unwrap_or(-1),
-            stdout,
-            stderr,
-        })
+        Ok(CommandOutput { status: child.wait().await?.code().unwrap_or(-1), stdout, stderr })
     }
 }
 
@@ -78,10 +72,7 @@ impl CryptoProvider for Host {
     }
 
     fn hmac_sha1(&self, key: &[u8], input: &[u8]) -> Result<[u8; 20]> {
-        array(hmac::sign(
-            &hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key),
-            input,
-        ))
+        array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key), input))
     }
 
     fn hmac_sha256(&self, key: &[u8], input: &[u8]) -> Result<[u8; 32]> {
@@ -90,10 +81,7 @@ impl CryptoProvider for Host {
 }
 
 fn array<const N: usize>(digest: impl AsRef<[u8]>) -> Result<[u8; N]> {
-    digest
-        .as_ref()
-        .try_into()
-        .map_err(|_| Error::unexpected("unexpected digest length"))
+    digest.as_ref().try_into().map_err(|_| Error::unexpected("unexpected digest length"))
 }
 
 #[cfg(test)]

@@ -64,11 +64,7 @@ impl Security {
         };
         let owner = Arc::downgrade(owner);
         let refresh = move || {
-            let poll = || {
-                owner
-                    .upgrade()
-                    .map(|owner| sasl::take_token_request(client(&owner)))
-            };
+            let poll = || owner.upgrade().map(|owner| sasl::take_token_request(client(&owner)));
             while let Some(requested) = poll() {
                 if !requested {
                     std::thread::park_timeout(POLL_INTERVAL);
@@ -76,19 +72,14 @@ impl Security {
                 }
                 let token = source.token(wall_clock(), Provider::fetch);
                 let Some(owner) = owner.upgrade() else { return };
-                let error = token
-                    .and_then(|token| sasl::set_token(client(&owner), &token))
-                    .err();
+                let error = token.and_then(|token| sasl::set_token(client(&owner), &token)).err();
                 if let Some(error) = &error {
                     sasl::set_token_failure(client(&owner), error);
                 }
                 *source.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
             }
         };
-        match std::thread::Builder::new()
-            .name("kafka-token".to_owned())
-            .spawn(refresh)
-        {
+        match std::thread::Builder::new().name("kafka-token".to_owned()).spawn(refresh) {
             Ok(_) => Ok(()),
             Err(error) => Err(KafkaError::ClientCreation(format!(
                 "cannot start the token refresh thread: {error}"
@@ -98,17 +89,9 @@ impl Security {
 
     /// Why this login has no valid token. librdkafka reports that only once; afterwards requests just time out.
     pub fn token_failure(&self) -> Option<Failure> {
-        let error = self
-            .token_source()?
-            .error
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()?;
-        Some(Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::AuthenticationFailed,
-            error,
-        ))
+        let error =
+            self.token_source()?.error.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        Some(Failure::new(Certainty::NotAccepted, FailureClass::AuthenticationFailed, error))
     }
 
     /// Whether both get their tokens in the same way, or neither uses any.
@@ -135,11 +118,7 @@ impl Security {
 
 impl TokenSource {
     pub(crate) fn new(provider: Provider) -> Arc<Self> {
-        Arc::new(Self {
-            provider,
-            cached: Mutex::default(),
-            error: Mutex::default(),
-        })
+        Arc::new(Self { provider, cached: Mutex::default(), error: Mutex::default() })
     }
 
     /// Reuses a token for half its lifetime, and until it expires while the provider fails.
@@ -149,9 +128,7 @@ impl TokenSource {
         fetch: impl FnOnce(&Provider) -> Result<Token, String>,
     ) -> Result<Token, String> {
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(token) = cached
-            .as_ref()
-            .filter(|token| now < token.issued + token.lifetime / 2)
+        if let Some(token) = cached.as_ref().filter(|token| now < token.issued + token.lifetime / 2)
         {
             return Ok(token.clone());
         }
@@ -172,18 +149,13 @@ impl TokenSource {
 
 impl Provider {
     fn fetch(&self) -> Result<Token, String> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
             runtime.map_err(|error| format!("cannot start the token request: {error}"))?;
         let fetch = async {
             match self {
                 Self::OAuth(credentials) => credentials.fetch(wall_clock()).await,
-                Self::Msk(iam) => {
-                    iam.fetch(&aws_context::from_environment(), wall_clock())
-                        .await
-                }
+                Self::Msk(iam) => iam.fetch(&aws_context::from_environment(), wall_clock()).await,
             }
         };
         let result = runtime.block_on(async { tokio::time::timeout(FETCH_TIMEOUT, fetch).await });

@@ -42,16 +42,11 @@ impl MskIam {
     /// [`LoginError::Region`].
     pub fn new(region: &str) -> Result<Self, LoginError> {
         if region.is_empty()
-            || !region
-                .bytes()
-                .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+            || !region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         {
             return Err(LoginError::Region);
         }
-        Ok(Self {
-            region: region.to_owned(),
-            role_arn: None,
-        })
+        Ok(Self { region: region.to_owned(), role_arn: None })
     }
 
     /// Uses the chain's credentials to assume this role, and logs in as the role.
@@ -70,9 +65,9 @@ impl MskIam {
                 "found no AWS credentials in the environment, shared profile, \
                     web identity, container or instance",
             )?;
-        let remaining = credential.expires_in.map_or(Ok(LIFETIME), |expiry| {
-            expiry.as_system_time().duration_since(now)
-        });
+        let remaining = credential
+            .expires_in
+            .map_or(Ok(LIFETIME), |expiry| expiry.as_system_time().duration_since(now));
         let remaining = remaining.map_err(|_| "the AWS credentials have expired")?;
         let url = self
             .presign(credential, now)
@@ -96,11 +91,7 @@ impl MskIam {
         if let Some(token) = &source.session_token {
             keys = keys.with_session_token(token);
         }
-        let sts = Signer::new(
-            context.clone(),
-            keys,
-            RequestSigner::new("sts", &self.region),
-        );
+        let sts = Signer::new(context.clone(), keys, RequestSigner::new("sts", &self.region));
         AssumeRoleCredentialProvider::new(role_arn.clone(), sts)
             // The name is part of the principal, which must not change when a connection reauthenticates.
             .with_role_session_name("countersign".to_owned())
@@ -172,23 +163,14 @@ mod tests {
 
     /// A context without network, files or the process's environment.
     fn context(variables: &[(&str, &str)]) -> Context {
-        let variables = variables
-            .iter()
-            .chain(&[("AWS_EC2_METADATA_DISABLED", "true")]);
-        let envs = variables
-            .map(|&(name, value)| (name.into(), value.into()))
-            .collect();
-        Context::new().with_crypto(Host).with_env(StaticEnv {
-            home_dir: None,
-            envs,
-        })
+        let variables = variables.iter().chain(&[("AWS_EC2_METADATA_DISABLED", "true")]);
+        let envs = variables.map(|&(name, value)| (name.into(), value.into())).collect();
+        Context::new().with_crypto(Host).with_env(StaticEnv { home_dir: None, envs })
     }
 
     fn query(token: &Token) -> BTreeMap<String, String> {
         let url = URL_SAFE_NO_PAD.decode(token.value.expose_secret()).unwrap();
-        let query = url
-            .strip_prefix(b"https://kafka.eu-west-1.amazonaws.com/?")
-            .unwrap();
+        let query = url.strip_prefix(b"https://kafka.eu-west-1.amazonaws.com/?").unwrap();
         url::form_urlencoded::parse(query).into_owned().collect()
     }
 
@@ -196,43 +178,25 @@ mod tests {
     #[tokio::test]
     async fn token_matches_the_aws_signer() {
         let now = UNIX_EPOCH + Duration::from_secs(1_798_197_068);
-        let token = MskIam::new("eu-west-1")
-            .unwrap()
-            .fetch(&context(&KEYS), now)
-            .await
-            .unwrap();
+        let token = MskIam::new("eu-west-1").unwrap().fetch(&context(&KEYS), now).await.unwrap();
         let expected = [
             ("Action", "kafka-cluster:Connect"),
             ("User-Agent", "countersign"),
             ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
-            (
-                "X-Amz-Credential",
-                "AKIDEXAMPLE/20261225/eu-west-1/kafka-cluster/aws4_request",
-            ),
+            ("X-Amz-Credential", "AKIDEXAMPLE/20261225/eu-west-1/kafka-cluster/aws4_request"),
             ("X-Amz-Date", "20261225T111108Z"),
             ("X-Amz-Expires", "900"),
             ("X-Amz-Security-Token", "session/token+="),
-            (
-                "X-Amz-Signature",
-                "16554f808602029f1a72c94491562fff17d3601ddbdfbd6acf45891c9897454a",
-            ),
+            ("X-Amz-Signature", "16554f808602029f1a72c94491562fff17d3601ddbdfbd6acf45891c9897454a"),
             ("X-Amz-SignedHeaders", "host"),
         ];
-        assert_eq!(
-            query(&token),
-            expected
-                .map(|(name, value)| (name.into(), value.into()))
-                .into()
-        );
+        assert_eq!(query(&token), expected.map(|(name, value)| (name.into(), value.into())).into());
         assert_eq!(token.lifetime, LIFETIME);
     }
 
     #[tokio::test]
     async fn reports_missing_credentials() {
-        let result = MskIam::new("eu-west-1")
-            .unwrap()
-            .fetch(&context(&[]), UNIX_EPOCH)
-            .await;
+        let result = MskIam::new("eu-west-1").unwrap().fetch(&context(&[]), UNIX_EPOCH).await;
         let error = result.unwrap_err();
         assert!(error.starts_with("found no AWS credentials"), "{error}");
     }
@@ -257,14 +221,10 @@ mod tests {
 
     #[tokio::test]
     async fn signs_as_the_assumed_role_until_it_expires() {
-        let iam = MskIam::new("eu-west-1")
-            .unwrap()
-            .assume_role("arn:aws:iam::111122223333:role/billing");
+        let iam =
+            MskIam::new("eu-west-1").unwrap().assume_role("arn:aws:iam::111122223333:role/billing");
         let year_2100 = UNIX_EPOCH + Duration::from_secs(4_102_444_800);
-        let token = iam
-            .fetch(&context(&KEYS).with_http_send(FakeSts), year_2100)
-            .await
-            .unwrap();
+        let token = iam.fetch(&context(&KEYS).with_http_send(FakeSts), year_2100).await.unwrap();
         assert_eq!(query(&token)["X-Amz-Security-Token"], "role-session");
         assert_eq!(token.lifetime, Duration::from_mins(5));
     }

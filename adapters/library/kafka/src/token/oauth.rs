@@ -38,20 +38,8 @@ pub struct ClientCredentials {
 
 impl ClientCredentials {
     pub(super) fn settings(&self) -> impl PartialEq {
-        let Self {
-            token_url,
-            client_id,
-            client_secret,
-            scopes,
-            extensions,
-        } = self;
-        (
-            token_url,
-            client_id.expose_secret(),
-            client_secret.expose_secret(),
-            scopes,
-            extensions,
-        )
+        let Self { token_url, client_id, client_secret, scopes, extensions } = self;
+        (token_url, client_id.expose_secret(), client_secret.expose_secret(), scopes, extensions)
     }
 
     /// Describes the client. The endpoint is verified with the system CAs and reached through `HTTPS_PROXY` if set.
@@ -95,9 +83,7 @@ impl ClientCredentials {
     pub fn parse_token_url(token_url: &str) -> Result<Uri, LoginError> {
         let token_url = token_url.parse().ok().filter(|url: &Uri| {
             matches!(url.scheme_str(), Some("http" | "https"))
-                && url
-                    .authority()
-                    .is_some_and(|host| !host.as_str().contains('@'))
+                && url.authority().is_some_and(|host| !host.as_str().contains('@'))
         });
         token_url.ok_or(LoginError::TokenUrl)
     }
@@ -120,18 +106,10 @@ impl ClientCredentials {
     pub(super) async fn fetch(&self, now: SystemTime) -> Result<Token, String> {
         let response = send(self.request()).await;
         let response = response.map_err(|error| {
-            format!(
-                "the OAuth token endpoint is unavailable: {}",
-                with_causes(&error)
-            )
+            format!("the OAuth token endpoint is unavailable: {}", with_causes(&error))
         })?;
         let (value, lifetime) = parse_response(response.status(), response.body())?;
-        Ok(Token {
-            value,
-            issued: now,
-            lifetime,
-            extensions: self.extensions.clone(),
-        })
+        Ok(Token { value, issued: now, lifetime, extensions: self.extensions.clone() })
     }
 
     fn request(&self) -> Request<Bytes> {
@@ -146,10 +124,7 @@ impl ClientCredentials {
             encoded.collect::<String>().replace("%7E", "~")
         });
         Request::post(&self.token_url)
-            .header(
-                header::AUTHORIZATION,
-                format!("Basic {}", STANDARD.encode(basic.join(":"))),
-            )
+            .header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(basic.join(":"))))
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, "countersign")
@@ -195,10 +170,7 @@ mod tests {
             .scope("api://kafka")
             .scope("write")
             .request();
-        assert_eq!(
-            request.body(),
-            "grant_type=client_credentials&scope=api%3A%2F%2Fkafka+write"
-        );
+        assert_eq!(request.body(), "grant_type=client_credentials&scope=api%3A%2F%2Fkafka+write");
         assert_eq!(
             request.headers()[header::AUTHORIZATION],
             format!("Basic {}", STANDARD.encode("a%3Ab:c%2Bd~"))
@@ -228,11 +200,7 @@ mod tests {
         ] {
             let body = format!(r#"{{"access_token":"t","expires_in":{expires_in}}}"#);
             let parsed = parse_response(StatusCode::OK, body.as_bytes()).ok();
-            assert_eq!(
-                parsed.map(|(_, lifetime)| lifetime.as_secs()),
-                expected,
-                "{body}"
-            );
+            assert_eq!(parsed.map(|(_, lifetime)| lifetime.as_secs()), expected, "{body}");
         }
     }
 
@@ -250,10 +218,7 @@ mod tests {
         ] {
             let error =
                 parse_response(StatusCode::from_u16(status).unwrap(), body.as_bytes()).unwrap_err();
-            assert!(
-                error.ends_with(ending) && !error.contains("hunter2"),
-                "{error}"
-            );
+            assert!(error.ends_with(ending) && !error.contains("hunter2"), "{error}");
         }
     }
 }

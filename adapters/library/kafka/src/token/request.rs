@@ -19,15 +19,10 @@ pub(super) async fn send(
     request: library_http::Request<library_http::Bytes>,
 ) -> Result<library_http::Response<library_http::Bytes>, library_http::Error> {
     let client = library_http::Client::from_environment()?;
-    client
-        .fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT)
-        .await
+    client.fetch(request, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT).await
 }
 
 pub(super) fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

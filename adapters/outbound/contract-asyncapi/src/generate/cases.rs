@@ -45,12 +45,7 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
     ]);
     for (position, part) in template.parts.iter().enumerate() {
         let token = &example[position];
-        let mut near = vec![
-            String::new(),
-            "*".to_owned(),
-            token.to_uppercase(),
-            "ä".to_owned(),
-        ];
+        let mut near = vec![String::new(), "*".to_owned(), token.to_uppercase(), "ä".to_owned()];
         if let Part::Parameter { domain, .. } = part {
             let fill =
                 |length: usize| token.clone() + &"a".repeat(length.saturating_sub(token.len()));
@@ -70,12 +65,8 @@ fn texts(template: &Template<'_>) -> BTreeSet<String> {
 fn takes(template: &Template<'_>, text: &str) -> bool {
     let tokens: Vec<&str> = text.split('.').collect();
     tokens.len() == template.parts.len()
-        && template
-            .parts
-            .iter()
-            .zip(tokens)
-            .all(|(part, token)| match part {
-                Part::Literal(literal) => *literal == token,
-                Part::Parameter { domain, .. } => domain.contains(token),
-            })
+        && template.parts.iter().zip(tokens).all(|(part, token)| match part {
+            Part::Literal(literal) => *literal == token,
+            Part::Parameter { domain, .. } => domain.contains(token),
+        })
 }

@@ -45,10 +45,7 @@ impl Bundle {
             Language::Rust => rust::files(&modules),
             Language::TypeScript => typescript::files(&modules),
         };
-        files.push(Generated {
-            name: "cases.json".to_owned(),
-            text: cases::json(&modules),
-        });
+        files.push(Generated { name: "cases.json".to_owned(), text: cases::json(&modules) });
         files.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(files)
     }

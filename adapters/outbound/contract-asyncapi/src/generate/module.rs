@@ -75,10 +75,7 @@ impl<'m> Module<'m> {
         }
         Self {
             name: module(contract),
-            source: format!(
-                "{} {}, sha256 {}",
-                contract.id, contract.version, contract.sha256
-            ),
+            source: format!("{} {}, sha256 {}", contract.id, contract.version, contract.sha256),
             file: contract.file,
             tokens: tokens.collect(),
             templates,
@@ -92,22 +89,12 @@ impl<'m> Module<'m> {
 }
 
 fn parts<'m>(contract: &'m Contract<'_>, channel: &str, text: &'m str) -> Vec<Part<'m>> {
-    let parameters = contract
-        .profile
-        .channels
-        .get(channel)
-        .map(|channel| &channel.parameters);
+    let parameters = contract.profile.channels.get(channel).map(|channel| &channel.parameters);
     let parameter = |token: &'m str| {
         let name = token.strip_prefix('{')?.strip_suffix('}')?;
         let kind = parameters?.get(name)?;
         let domain = contract.domains.get(kind.as_str())?.as_ref().ok()?;
-        Some(Part::Parameter {
-            name,
-            type_name: type_name(&[kind]),
-            domain,
-        })
+        Some(Part::Parameter { name, type_name: type_name(&[kind]), domain })
     };
-    text.split('.')
-        .map(|token| parameter(token).unwrap_or(Part::Literal(token)))
-        .collect()
+    text.split('.').map(|token| parameter(token).unwrap_or(Part::Literal(token))).collect()
 }

@@ -62,11 +62,7 @@ pub(super) fn camel(name: &str) -> String {
 }
 
 fn free(name: String) -> String {
-    if RESERVED.split(' ').any(|word| word == name) {
-        name + "_"
-    } else {
-        name
-    }
+    if RESERVED.split(' ').any(|word| word == name) { name + "_" } else { name }
 }
 
 /// A module is named after its contract's directory or, at the root, after the last part of its id.
@@ -95,10 +91,8 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 format!("{other} generates the same module name; rename one of the directories.");
             findings.add(GENERATE_NAME, (contract.file, ""), reason);
         }
-        let mut types: BTreeMap<String, String> = TAKEN
-            .split(' ')
-            .map(|name| (name.to_owned(), "a built-in type".to_owned()))
-            .collect();
+        let mut types: BTreeMap<String, String> =
+            TAKEN.split(' ').map(|name| (name.to_owned(), "a built-in type".to_owned())).collect();
         let mut claim = |identifier: String, pointer: String| {
             let other = types.insert(identifier.clone(), pointer.clone());
             if let Some(other) = other {
@@ -110,10 +104,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         };
         let profile = contract.profile;
         for name in profile.token_types.keys() {
-            claim(
-                type_name(&[name]),
-                format!("/x-nats-contract/tokenTypes/{name}"),
-            );
+            claim(type_name(&[name]), format!("/x-nats-contract/tokenTypes/{name}"));
         }
         for (name, channel) in &profile.channels {
             claim(type_name(&[name, "subject"]), format!("/channels/{name}"));

@@ -54,26 +54,16 @@ fn every_case_is_taken_or_refused_and_written_as_it_was_read() {
 pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
     let mut files: Vec<Generated> = modules
         .iter()
-        .map(|module| Generated {
-            name: format!("{}.rs", module.name),
-            text: text(module),
-        })
+        .map(|module| Generated { name: format!("{}.rs", module.name), text: text(module) })
         .collect();
-    let declared = modules
-        .iter()
-        .map(|module| format!("#[rustfmt::skip]\npub mod {};\n", module.name));
+    let declared =
+        modules.iter().map(|module| format!("#[rustfmt::skip]\npub mod {};\n", module.name));
     let declared: String = declared.collect();
     let text = format!(
         "{HEAD}//! Subjects, filters and interactions of a bundle of contracts.\n\n{declared}#[cfg(test)]\n#[rustfmt::skip]\nmod cases;\n"
     );
-    files.push(Generated {
-        name: "mod.rs".to_owned(),
-        text,
-    });
-    files.push(Generated {
-        name: "cases.rs".to_owned(),
-        text: cases(modules),
-    });
+    files.push(Generated { name: "mod.rs".to_owned(), text });
+    files.push(Generated { name: "cases.rs".to_owned(), text: cases(modules) });
     files
 }
 
@@ -118,13 +108,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
             let values: Vec<_> = values.iter().map(|value| format!("{value:?}")).collect();
             format!("matches!(text, {})", values.join(" | "))
         }
-        TokenType::Token {
-            alphabet,
-            first,
-            min_length,
-            max_length,
-            prefix,
-        } => {
+        TokenType::Token { alphabet, first, min_length, max_length, prefix } => {
             let bytes = match alphabet {
                 Alphabet::Hex => "b'0'..=b'9' | b'a'..=b'f'",
                 Alphabet::Lower => "b'0'..=b'9' | b'a'..=b'z' | b'_' | b'-'",
@@ -171,22 +155,15 @@ impl std::fmt::Display for {name} {{
 
 fn template(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
-    let (mut fields, mut matched, mut parsed, mut format, mut arguments) = (
-        String::new(),
-        Vec::new(),
-        String::new(),
-        Vec::new(),
-        String::new(),
-    );
+    let (mut fields, mut matched, mut parsed, mut format, mut arguments) =
+        (String::new(), Vec::new(), String::new(), Vec::new(), String::new());
     for part in &template.parts {
         match part {
             Part::Literal(token) => {
                 matched.push(format!("{token:?}"));
                 format.push((*token).to_owned());
             }
-            Part::Parameter {
-                name, type_name, ..
-            } => {
+            Part::Parameter { name, type_name, .. } => {
                 let field = snake(name);
                 fields += &format!("    /// `{{{name}}}`\n    pub {field}: {type_name},\n");
                 parsed += &format!("{field}: {field}.parse()?, ");
@@ -196,11 +173,7 @@ fn template(module: &Module<'_>, template: &Template<'_>) -> String {
             }
         }
     }
-    let fields = if fields.is_empty() {
-        String::new()
-    } else {
-        format!("\n{fields}")
-    };
+    let fields = if fields.is_empty() { String::new() } else { format!("\n{fields}") };
     format!(
         "
 /// {}: {}#{}

@@ -26,16 +26,10 @@ console.log(`${cases.length} cases hold`);
 pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
     let mut files: Vec<Generated> = modules
         .iter()
-        .map(|module| Generated {
-            name: format!("{}.ts", module.name),
-            text: text(module),
-        })
+        .map(|module| Generated { name: format!("{}.ts", module.name), text: text(module) })
         .collect();
     let text = format!("{HEAD}{CASES}");
-    files.push(Generated {
-        name: "cases.test.mjs".to_owned(),
-        text,
-    });
+    files.push(Generated { name: "cases.test.mjs".to_owned(), text });
     files
 }
 
@@ -68,13 +62,7 @@ fn token(module: &Module<'_>, token: &Token<'_>) -> String {
     let name = &token.type_name;
     let condition = match token.kind {
         TokenType::Enum { values } => format!("{}.includes(text)", json!(values)),
-        TokenType::Token {
-            alphabet,
-            first,
-            min_length,
-            max_length,
-            prefix,
-        } => {
+        TokenType::Token { alphabet, first, min_length, max_length, prefix } => {
             let (letters, all) = match alphabet {
                 Alphabet::Hex => ("a-f", "0-9a-f"),
                 Alphabet::Lower => ("a-z", "0-9a-z_-"),
@@ -108,22 +96,15 @@ export class {name} {{
 
 fn template(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
-    let (mut fields, mut checks, mut reads, mut values, mut format) = (
-        Vec::new(),
-        String::new(),
-        String::new(),
-        Vec::new(),
-        Vec::new(),
-    );
+    let (mut fields, mut checks, mut reads, mut values, mut format) =
+        (Vec::new(), String::new(), String::new(), Vec::new(), Vec::new());
     for (position, part) in template.parts.iter().enumerate() {
         match part {
             Part::Literal(token) => {
                 checks += &format!(" || tokens[{position}] !== {token:?}");
                 format.push((*token).to_owned());
             }
-            Part::Parameter {
-                name, type_name, ..
-            } => {
+            Part::Parameter { name, type_name, .. } => {
                 let field = camel(name);
                 fields.push(format!("readonly {field}: {type_name}"));
                 reads += &format!(

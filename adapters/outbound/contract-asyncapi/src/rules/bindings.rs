@@ -70,17 +70,9 @@ fn built<S>(of: &OperationRef<'_, '_>, bindings: &Bindings<S>, add: &mut Add<'_>
     }
     for pointer in bindings.payload.keys() {
         let inside = format!("{pointer}/");
-        if let Some(inner) = bindings
-            .payload
-            .keys()
-            .find(|other| other.starts_with(&inside))
-        {
+        if let Some(inner) = bindings.payload.keys().find(|other| other.starts_with(&inside)) {
             let reason = format!("`{inner}` is nested inside `{pointer}`; bind only one of them.");
-            add(
-                BINDING_OVERLAP,
-                format!("/payload/{}", escaped(inner)),
-                reason,
-            );
+            add(BINDING_OVERLAP, format!("/payload/{}", escaped(inner)), reason);
         }
     }
     if let Some(payload) = of.operation.messages.first().and_then(payload) {
@@ -95,9 +87,7 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
     }
     let begins = |inside: &str| {
         bindings.keys().any(|other| {
-            other
-                .strip_prefix(inside)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            other.strip_prefix(inside).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         })
     };
     let Some(fields) = fields(schema) else {
@@ -127,15 +117,10 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
         }
     }
     for bound in bindings.keys() {
-        let step = bound
-            .strip_prefix(pointer)
-            .and_then(|rest| rest.strip_prefix('/'));
+        let step = bound.strip_prefix(pointer).and_then(|rest| rest.strip_prefix('/'));
         let step = step.and_then(|rest| rest.split('/').next());
         if let Some(step) = step
-            && !fields
-                .properties
-                .iter()
-                .any(|(key, _)| escaped(key) == step)
+            && !fields.properties.iter().any(|(key, _)| escaped(key) == step)
         {
             let reason =
                 format!("The message has no field `{pointer}/{step}`; remove the binding.");
@@ -149,10 +134,7 @@ pub(crate) fn destination<'a>(schema: &Node<'a>, pointer: &str) -> Option<Node<'
     let mut here = schema.resolved().ok()?;
     for step in pointer.split('/').skip(1) {
         let fields = fields(&here)?;
-        let (_, next) = fields
-            .properties
-            .into_iter()
-            .find(|(key, _)| escaped(key) == step)?;
+        let (_, next) = fields.properties.into_iter().find(|(key, _)| escaped(key) == step)?;
         here = next.resolved().ok()?;
     }
     Some(here)
@@ -231,13 +213,7 @@ fn types<'a>(
 
 /// The token type of a subject parameter.
 pub(crate) fn parameter<'m>(of: &OperationRef<'m, '_>, name: &str) -> Option<&'m Domain> {
-    let kind = of
-        .contract
-        .profile
-        .channels
-        .get(of.operation.channel)?
-        .parameters
-        .get(name)?;
+    let kind = of.contract.profile.channels.get(of.operation.channel)?.parameters.get(name)?;
     of.contract.domains.get(kind.as_str())?.as_ref().ok()
 }
 
@@ -303,18 +279,12 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
     };
     let (request, result) = (message(&parts.request), message(&parts.result));
     let adapters = [
-        (
-            "/correlation/verifier",
-            &interaction.correlation.verifier,
-            result,
-        ),
+        ("/correlation/verifier", &interaction.correlation.verifier, result),
         ("/aggregation", &interaction.aggregation, result),
         ("/delivery/adapter", &interaction.delivery.adapter, request),
     ];
     for (at, name, wanted) in adapters {
-        let adapter = name
-            .as_ref()
-            .and_then(|name| parts.contract.profile.adapters.get(name));
+        let adapter = name.as_ref().and_then(|name| parts.contract.profile.adapters.get(name));
         let schema =
             adapter.and_then(|adapter| parts.contract.schema(adapter.input_schema.as_ref()?));
         let taken = schema.and_then(|schema| model.schemas.identity(&schema).ok());

@@ -21,10 +21,9 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
         let possible = match &completion.quorum {
             None => true,
             Some(Quorum::Count(count)) => *count > 0,
-            Some(Quorum::Fraction {
-                numerator,
-                denominator,
-            }) => 0 < *numerator && numerator <= denominator,
+            Some(Quorum::Fraction { numerator, denominator }) => {
+                0 < *numerator && numerator <= denominator
+            }
         };
         if !possible {
             let reason =
@@ -66,21 +65,9 @@ fn mode(parts: &Parts<'_, '_>, completion: &Completion) -> Option<String> {
         ("remaining", completion.remaining.is_some(), gathers),
         ("waitFor", completion.wait_for.is_some(), gathers),
         ("quorum", completion.quorum.is_some(), quorum),
-        (
-            "cancelOperation",
-            completion.cancel_operation.is_some() && !cancels,
-            false,
-        ),
-        (
-            "cancelResultOperation",
-            completion.cancel_result_operation.is_some() && !cancels,
-            false,
-        ),
-        (
-            "cancelTimeoutMs",
-            completion.cancel_timeout_ms.is_some() && !cancels,
-            false,
-        ),
+        ("cancelOperation", completion.cancel_operation.is_some() && !cancels, false),
+        ("cancelResultOperation", completion.cancel_result_operation.is_some() && !cancels, false),
+        ("cancelTimeoutMs", completion.cancel_timeout_ms.is_some() && !cancels, false),
     ];
     let named = |wrong: fn(bool, bool) -> bool| {
         let wrong = fields.iter().filter(|(_, has, needs)| wrong(*has, *needs));

@@ -46,8 +46,7 @@ pub(crate) fn all<'m, 'a>(model: &'m Model<'a>) -> impl Iterator<Item = Parts<'m
 
 impl<'a> Parts<'_, 'a> {
     pub(crate) fn at(&self, rest: impl std::fmt::Display) -> (&'a str, String) {
-        self.contract
-            .at(format_args!("/interactions/{}{rest}", self.name))
+        self.contract.at(format_args!("/interactions/{}{rest}", self.name))
     }
 }
 
@@ -81,28 +80,14 @@ fn violations<const N: usize>(
     mistakes: [(bool, &str); N],
 ) -> Vec<(&'static str, String)> {
     let mistakes = mistakes.into_iter().filter(|(mistake, _)| *mistake);
-    mistakes
-        .map(|(_, reason)| (member, reason.to_owned()))
-        .collect()
+    mistakes.map(|(_, reason)| (member, reason.to_owned())).collect()
 }
 
 fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     let ends = [
-        (
-            "/requestOperation",
-            "receiverOperation",
-            &parts.request,
-            &parts.receiver,
-            true,
-        ),
-        (
-            "/resultOperation",
-            "senderOperation",
-            &parts.result,
-            &parts.sender,
-            false,
-        ),
+        ("/requestOperation", "receiverOperation", &parts.request, &parts.receiver, true),
+        ("/resultOperation", "senderOperation", &parts.result, &parts.sender, false),
     ];
     for (member, counterpart, ours, theirs, sends) in ends {
         let (Some(ours), Some(theirs)) = (ours, theirs) else {
@@ -112,11 +97,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
             }
             continue;
         };
-        let (send, receive) = if sends {
-            (ours, theirs)
-        } else {
-            (theirs, ours)
-        };
+        let (send, receive) = if sends { (ours, theirs) } else { (theirs, ours) };
         let is = |of: &OperationRef<'_, '_>, reference: &Reference| {
             let found = model.operation(parts.contract, reference);
             found.is_some_and(|found| {
@@ -132,10 +113,7 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
                     ours.operation.sends != sends,
                     "The request operation must be a send, and the result operation a receive.",
                 ),
-                (
-                    !linked,
-                    "The operation is not linked to its counterpart; add a link.",
-                ),
+                (!linked, "The operation is not linked to its counterpart; add a link."),
                 (
                     ours.operation.messages.len() != 1,
                     "The operation must have exactly one message.",
@@ -161,10 +139,7 @@ fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     });
     let inputs = parts.interaction.inputs.iter();
     let wrong = inputs.filter(|(name, input)| {
-        let domain = input
-            .token_type
-            .as_deref()
-            .and_then(|kind| parts.contract.domains.get(kind));
+        let domain = input.token_type.as_deref().and_then(|kind| parts.contract.domains.get(kind));
         input.source == InputSource::Generated
             && !(name.as_str() == "operationId" && domain == Some(&wanted))
     });
@@ -262,14 +237,7 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
 
 fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
     let Delivery {
-        mode,
-        state,
-        restart,
-        max_attempts,
-        retry_backoff_ms,
-        adapter,
-        state_store,
-        ..
+        mode, state, restart, max_attempts, retry_backoff_ms, adapter, state_store, ..
     } = &parts.interaction.delivery;
     if state == "memory" {
         let wrong = mode != "online-best-effort" || restart != "fail-unknown";
@@ -277,14 +245,8 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
         violations(
             "/delivery",
             [
-                (
-                    wrong,
-                    "In-memory state requires online-best-effort and fail-unknown.",
-                ),
-                (
-                    again,
-                    "In-memory state allows only one attempt and no backoff.",
-                ),
+                (wrong, "In-memory state requires online-best-effort and fail-unknown."),
+                (again, "In-memory state allows only one attempt and no backoff."),
             ],
         )
     } else {
@@ -295,10 +257,7 @@ fn delivery(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
         violations(
             "/delivery",
             [
-                (
-                    wrong,
-                    "Durable state requires durable-per-recipient and resume.",
-                ),
+                (wrong, "Durable state requires durable-per-recipient and resume."),
                 (
                     adapters,
                     "Durable state requires `stateStore`, and also `adapter` if the interaction sends a request.",
@@ -322,10 +281,7 @@ fn ownership(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)
                 (delivery.max_attempts > 1 || moves) && delivery.ownership.is_none(),
                 "Retries and one-eligible dispatch require `ownership`.",
             ),
-            (
-                late,
-                "The renewal interval must be less than half the lease.",
-            ),
+            (late, "The renewal interval must be less than half the lease."),
             (
                 moves && delivery.state != "durable",
                 "One-eligible dispatch can switch to another peer; make the state durable or choose another mode.",
@@ -348,13 +304,9 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
     let longest = longest.saturating_mul(1_000_000);
     let kept = |stream: Option<Stream<'_>>| {
         stream.is_some_and(|stream| {
-            [
-                ("storage", "file"),
-                ("retention", "limits"),
-                ("discard", "new"),
-            ]
-            .iter()
-            .all(|(field, value)| stream.text(field) == *value)
+            [("storage", "file"), ("retention", "limits"), ("discard", "new")]
+                .iter()
+                .all(|(field, value)| stream.text(field) == *value)
                 && stream.number("max_age") >= longest
                 && stream.number("duplicate_window") >= longest
         })
@@ -366,22 +318,12 @@ fn retention(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, Str
     let mut found = Vec::new();
     if let (Some(request), Some(receiver)) = (&parts.request, &parts.receiver) {
         // The name has the same placeholders as the filter, so the filter shows whether each peer has its own consumer.
-        let target = parts
-            .interaction
-            .dispatch
-            .target_parameter
-            .as_deref()
-            .unwrap_or_default();
+        let target = parts.interaction.dispatch.target_parameter.as_deref().unwrap_or_default();
         let address = request.channel.address.unwrap_or_default().split('.');
-        let position = address
-            .into_iter()
-            .position(|token| token == format!("{{{target}}}"));
+        let position = address.into_iter().position(|token| token == format!("{{{target}}}"));
         let own = position.is_some_and(|position| {
             let filter = native::consumer(model, receiver).map_or("", |consumer| consumer.filter());
-            filter
-                .split('.')
-                .nth(position)
-                .is_some_and(|token| token.starts_with('{'))
+            filter.split('.').nth(position).is_some_and(|token| token.starts_with('{'))
         });
         let apart = "Each peer needs its own consumer; put the peer's {parameter} in filter_subject and \
             durable_name.";
@@ -426,24 +368,14 @@ fn correlation(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, S
         }
     }
     if let Some(result) = &parts.result {
-        let channel = parts
-            .contract
-            .profile
-            .channels
-            .get(result.operation.channel);
+        let channel = parts.contract.profile.channels.get(result.operation.channel);
         let identified = channel.is_some_and(|channel| channel.publisher_identity.is_some());
         let verifier = parts.interaction.correlation.verifier.is_some();
         found.extend(violations(
             "/correlation",
             [
-                (
-                    !verifier,
-                    "Results have no verifier; set correlation.verifier.",
-                ),
-                (
-                    !identified,
-                    "The result's channel has no publisherIdentity; add one.",
-                ),
+                (!verifier, "Results have no verifier; set correlation.verifier."),
+                (!identified, "The result's channel has no publisherIdentity; add one."),
             ],
         ));
     }

@@ -109,9 +109,7 @@ pub(crate) fn payloads<'a>(
     for message in &send.operation.messages {
         let count = known.get(&model.message(message)?).copied().unwrap_or(0);
         if count != 1 {
-            let difference = (count == 0)
-                .then(|| difference(model, message, receive))
-                .flatten();
+            let difference = (count == 0).then(|| difference(model, message, receive)).flatten();
             return Ok(Some(format!(
                 "{} sends `{}`, which matches {count} messages of {}; it must match exactly one.{}",
                 send.name,
@@ -135,13 +133,8 @@ fn difference<'a>(
     receive: &OperationRef<'_, 'a>,
 ) -> Option<String> {
     let messages = &receive.operation.messages;
-    let received = messages
-        .iter()
-        .find(|it| name(it) == name(sent))
-        .or(messages.first())?;
-    let has_payload = schema::payload(sent)
-        .or(schema::payload(received))
-        .is_some();
+    let received = messages.iter().find(|it| name(it) == name(sent)).or(messages.first())?;
+    let has_payload = schema::payload(sent).or(schema::payload(received)).is_some();
     let parts = [sent, received].map(schema::parts);
     (0..parts[0].len().max(parts[1].len())).find_map(|index| {
         let pair = parts.each_ref().map(|parts| parts.get(index).cloned());

@@ -31,26 +31,16 @@ pub(crate) struct Consumer<'a> {
 
 impl<'a> Stream<'a> {
     pub(crate) fn text(&self, field: &str) -> &'a str {
-        self.0
-            .get(field)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        self.0.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
     pub(crate) fn number(&self, field: &str) -> u64 {
-        self.0
-            .get(field)
-            .and_then(Value::as_u64)
-            .unwrap_or_default()
+        self.0.get(field).and_then(Value::as_u64).unwrap_or_default()
     }
 
     pub(crate) fn subjects(&self) -> Vec<&'a str> {
         let subjects = self.0.get("subjects").and_then(Value::as_array);
-        subjects
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect()
+        subjects.into_iter().flatten().filter_map(Value::as_str).collect()
     }
 }
 
@@ -214,11 +204,8 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
 fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Option<String> {
     let names = |field| {
         let text = Stream(config).text(field);
-        let mut names: Vec<&str> = text
-            .split('{')
-            .skip(1)
-            .filter_map(|rest| rest.split('}').next())
-            .collect();
+        let mut names: Vec<&str> =
+            text.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
         names.sort_unstable();
         names
     };
@@ -254,13 +241,7 @@ fn owners(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Finding
         let profile = contract.profile;
         let streams = profile.streams.iter().filter_map(|(name, native)| {
             let config = config(model, native)?;
-            Some((
-                "streams",
-                name,
-                native,
-                config,
-                (Stream(config).text("name"), ""),
-            ))
+            Some(("streams", name, native, config, (Stream(config).text("name"), "")))
         });
         let consumers = profile.consumers.iter().filter_map(|(name, native)| {
             let consumer = Consumer::of(model, contract, name)?;
@@ -301,9 +282,8 @@ fn names(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findings
             };
             let known = streams.entry(consumer.stream.text("name")).or_default();
             let ours = consumer.name();
-            if let Some(other) = known
-                .iter()
-                .find(|other| **other != ours && may_equal(ours, other))
+            if let Some(other) =
+                known.iter().find(|other| **other != ours && may_equal(ours, other))
             {
                 let reason = format!(
                     "`{ours}` and `{other}` can expand to the same name; give them different prefixes."

@@ -47,11 +47,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
 /// Checks that `requestReply` and a reply channel without an address occur together.
 fn reply(of: &OperationRef<'_, '_>) -> Option<&'static str> {
     let unknown = of.has_native_reply();
-    let core = of
-        .profile
-        .publish
-        .as_ref()
-        .is_some_and(|publish| publish.stream.is_none());
+    let core = of.profile.publish.as_ref().is_some_and(|publish| publish.stream.is_none());
     match (&of.profile.request_reply, unknown) {
         (Some(_), true) if core => None,
         (Some(_), true) => Some("requestReply requires a Core NATS publish; use `api: core`."),
@@ -95,11 +91,9 @@ fn missed(model: &Model<'_>, of: &OperationRef<'_, '_>) -> Option<String> {
     let filter = of.contract.filter(of.operation.channel, consumer.filter());
     match filter.map(|filter| pattern.example_outside(&filter)) {
         Ok(None) => None,
-        Ok(Some(subject)) => Some(format!(
-            "Consumer {name} does not receive {subject}; widen its filter_subject."
-        )),
-        Err(error) => Some(format!(
-            "Consumer {name} has an invalid filter_subject: {error}."
-        )),
+        Ok(Some(subject)) => {
+            Some(format!("Consumer {name} does not receive {subject}; widen its filter_subject."))
+        }
+        Err(error) => Some(format!("Consumer {name} has an invalid filter_subject: {error}.")),
     }
 }

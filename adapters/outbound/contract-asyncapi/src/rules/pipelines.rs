@@ -21,12 +21,7 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                     let at = format!("/pipelines/{name}/steps/{position}{rest}");
                     findings.add(code, contract.at(at), reason);
                 };
-                let stage = Stage {
-                    model,
-                    contract,
-                    step,
-                    first: position == 0,
-                };
+                let stage = Stage { model, contract, step, first: position == 0 };
                 stage.check(output, &mut add);
                 output = stage.output();
             }
@@ -46,16 +41,9 @@ struct Stage<'m, 'a> {
 impl<'a> Stage<'_, 'a> {
     /// Only an aggregated interaction has an output. An acknowledgement is not one.
     fn output(&self) -> Option<Node<'a>> {
-        let interaction = self
-            .contract
-            .profile
-            .interactions
-            .get(self.step.interaction.as_ref()?)?;
-        let adapter = self
-            .contract
-            .profile
-            .adapters
-            .get(interaction.aggregation.as_ref()?)?;
+        let interaction =
+            self.contract.profile.interactions.get(self.step.interaction.as_ref()?)?;
+        let adapter = self.contract.profile.adapters.get(interaction.aggregation.as_ref()?)?;
         self.contract.schema(adapter.output_schema.as_ref()?)
     }
 
@@ -93,11 +81,7 @@ impl<'a> Stage<'_, 'a> {
             {
                 self.arguments(interaction, input, add);
             }
-        } else if let Some(of) = step
-            .operation
-            .as_ref()
-            .and_then(|name| self.contract.own(name))
-        {
+        } else if let Some(of) = step.operation.as_ref().and_then(|name| self.contract.own(name)) {
             if !of.operation.sends {
                 return add(
                     PIPELINE_STEP,
@@ -120,9 +104,8 @@ impl<'a> Stage<'_, 'a> {
     /// checked before it is published.
     fn arguments(&self, interaction: &Interaction, input: Option<Node<'a>>, add: &mut Add<'_>) {
         let inputs = interaction.inputs.iter();
-        let arguments: Vec<_> = inputs
-            .filter(|(_, input)| input.source == InputSource::Argument)
-            .collect();
+        let arguments: Vec<_> =
+            inputs.filter(|(_, input)| input.source == InputSource::Argument).collect();
         if arguments.is_empty() {
             return;
         }
@@ -161,18 +144,11 @@ impl<'a> Stage<'_, 'a> {
     ) {
         let bindings = &self.step.bindings;
         let subject = bindings.subject.iter().map(|(name, source)| {
-            (
-                format!("/bindings/subject/{name}"),
-                source,
-                parameter(of, name),
-                None,
-            )
+            (format!("/bindings/subject/{name}"), source, parameter(of, name), None)
         });
         let payload = bindings.payload.iter().map(|(pointer, source)| {
             let at = format!("/bindings/payload/{}", escaped(pointer));
-            let schema = message
-                .as_ref()
-                .and_then(|message| destination(message, pointer));
+            let schema = message.as_ref().and_then(|message| destination(message, pointer));
             (at, source, None, schema)
         });
         for (at, source, tokens, schema) in subject.chain(payload) {

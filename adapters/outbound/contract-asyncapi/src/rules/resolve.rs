@@ -28,10 +28,8 @@ fn imports(
         let at = contract.at(format_args!("/imports/{alias}"));
         let found = model.contract(&import.path);
         if in_cycles.contains(&(contract.file, import.path.as_str())) {
-            let reason = format!(
-                "Importing {} creates a cycle; remove one of the imports.",
-                import.path
-            );
+            let reason =
+                format!("Importing {} creates a cycle; remove one of the imports.", import.path);
             findings.add(RESOLVE_CYCLE, at, reason);
         } else if let Some(found) = found {
             let differs = [
@@ -39,9 +37,8 @@ fn imports(
                 ("version", &import.version, found.version),
                 ("sha256", &import.sha256, found.sha256.as_str()),
             ];
-            for (field, _, actual) in differs
-                .iter()
-                .filter(|(_, pinned, actual)| pinned.as_str() != *actual)
+            for (field, _, actual) in
+                differs.iter().filter(|(_, pinned, actual)| pinned.as_str() != *actual)
             {
                 let at = contract.at(format_args!("/imports/{alias}/{field}"));
                 let reason = format!(
@@ -107,10 +104,7 @@ fn references<'a>(root: Node<'a>, seen: &mut HashSet<(&'a str, String)>, finding
                 findings.add(RESOLVE_REFERENCE, node.place(), reason);
             }
             // If a chain breaks further on, only the broken reference is reported.
-            let cycle = node
-                .resolved()
-                .err()
-                .filter(|reason| reason == CYCLE_MESSAGE);
+            let cycle = node.resolved().err().filter(|reason| reason == CYCLE_MESSAGE);
             match (node.target(reference), cycle) {
                 (Err(reason), _) | (_, Some(reason)) => {
                     findings.add(RESOLVE_REFERENCE, node.place(), reason);
@@ -163,10 +157,7 @@ fn artifacts(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings
         };
         findings.add(RESOLVE_IMPORT, contract.at(at), reason);
     };
-    for (kind, natives) in [
-        ("streams", &profile.streams),
-        ("consumers", &profile.consumers),
-    ] {
+    for (kind, natives) in [("streams", &profile.streams), ("consumers", &profile.consumers)] {
         for (name, native) in natives {
             if let Source::External { artifact, pointer } = &native.source {
                 check(format!("/{kind}/{name}"), artifact, pointer);
@@ -200,8 +191,7 @@ impl Names<'_, '_> {
 
     fn unknown(&mut self, at: &str, kind: &str, name: &str) {
         let reason = format!("Unknown {kind} `{name}`; declare it or correct the name.");
-        self.findings
-            .add(RESOLVE_NAME, self.contract.at(at), reason);
+        self.findings.add(RESOLVE_NAME, self.contract.at(at), reason);
     }
 
     fn adapter<'n>(&mut self, at: &str, kind: &str, name: impl Into<Option<&'n String>>) {
@@ -239,12 +229,7 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
             );
         }
         if let Some(identity) = &channel.publisher_identity {
-            names.need(
-                &at,
-                "parameter",
-                &identity.peer_parameter,
-                &channel.parameters,
-            );
+            names.need(&at, "parameter", &identity.peer_parameter, &channel.parameters);
         }
     }
     for (position, link) in profile.links.iter().enumerate() {
@@ -255,21 +240,13 @@ fn names(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
     }
     for (name, operation) in &profile.operations {
         let at = format!("/operations/{name}");
-        for transport in [&operation.publish, &operation.subscribe]
-            .into_iter()
-            .flatten()
-        {
+        for transport in [&operation.publish, &operation.subscribe].into_iter().flatten() {
             names.need(&at, "stream", &transport.stream, &profile.streams);
             names.need(&at, "consumer", &transport.consumer, &profile.consumers);
         }
     }
     for (name, consumer) in &profile.consumers {
-        names.need(
-            &format!("/consumers/{name}"),
-            "stream",
-            &consumer.stream,
-            &profile.streams,
-        );
+        names.need(&format!("/consumers/{name}"), "stream", &consumer.stream, &profile.streams);
     }
     for (name, adapter) in &profile.adapters {
         let at = format!("/adapters/{name}");
@@ -306,13 +283,8 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
         ] {
             names.need(&at, "operation", local, &profile.operations);
         }
-        for foreign in [
-            &interaction.receiver_operation,
-            &interaction.sender_operation,
-        ] {
-            foreign
-                .iter()
-                .for_each(|foreign| operation(model, names, &at, foreign));
+        for foreign in [&interaction.receiver_operation, &interaction.sender_operation] {
+            foreign.iter().for_each(|foreign| operation(model, names, &at, foreign));
         }
         for (input, kind) in &interaction.inputs {
             let at = format!("{at}/inputs/{input}");
@@ -322,12 +294,7 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
         let bindings = &interaction.bindings;
         for source in bindings.subject.values().chain(bindings.payload.values()) {
             if let InteractionSource::Input(input) = source {
-                names.need(
-                    &format!("{at}/bindings"),
-                    "input",
-                    input,
-                    &interaction.inputs,
-                );
+                names.need(&format!("{at}/bindings"), "input", input, &interaction.inputs);
             }
         }
         names.adapter(&at, "audience", &interaction.audience.resolver);
@@ -338,11 +305,7 @@ fn interactions(model: &Model<'_>, names: &mut Names<'_, '_>) {
         names.adapter(&at, "delivery", &interaction.delivery.adapter);
         names.adapter(&at, "state-store", &interaction.delivery.state_store);
         let ownership = interaction.delivery.ownership.as_ref();
-        names.adapter(
-            &at,
-            "ownership",
-            ownership.map(|ownership| &ownership.adapter),
-        );
+        names.adapter(&at, "ownership", ownership.map(|ownership| &ownership.adapter));
     }
 }
 
@@ -350,21 +313,17 @@ fn operation(model: &Model<'_>, names: &mut Names<'_, '_>, at: &str, reference: 
     let known = match reference {
         Reference::Local(name) => names.contract.operations.contains_key(name.as_str()),
         // A wrong import has a finding of its own.
-        Reference::Imported {
-            contract: alias,
-            operation,
-        } => match names.contract.profile.imports.get(alias) {
-            None => return names.unknown(at, "import", alias),
-            Some(import) => model
-                .contract(&import.path)
-                .is_none_or(|other| other.operations.contains_key(operation.as_str())),
-        },
+        Reference::Imported { contract: alias, operation } => {
+            match names.contract.profile.imports.get(alias) {
+                None => return names.unknown(at, "import", alias),
+                Some(import) => model
+                    .contract(&import.path)
+                    .is_none_or(|other| other.operations.contains_key(operation.as_str())),
+            }
+        }
     };
     if !known {
-        let (Reference::Local(name)
-        | Reference::Imported {
-            operation: name, ..
-        }) = reference;
+        let (Reference::Local(name) | Reference::Imported { operation: name, .. }) = reference;
         names.unknown(at, "operation", name);
     }
 }

@@ -27,11 +27,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
             }
         }
         let requests = parts.request.and_then(|of| native::published(model, &of));
-        let cancel_result = parts
-            .interaction
-            .completion
-            .cancel_result_operation
-            .as_ref();
+        let cancel_result = parts.interaction.completion.cancel_result_operation.as_ref();
         for (member, operation) in [
             ("/resultOperation", parts.result),
             (
@@ -51,9 +47,7 @@ pub(crate) fn warn(model: &Model<'_>, warnings: &mut Findings) {
                 warnings.add(INTERACTION_RETENTION, parts.at(member), reason);
             }
             if parts.interaction.delivery.state == "durable"
-                && requests
-                    .as_ref()
-                    .is_some_and(|it| it.text("name") == stream)
+                && requests.as_ref().is_some_and(|it| it.text("name") == stream)
             {
                 let reason = format!(
                     "Requests and results share stream {stream}, so later requests can fill it and make accepted \
@@ -70,10 +64,7 @@ pub(crate) fn aggregation_mismatch(
     contract: &Contract<'_>,
     interaction: &Interaction,
 ) -> Option<String> {
-    let adapter = contract
-        .profile
-        .adapters
-        .get(interaction.aggregation.as_ref()?)?;
+    let adapter = contract.profile.adapters.get(interaction.aggregation.as_ref()?)?;
     let schema = contract.schema(adapter.output_schema.as_ref()?)?;
     let field = sole_required(&schema);
     let value = match field {
@@ -82,16 +73,10 @@ pub(crate) fn aggregation_mismatch(
     };
     let value = value.as_ref();
     let (output, fits) = match adapter.version.as_str() {
-        "count.v1" => (
-            "an integer",
-            allows(value, "integer") || allows(value, "number"),
-        ),
+        "count.v1" => ("an integer", allows(value, "integer") || allows(value, "number")),
         "list.v1" => {
             let items = value.and_then(|it| it.get("items"));
-            (
-                "an array of results",
-                allows(value, "array") && allows(items.as_ref(), "object"),
-            )
+            ("an array of results", allows(value, "array") && allows(items.as_ref(), "object"))
         }
         _ => return None,
     };

@@ -35,16 +35,11 @@ pub(crate) fn channels(model: &Model<'_>, findings: &mut Findings) {
 fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings: &mut Findings) {
     let at = (contract.file, format!("/channels/{name}"));
     let profile = contract.profile.channels.get(name);
-    let declared: BTreeSet<&str> = profile
-        .iter()
-        .flat_map(|profile| profile.parameters.keys().map(String::as_str))
-        .collect();
+    let declared: BTreeSet<&str> =
+        profile.iter().flat_map(|profile| profile.parameters.keys().map(String::as_str)).collect();
     let address = channel.address.unwrap_or_default();
-    let placeholders: Vec<&str> = address
-        .split('{')
-        .skip(1)
-        .filter_map(|rest| rest.split('}').next())
-        .collect();
+    let placeholders: Vec<&str> =
+        address.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
     let distinct: BTreeSet<&str> = placeholders.iter().copied().collect();
     let whole = address.split('.').filter(|token| token.contains('{'));
     let whole = whole.filter(|token| token.starts_with('{') && token.ends_with('}'));
@@ -102,11 +97,7 @@ fn filters(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
 impl Contract<'_> {
     /// Parses a subscription filter, whose placeholders are the channel's parameters.
     pub(crate) fn filter(&self, channel: &str, text: &str) -> Result<Pattern, PatternError> {
-        let parameters = self
-            .profile
-            .channels
-            .get(channel)
-            .map(|one| &one.parameters);
+        let parameters = self.profile.channels.get(channel).map(|one| &one.parameters);
         Pattern::parse(text, |name| {
             let kind = parameters?.get(name)?;
             self.domains.get(kind.as_str())?.clone().ok()
@@ -147,9 +138,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
     }
     let mut bindings: HashMap<&str, Index<(&str, &str)>> = HashMap::new();
     for contract in &model.contracts {
-        let index = bindings
-            .entry(&contract.profile.deployment.binding)
-            .or_default();
+        let index = bindings.entry(&contract.profile.deployment.binding).or_default();
         for (name, channel) in &contract.channels {
             let Some(Ok(pattern)) = &channel.pattern else {
                 continue;
@@ -163,11 +152,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
                     "The channel shares subjects with `{other}` in {file}; link their operations, or change one of \
                      the addresses."
                 );
-                findings.add(
-                    CHANNEL_FOREIGN,
-                    (here.0, format!("/channels/{name}")),
-                    reason,
-                );
+                findings.add(CHANNEL_FOREIGN, (here.0, format!("/channels/{name}")), reason);
             }
         }
         for (name, channel) in &contract.channels {

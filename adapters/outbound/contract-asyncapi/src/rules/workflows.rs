@@ -32,9 +32,7 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
     while let Some(node) = left.pop() {
         left.extend(node.members().map(|(_, member)| member));
         left.extend(node.items());
-        let call = node
-            .text("call")
-            .and_then(|call| call.strip_suffix("@default"));
+        let call = node.text("call").and_then(|call| call.strip_suffix("@default"));
         let Some((name, version)) = call.and_then(|call| call.split_once(':')) else {
             continue;
         };
@@ -53,11 +51,8 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
             .map(|(name, _)| name.as_str())
             .collect();
         let with = node.member("with");
-        let given: BTreeSet<&str> = with
-            .iter()
-            .flat_map(Node::members)
-            .map(|(name, _)| name)
-            .collect();
+        let given: BTreeSet<&str> =
+            with.iter().flat_map(Node::members).map(|(name, _)| name).collect();
         if given != wanted {
             let wanted = Vec::from_iter(wanted).join(", ");
             findings.add(
@@ -77,23 +72,16 @@ fn schemas(
     document: &Node<'_>,
     findings: &mut Findings,
 ) {
-    let ends = [
-        ("input", &workflow.input_schema),
-        ("output", &workflow.output_schema),
-    ];
+    let ends = [("input", &workflow.input_schema), ("output", &workflow.output_schema)];
     for (end, declared) in ends {
-        let written = document
-            .get(end)
-            .and_then(|end| end.get("schema")?.get("document"));
+        let written = document.get(end).and_then(|end| end.get("schema")?.get("document"));
         let (Some(written), Some(declared)) = (written, contract.schema(declared)) else {
             continue;
         };
         let identities = [&written, &declared].map(|schema| model.schemas.identity(schema));
         if identities[0].is_err() || identities[0] != identities[1] {
-            let reason = format!(
-                "The schema must equal the {end}Schema declared in {}.",
-                contract.file
-            );
+            let reason =
+                format!("The schema must equal the {end}Schema declared in {}.", contract.file);
             findings.add(WORKFLOW_CALL, written.place(), reason);
         }
     }

@@ -27,11 +27,7 @@ pub(super) struct Converter<'m, 'a> {
 
 impl<'m, 'a> Converter<'m, 'a> {
     pub(super) fn new(model: &'m Model<'a>, contract: &'m Contract<'a>) -> Self {
-        Self {
-            model,
-            contract,
-            validators: Validators::default(),
-        }
+        Self { model, contract, validators: Validators::default() }
     }
 
     pub(super) fn contract(&mut self, closure_digest: String) -> Result<definition::Contract> {
@@ -60,12 +56,7 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     fn interaction(&mut self, interaction: &'a profile::Interaction) -> Result<Interaction> {
-        let profile::Interaction {
-            audience,
-            dispatch,
-            completion,
-            ..
-        } = interaction;
+        let profile::Interaction { audience, dispatch, completion, .. } = interaction;
         let manifest = || required(dispatch.branches_input.clone(), "branchesInput");
         Ok(Interaction {
             request: interaction
@@ -139,22 +130,13 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     fn results(&mut self, operation: &str, interaction: &profile::Interaction) -> Result<Results> {
-        let profile::Interaction {
-            correlation,
-            completion,
-            ..
-        } = interaction;
+        let profile::Interaction { correlation, completion, .. } = interaction;
         let pointer = |expression: &str| {
-            expression
-                .split_once('#')
-                .map_or("", |(_, pointer)| pointer)
-                .to_owned()
+            expression.split_once('#').map_or("", |(_, pointer)| pointer).to_owned()
         };
         let success = required(completion.success.as_ref(), "success")?;
-        let cancellation = match (
-            &completion.cancel_operation,
-            &completion.cancel_result_operation,
-        ) {
+        let cancellation = match (&completion.cancel_operation, &completion.cancel_result_operation)
+        {
             (Some(request), Some(result)) => Some(Cancellation {
                 request: self.sender(request)?,
                 result: self.receiver(result)?,
@@ -192,41 +174,24 @@ impl<'m, 'a> Converter<'m, 'a> {
                 Action::Send(name, bindings)
             }
         };
-        Ok(Step {
-            input_adapter: self.optional_adapter(step.input_adapter.as_ref())?,
-            action,
-        })
+        Ok(Step { input_adapter: self.optional_adapter(step.input_adapter.as_ref())?, action })
     }
 
     fn sender(&mut self, name: &str) -> Result<Sender> {
         let of = self.operation(name)?;
         let reply = of.profile.request_reply.as_ref().map(|options| {
-            let listed = of
-                .operation
-                .node
-                .get("reply")
-                .and_then(|reply| reply.get("messages"));
-            let mut messages: Vec<_> = listed
-                .iter()
-                .flat_map(Node::items)
-                .filter_map(|one| one.resolved().ok())
-                .collect();
+            let listed = of.operation.node.get("reply").and_then(|reply| reply.get("messages"));
+            let mut messages: Vec<_> =
+                listed.iter().flat_map(Node::items).filter_map(|one| one.resolved().ok()).collect();
             if messages.is_empty() {
-                let channel = of
-                    .operation
-                    .reply_channel()
-                    .and_then(|name| self.contract.channels.get(name));
+                let channel =
+                    of.operation.reply_channel().and_then(|name| self.contract.channels.get(name));
                 messages.extend(
-                    channel
-                        .into_iter()
-                        .flat_map(|channel| channel.messages.values().cloned()),
+                    channel.into_iter().flat_map(|channel| channel.messages.values().cloned()),
                 );
             }
             let timeout_ms = options["timeoutMs"].as_u64().unwrap_or_default();
-            self.payloads(&messages).map(|payloads| Reply {
-                timeout_ms,
-                payloads,
-            })
+            self.payloads(&messages).map(|payloads| Reply { timeout_ms, payloads })
         });
         Ok(Sender {
             address: address(&of)?,
@@ -241,14 +206,11 @@ impl<'m, 'a> Converter<'m, 'a> {
 
     fn receiver(&mut self, name: &str) -> Result<Receiver> {
         let of = self.operation(name)?;
-        let channel = required(
-            self.contract.profile.channels.get(of.operation.channel),
-            "channel",
-        )?;
+        let channel =
+            required(self.contract.profile.channels.get(of.operation.channel), "channel")?;
         let consumer = native::consumer(self.model, &of);
-        if let Some(name) = consumer
-            .map(|consumer| consumer.name())
-            .filter(|name| name.contains('{'))
+        if let Some(name) =
+            consumer.map(|consumer| consumer.name()).filter(|name| name.contains('{'))
         {
             return Err(format!(
                 "results need a single consumer; remove the placeholder from {name}"
@@ -269,15 +231,11 @@ impl<'m, 'a> Converter<'m, 'a> {
 
     /// The receiver's consumer, with its placeholders numbered by their position in the filter.
     fn peer_consumer(&self, interaction: &'a profile::Interaction) -> Option<PeerConsumer> {
-        let receiver = self
-            .model
-            .operation(self.contract, interaction.receiver_operation.as_ref()?)?;
+        let receiver =
+            self.model.operation(self.contract, interaction.receiver_operation.as_ref()?)?;
         let consumer = native::consumer(self.model, &receiver)?;
-        let placeholders = consumer
-            .filter()
-            .split('.')
-            .enumerate()
-            .filter(|(_, token)| token.starts_with('{'));
+        let placeholders =
+            consumer.filter().split('.').enumerate().filter(|(_, token)| token.starts_with('{'));
         Some(PeerConsumer {
             stream: consumer.stream.text("name").to_owned(),
             name: placeholders.fold(consumer.name().to_owned(), |name, (index, token)| {
@@ -288,10 +246,8 @@ impl<'m, 'a> Converter<'m, 'a> {
 
     fn adapter(&mut self, name: &str) -> Result<Adapter> {
         let adapter = required(self.contract.profile.adapters.get(name), name)?;
-        let output = adapter
-            .output_schema
-            .as_ref()
-            .and_then(|pointer| self.contract.schema(pointer));
+        let output =
+            adapter.output_schema.as_ref().and_then(|pointer| self.contract.schema(pointer));
         Ok(Adapter {
             version: adapter.version.clone(),
             input_schema: adapter
@@ -304,10 +260,7 @@ impl<'m, 'a> Converter<'m, 'a> {
                 .as_ref()
                 .map(|pointer| self.schema(pointer))
                 .transpose()?,
-            output_field: output
-                .as_ref()
-                .and_then(schema::sole_required)
-                .map(str::to_owned),
+            output_field: output.as_ref().and_then(schema::sole_required).map(str::to_owned),
         })
     }
 
@@ -320,8 +273,7 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     fn schema(&mut self, pointer: &str) -> Result<SchemaId> {
-        self.validators
-            .add(Some(&required(self.contract.schema(pointer), pointer)?))
+        self.validators.add(Some(&required(self.contract.schema(pointer), pointer)?))
     }
 
     /// A channel without messages, or a message without a payload schema, allows any payload.
@@ -338,10 +290,7 @@ impl<'m, 'a> Converter<'m, 'a> {
 
 /// The parameter that names the publishing peer. A cancellation channel has no other.
 pub(super) fn peer_parameter(channel: &profile::Channel) -> Option<&String> {
-    let declared = channel
-        .publisher_identity
-        .as_ref()
-        .map(|identity| &identity.peer_parameter);
+    let declared = channel.publisher_identity.as_ref().map(|identity| &identity.peer_parameter);
     declared.or_else(|| channel.parameters.keys().next())
 }
 
@@ -353,10 +302,7 @@ fn address(of: &OperationRef<'_, '_>) -> Result<Address> {
     let template = required(of.channel.address, &format!("the address of {}", of.name))?;
     let channel = of.contract.profile.channels.get(of.operation.channel);
     let tokens = template.split('.').map(|token| {
-        let Some(name) = token
-            .strip_prefix('{')
-            .and_then(|rest| rest.strip_suffix('}'))
-        else {
+        let Some(name) = token.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {
             return Ok(Token::Literal(token.to_owned()));
         };
         let values = channel.and_then(|channel| domain(of.contract, channel.parameters.get(name)?));
@@ -374,10 +320,7 @@ fn rule(completion: &profile::Completion) -> Result<Rule> {
             "all-successful" => CompletionMode::AllSuccessful,
             _ => CompletionMode::Quorum(match required(completion.quorum.as_ref(), "quorum")? {
                 profile::Quorum::Count(count) => Quorum::Count(count.unsigned_abs()),
-                profile::Quorum::Fraction {
-                    numerator,
-                    denominator,
-                } => Quorum::Fraction {
+                profile::Quorum::Fraction { numerator, denominator } => Quorum::Fraction {
                     numerator: numerator.unsigned_abs(),
                     denominator: denominator.unsigned_abs(),
                 },
@@ -402,13 +345,8 @@ fn request_bindings(interaction: &profile::Interaction) -> Bindings {
     });
     for (field, source, pointer) in interaction.correlation_fields() {
         if interaction.bound_parent(pointer).is_some() {
-            let binding = if field == "operation" {
-                Binding::Context
-            } else {
-                Binding::Branch
-            };
-            all.payload
-                .insert(pointer.to_owned(), binding(source.to_owned()));
+            let binding = if field == "operation" { Binding::Context } else { Binding::Branch };
+            all.payload.insert(pointer.to_owned(), binding(source.to_owned()));
         }
     }
     all
@@ -416,15 +354,9 @@ fn request_bindings(interaction: &profile::Interaction) -> Bindings {
 
 fn bindings<S>(bindings: &profile::Bindings<S>, convert: impl Fn(&S) -> Binding) -> Bindings {
     let all = |sources: &profile::Named<S>| {
-        sources
-            .iter()
-            .map(|(to, source)| (to.clone(), convert(source)))
-            .collect()
+        sources.iter().map(|(to, source)| (to.clone(), convert(source))).collect()
     };
-    Bindings {
-        subject: all(&bindings.subject),
-        payload: all(&bindings.payload),
-    }
+    Bindings { subject: all(&bindings.subject), payload: all(&bindings.payload) }
 }
 
 /// Converts each entry, and names the one that fails.

@@ -15,9 +15,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 /// The DER bytes before the key in an Ed25519 SubjectPublicKeyInfo (RFC 8410).
-const KEY_PREFIX: [u8; 12] = [
-    0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00,
-];
+const KEY_PREFIX: [u8; 12] =
+    [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// The deployment that evidence must be about.
 #[derive(Clone, Copy, Debug)]
@@ -101,9 +100,7 @@ impl Runtime {
         let mut signed = false;
         for (number, line) in (1..).zip(trust.keys) {
             let bytes = STANDARD.decode(line.trim()).unwrap_or_default();
-            let key = bytes
-                .strip_prefix(&KEY_PREFIX)
-                .filter(|key| key.len() == 32);
+            let key = bytes.strip_prefix(&KEY_PREFIX).filter(|key| key.len() == 32);
             let key = UnparsedPublicKey::new(&ED25519, key.ok_or(EvidenceError::Key(number))?);
             signed |= key.verify(document, signature).is_ok();
         }
@@ -129,18 +126,12 @@ impl Runtime {
             found.push("users is empty; list every user of the account".to_owned());
         }
         let inbox = trust.inbox_prefix.unwrap_or("_INBOX");
-        found.extend(
-            self.boundary
-                .violations(&document.users, &document.imports, inbox),
-        );
+        found.extend(self.boundary.violations(&document.users, &document.imports, inbox));
         if !found.is_empty() {
             return Err(EvidenceError::Refused(found));
         }
         let expires_at_ms = u64::try_from(expires_at.unix_timestamp()).unwrap_or(0) * 1000;
-        Ok(Evidence {
-            document,
-            expires_at_ms,
-        })
+        Ok(Evidence { document, expires_at_ms })
     }
 }
 

@@ -68,10 +68,7 @@ impl Bundle {
         let contract = select(&model, application)?;
         let mut converter = Converter::new(&model, contract);
         let converted = converter.contract(closure_digest(&model, contract));
-        let unsupported = |reason| Error::Unsupported {
-            file: contract.file.to_owned(),
-            reason,
-        };
+        let unsupported = |reason| Error::Unsupported { file: contract.file.to_owned(), reason };
         let interactions = contract.profile.interactions.iter();
         Ok(Runtime {
             aggregation_mismatches: interactions
@@ -124,10 +121,8 @@ fn select<'m, 'a>(
         Some(name) => contract.id == name || std::path::Path::new(contract.file).starts_with(name),
         None => {
             let profile = contract.profile;
-            let requests = profile
-                .operations
-                .values()
-                .any(|operation| operation.request_reply.is_some());
+            let requests =
+                profile.operations.values().any(|operation| operation.request_reply.is_some());
             model.contracts.len() == 1
                 || requests
                 || !profile.interactions.is_empty()
@@ -137,10 +132,7 @@ fn select<'m, 'a>(
     if let [contract] = model.contracts.iter().filter(matches).collect::<Vec<_>>()[..] {
         return Ok(contract);
     }
-    let all = model
-        .contracts
-        .iter()
-        .map(|contract| format!("{} ({})", contract.id, contract.file));
+    let all = model.contracts.iter().map(|contract| format!("{} ({})", contract.id, contract.file));
     Err(Error::Application(all.collect::<Vec<_>>().join(", ")))
 }
 
@@ -153,10 +145,8 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
             continue;
         }
         digests.insert(file, model.sha256(file).unwrap_or_default());
-        let imports = model
-            .contract(file)
-            .into_iter()
-            .flat_map(|found| found.profile.imports.values());
+        let imports =
+            model.contract(file).into_iter().flat_map(|found| found.profile.imports.values());
         files.extend(imports.map(|import| import.path.as_str()));
         let Some(root) = model.documents.node(file, "") else {
             continue;
@@ -164,21 +154,12 @@ fn closure_digest(model: &Model<'_>, contract: &model::Contract<'_>) -> String {
         let mut values = vec![root.value];
         while let Some(value) = values.pop() {
             files.extend(
-                reference(value)
-                    .and_then(|to| root.target(to).ok())
-                    .map(|target| target.file),
+                reference(value).and_then(|to| root.target(to).ok()).map(|target| target.file),
             );
-            values.extend(
-                value
-                    .as_object()
-                    .into_iter()
-                    .flat_map(|members| members.values()),
-            );
+            values.extend(value.as_object().into_iter().flat_map(|members| members.values()));
             values.extend(value.as_array().into_iter().flatten());
         }
     }
-    let lines = digests
-        .iter()
-        .map(|(file, digest)| format!("{digest} {file}\n"));
+    let lines = digests.iter().map(|(file, digest)| format!("{digest} {file}\n"));
     sha256(lines.collect::<String>().as_bytes())
 }

@@ -24,9 +24,8 @@ struct Targets<'a> {
 impl Validators {
     /// Compiles a schema, once. `None` allows any value.
     pub(super) fn add(&mut self, schema: Option<&Node<'_>>) -> Result<SchemaId, String> {
-        let id = schema.map_or_else(String::new, |schema| {
-            format!("{}#{}", schema.file, schema.pointer)
-        });
+        let id =
+            schema.map_or_else(String::new, |schema| format!("{}#{}", schema.file, schema.pointer));
         if !self.0.contains_key(&id) {
             let document = schema.map_or(Ok(Value::Bool(true)), self_contained)?;
             let compiled = Validator::build(&Options::default().offline(), &document);
@@ -41,10 +40,8 @@ impl Validators {
 
 impl Schemas for Validators {
     fn validate(&self, schema: &str, value: &Value) -> Result<(), String> {
-        let validator = self
-            .0
-            .get(schema)
-            .ok_or_else(|| format!("the contract has no schema {schema}"))?;
+        let validator =
+            self.0.get(schema).ok_or_else(|| format!("the contract has no schema {schema}"))?;
         let (pointer, reason) = match validator.first_error(value) {
             Ok(None) => return Ok(()),
             Ok(Some(error)) => (
@@ -87,15 +84,12 @@ impl<'a> Targets<'a> {
     fn copy(&mut self, node: &Node<'a>, role: Role) -> Result<Value, String> {
         match (role, node.value) {
             (Role::Schema, value) if reference(value).is_some() => self.reference_to(node),
-            (Role::Schema, value) if value.get("schemaFormat").is_some() => self.reference_to(
-                &node
-                    .member("schema")
-                    .ok_or("schemaFormat requires a schema")?,
-            ),
-            (Role::Schemas, Value::Array(_)) => node
-                .items()
-                .map(|item| self.copy(&item, Role::Schema))
-                .collect(),
+            (Role::Schema, value) if value.get("schemaFormat").is_some() => {
+                self.reference_to(&node.member("schema").ok_or("schemaFormat requires a schema")?)
+            }
+            (Role::Schemas, Value::Array(_)) => {
+                node.items().map(|item| self.copy(&item, Role::Schema)).collect()
+            }
             (Role::Schema | Role::Schemas, Value::Object(_)) => {
                 let mut copy = Map::new();
                 for (key, member) in node.members() {

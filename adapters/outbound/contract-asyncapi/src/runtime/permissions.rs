@@ -66,27 +66,19 @@ impl Boundary {
     pub(super) fn of(contract: &Contract<'_>) -> Self {
         let profile = contract.profile;
         let channel_of = |operation: &str| Some(contract.operations.get(operation)?.channel);
-        let completions = profile
-            .interactions
-            .values()
-            .map(|interaction| &interaction.completion);
+        let completions = profile.interactions.values().map(|interaction| &interaction.completion);
         let cancellations: Vec<_> = completions
             .filter_map(|one| channel_of(one.cancel_result_operation.as_ref()?))
             .collect();
         let identities = profile.channels.iter().filter(|(name, channel)| {
             channel.publisher_identity.is_some() || cancellations.contains(&name.as_str())
         });
-        let requests = profile
-            .operations
-            .iter()
-            .filter(|(_, operation)| operation.request_reply.is_some());
+        let requests =
+            profile.operations.iter().filter(|(_, operation)| operation.request_reply.is_some());
         Self {
             identities: identities
                 .filter_map(|(name, channel)| {
-                    Some((
-                        Address::of(contract, name)?,
-                        peer_parameter(channel)?.clone(),
-                    ))
+                    Some((Address::of(contract, name)?, peer_parameter(channel)?.clone()))
                 })
                 .collect(),
             requests: requests
@@ -110,12 +102,8 @@ impl Boundary {
     ) -> Vec<String> {
         let inbox = format!("{inbox}.>");
         let mut found = Vec::new();
-        let lists = users
-            .iter()
-            .flat_map(|user| [&user.publish, &user.subscribe]);
-        let subjects = lists
-            .flat_map(|list| list.allow.iter().chain(&list.deny))
-            .chain(imports);
+        let lists = users.iter().flat_map(|user| [&user.publish, &user.subscribe]);
+        let subjects = lists.flat_map(|list| list.allow.iter().chain(&list.deny)).chain(imports);
         for subject in subjects.filter(|subject| !is_plain(subject)) {
             found.push(format!(
                 "`{subject}` is not a plain subject; expand templates and omit queue names"
@@ -147,17 +135,11 @@ impl Boundary {
         }
         for (address, parameter) in &self.identities {
             let mut exempt = user.publish.deny.clone();
-            let peer = user
-                .peer
-                .as_deref()
-                .filter(|peer| domain_core::subject::is_token(peer));
+            let peer = user.peer.as_deref().filter(|peer| domain_core::subject::is_token(peer));
             exempt.extend(peer.map(|peer| {
                 wildcards(&address.template.replace(&format!("{{{parameter}}}"), peer))
             }));
-            let subject = user
-                .publish
-                .allowed()
-                .find_map(|allow| address.example(allow, &exempt));
+            let subject = user.publish.allowed().find_map(|allow| address.example(allow, &exempt));
             found.extend(
                 subject.map(|subject| format!("may publish to {subject} without being that peer")),
             );
@@ -171,10 +153,8 @@ impl Boundary {
                 "may publish to {subject}, which only an administrator that is not a peer may do"
             ));
         }
-        for (operation, address) in self
-            .requests
-            .iter()
-            .filter(|(name, _)| !user.responds_to.contains(name))
+        for (operation, address) in
+            self.requests.iter().filter(|(name, _)| !user.responds_to.contains(name))
         {
             let subject = user
                 .subscribe
@@ -235,9 +215,7 @@ impl Permission {
 
     /// The part of `subject` that is allowed, unless a single `deny` entry covers that part.
     fn grants(&self, subject: &str) -> Option<String> {
-        let mut common = self
-            .allowed()
-            .filter_map(|allow| intersection(allow, subject));
+        let mut common = self.allowed().filter_map(|allow| intersection(allow, subject));
         let exempt = || self.deny.iter().map(String::as_str).chain(NOT_DOMAINS);
         common.find(|common| {
             !exempt().any(|deny| intersection(deny, common).as_ref() == Some(common))
@@ -253,9 +231,7 @@ fn is_plain(subject: &str) -> bool {
 
 /// Replaces each placeholder with `*`.
 fn wildcards(template: &str) -> String {
-    let tokens = template
-        .split('.')
-        .map(|token| if token.starts_with('{') { "*" } else { token });
+    let tokens = template.split('.').map(|token| if token.starts_with('{') { "*" } else { token });
     tokens.collect::<Vec<_>>().join(".")
 }
 

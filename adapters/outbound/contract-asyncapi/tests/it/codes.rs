@@ -15,14 +15,8 @@ fn fixtures() -> Value {
 
 fn edits(list: &Value) -> Vec<Vec<&str>> {
     let list = list.as_array().into_iter().flatten();
-    list.map(|edit| {
-        edit.as_array()
-            .unwrap()
-            .iter()
-            .map(|part| part.as_str().unwrap())
-            .collect()
-    })
-    .collect()
+    list.map(|edit| edit.as_array().unwrap().iter().map(|part| part.as_str().unwrap()).collect())
+        .collect()
 }
 
 /// The findings for one fixture's bundle.
@@ -34,9 +28,7 @@ fn outcome(both: &Value, case: &Value) -> Vec<Finding> {
     if let Err(findings) = plant.lock() {
         return findings;
     }
-    edits(&case["then"])
-        .iter()
-        .for_each(|edit| plant.edit(edit));
+    edits(&case["then"]).iter().for_each(|edit| plant.edit(edit));
     if case["relock"] == true {
         plant.relock();
     }
@@ -82,17 +74,11 @@ fn codes_fixtures_and_the_registry_are_the_same_list() {
             (code, cells.next().unwrap())
         })
         .collect();
-    let known: Vec<(&str, &str)> = code::ALL
-        .iter()
-        .map(|(code, meaning)| (code.as_str(), *meaning))
-        .collect();
+    let known: Vec<(&str, &str)> =
+        code::ALL.iter().map(|(code, meaning)| (code.as_str(), *meaning)).collect();
     assert_eq!(listed, known);
     let fixtures = fixtures();
-    let fixtures: BTreeSet<&str> = fixtures
-        .as_object()
-        .unwrap()
-        .keys()
-        .map(String::as_str)
-        .collect();
+    let fixtures: BTreeSet<&str> =
+        fixtures.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(fixtures, known.iter().map(|(code, _)| *code).collect());
 }

@@ -36,9 +36,6 @@ fn asyncapi_examples_lack_only_the_profile() {
     let found = findings(Bundle::read(bundle.path()).unwrap_err());
     let files: BTreeSet<_> = found.iter().map(|finding| &finding.file).collect();
     assert_eq!(files.len(), count);
-    let others: Vec<_> = found
-        .iter()
-        .filter(|one| one.code != code::READ_PROFILE)
-        .collect();
+    let others: Vec<_> = found.iter().filter(|one| one.code != code::READ_PROFILE).collect();
     assert!(others.is_empty(), "{others:#?}");
 }

@@ -33,9 +33,7 @@ fn write(files: &[Generated], folder: &Path) {
 }
 
 fn run(command: &mut Command) -> String {
-    let output = command
-        .output()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}\n{text}");
     text.into_owned()
@@ -48,14 +46,7 @@ fn rust_compiles_and_passes_its_cases() {
     let program = folder.path().join("contracts");
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     run(Command::new(rustc)
-        .args([
-            "--test",
-            "--edition=2024",
-            "--crate-name=contracts",
-            "-Dwarnings",
-            "mod.rs",
-            "-o",
-        ])
+        .args(["--test", "--edition=2024", "--crate-name=contracts", "-Dwarnings", "mod.rs", "-o"])
         .arg(&program)
         .current_dir(folder.path()));
     let printed = run(&mut Command::new(program));
@@ -68,27 +59,12 @@ fn typescript_compiles_and_passes_its_cases() {
     write(&generate(&bundle(), Language::TypeScript), folder.path());
     run(Command::new("node")
         .arg(compiler())
-        .args([
-            "--strict",
-            "--noUnusedLocals",
-            "--noUncheckedIndexedAccess",
-            "--target",
-            "es2022",
-        ])
-        .args([
-            "--module",
-            "es2022",
-            "--moduleResolution",
-            "bundler",
-            "planner.ts",
-            "worker.ts",
-        ])
+        .args(["--strict", "--noUnusedLocals", "--noUncheckedIndexedAccess", "--target", "es2022"])
+        .args(["--module", "es2022", "--moduleResolution", "bundler", "planner.ts", "worker.ts"])
         .current_dir(folder.path()));
     let package = folder.path().join("package.json");
     std::fs::write(package, r#"{"type": "module"}"#).unwrap();
-    let printed = run(Command::new("node")
-        .arg("cases.test.mjs")
-        .current_dir(folder.path()));
+    let printed = run(Command::new("node").arg("cases.test.mjs").current_dir(folder.path()));
     assert!(printed.contains("cases hold"), "{printed}");
 }
 
@@ -99,13 +75,7 @@ fn compiler() -> PathBuf {
     if !compiler.is_file() {
         std::fs::create_dir_all(&home).unwrap();
         run(Command::new("npm")
-            .args([
-                "install",
-                "--ignore-scripts",
-                "--no-audit",
-                "--no-fund",
-                "typescript@5.9.3",
-            ])
+            .args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "typescript@5.9.3"])
             .arg("--prefix")
             .arg(&home));
     }

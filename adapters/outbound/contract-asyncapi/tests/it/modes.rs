@@ -70,11 +70,7 @@ fn declared_branches_bring_their_own_input() {
 #[test]
 fn accepts_gathering_without_a_request() {
     let plant = passes(&[
-        [
-            "P",
-            INDEPENDENT,
-            "dispatch: {mode: none, branchKey: declared, branchesInput: work}",
-        ],
+        ["P", INDEPENDENT, "dispatch: {mode: none, branchKey: declared, branchesInput: work}"],
         ["P", CREW, WORK],
         SCHEMA,
         [
@@ -82,16 +78,8 @@ fn accepts_gathering_without_a_request() {
             "      requestOperation: sendAsk\n      receiverOperation: {contract: worker, operation: onAsk}\n",
             "",
         ],
-        [
-            "P",
-            "operationId: {source: generated",
-            "operationId: {source: argument",
-        ],
-        [
-            "P",
-            "        subject: {peer: {branch: peerId}}",
-            "        subject: {}",
-        ],
+        ["P", "operationId: {source: generated", "operationId: {source: argument"],
+        ["P", "        subject: {peer: {branch: peerId}}", "        subject: {}"],
         [
             "P",
             "        payload: {/op: {input: operationId}, /branch: {branch: id}, /attempt: {branch: attempt}, /peer: {branch: peerId}, /fence: {branch: fence}, /site: {input: site}}",
@@ -102,10 +90,7 @@ fn accepts_gathering_without_a_request() {
     plant.edit(&["P", "stateStore:", "adapter: outbox, stateStore:"]);
     plant.lock().unwrap();
     let findings = plant.check(&Options::default()).unwrap_err();
-    assert!(
-        findings[0].message.contains("sends no request; remove"),
-        "{findings:?}"
-    );
+    assert!(findings[0].message.contains("sends no request; remove"), "{findings:?}");
 }
 
 /// In-memory delivery needs no delivery adapter or state store. Completion `none` has no results to verify or aggregate.
@@ -149,9 +134,7 @@ fn operation_messages_must_belong_to_its_channel() {
     let findings = plant.check(&Options::default()).unwrap_err();
     let findings: Vec<_> = findings.iter().map(ToString::to_string).collect();
     assert!(
-        findings
-            .iter()
-            .any(|finding| finding.contains("a message of its channel")),
+        findings.iter().any(|finding| finding.contains("a message of its channel")),
         "{findings:?}"
     );
 }

@@ -40,9 +40,7 @@ const REQUEST: [[&str; 3]; 4] = [
 ];
 
 fn load(plant: &Plant, application: Option<&str>) -> Result<Runtime, Error> {
-    Bundle::read(plant.folder())
-        .unwrap()
-        .runtime(application, &Options::default())
+    Bundle::read(plant.folder()).unwrap().runtime(application, &Options::default())
 }
 
 fn edited(edits: &[[&str; 3]]) -> (Plant, Runtime) {
@@ -58,82 +56,37 @@ fn edited(edits: &[[&str; 3]]) -> (Plant, Runtime) {
 fn converts_the_example() {
     let (plant, runtime) = edited(&REQUEST);
     let inspect = &runtime.contract().interactions["inspect"];
-    let quorum = Quorum::Fraction {
-        numerator: 2,
-        denominator: 3,
-    };
+    let quorum = Quorum::Fraction { numerator: 2, denominator: 3 };
     assert_eq!(inspect.rule.mode, CompletionMode::Quorum(quorum));
-    assert_eq!(
-        inspect
-            .peer_consumer
-            .as_ref()
-            .unwrap()
-            .of("crew.north.ask")
-            .name,
-        "worker-north"
-    );
-    assert_eq!(
-        inspect
-            .aggregation
-            .as_ref()
-            .unwrap()
-            .output_field
-            .as_deref(),
-        Some("approvals")
-    );
+    assert_eq!(inspect.peer_consumer.as_ref().unwrap().of("crew.north.ask").name, "worker-north");
+    assert_eq!(inspect.aggregation.as_ref().unwrap().output_field.as_deref(), Some("approvals"));
     let results = inspect.results.as_ref().unwrap();
     assert_eq!(results.receiver.address.filter(), "crew.*.answer");
     assert_eq!(results.correlation.fence, "/fence");
-    let reply = runtime.contract().senders["getPlan"]
-        .reply
-        .as_ref()
-        .unwrap();
-    let accepts = |value| {
-        runtime
-            .schemas()
-            .validate(&reply.payloads[0], &value)
-            .is_ok()
-    };
-    assert_eq!(
-        (reply.timeout_ms, accepts(json!(1)), accepts(json!("1"))),
-        (500, true, false)
-    );
+    let reply = runtime.contract().senders["getPlan"].reply.as_ref().unwrap();
+    let accepts = |value| runtime.schemas().validate(&reply.payloads[0], &value).is_ok();
+    assert_eq!((reply.timeout_ms, accepts(json!(1)), accepts(json!("1"))), (500, true, false));
 
     for name in ["worker", "urn:example:worker"] {
         assert!(!load(&plant, Some(name)).unwrap().needs_evidence());
     }
     let unknown = load(&plant, Some("work")).unwrap_err().to_string();
-    assert!(
-        unknown.contains("urn:example:planner (planner/"),
-        "{unknown}"
-    );
+    assert!(unknown.contains("urn:example:planner (planner/"), "{unknown}");
     plant.edit(&["C", "Site: {type: string}", "Site: {type: integer}"]);
-    assert!(
-        matches!(load(&plant, None), Err(Error::Refused(_))),
-        "the lock is checked"
-    );
+    assert!(matches!(load(&plant, None), Err(Error::Refused(_))), "the lock is checked");
 }
 
 #[test]
 fn the_closure_digest_covers_referenced_files_only() {
     let digests = |runtime: &Runtime| {
-        (
-            runtime.contract().digest.clone(),
-            runtime.contract().closure_digest.clone(),
-        )
+        (runtime.contract().digest.clone(), runtime.contract().closure_digest.clone())
     };
     let (plant, original) = edited(&[]);
     plant.edit(&["notes.txt", "unrelated"]);
     plant.lock().unwrap();
     assert_eq!(digests(&load(&plant, None).unwrap()), digests(&original));
-    let changed = digests(
-        &edited(&[[
-            "C",
-            "Site: {type: string}",
-            "Site: {type: string, maxLength: 9}",
-        ]])
-        .1,
-    );
+    let changed =
+        digests(&edited(&[["C", "Site: {type: string}", "Site: {type: string, maxLength: 9}"]]).1);
     assert_eq!(changed.0, digests(&original).0);
     assert_ne!(changed.1, digests(&original).1);
 }
@@ -143,11 +96,7 @@ fn with_tree(schema: &str) -> Runtime {
     let tree = &format!("Tree: {schema}\nSite:");
     let (_, runtime) = edited(&[
         ["C", "Site:", tree],
-        [
-            "P",
-            "    Site:",
-            "    Tree: {$ref: '../../shared/crew.yaml#/Tree'}\n    Site:",
-        ],
+        ["P", "    Site:", "    Tree: {$ref: '../../shared/crew.yaml#/Tree'}\n    Site:"],
         [
             "P",
             "operations:\n",
@@ -169,25 +118,16 @@ fn validation_of_a_recursive_union_is_bounded() {
             "{{type: object, properties: {{op: {{const: {op}}}, args: {{type: array, items: {{$ref: '#/Tree'}}}}}}}}"
         )
     };
-    let runtime = with_tree(&format!(
-        "{{anyOf: [{}, {}, {{type: string}}]}}",
-        branch("all"),
-        branch("any")
-    ));
+    let runtime =
+        with_tree(&format!("{{anyOf: [{}, {}, {{type: string}}]}}", branch("all"), branch("any")));
     let validate = |leaf| {
-        let tree = (0..30).fold(
-            leaf,
-            |inner: Value, _| json!({"op": "any", "args": [inner]}),
-        );
+        let tree = (0..30).fold(leaf, |inner: Value, _| json!({"op": "any", "args": [inner]}));
         let schema = &runtime.contract().senders["sendTree"].payloads[0];
         runtime.schemas().validate(schema, &tree)
     };
     assert_eq!(validate(json!("hall")), Ok(()));
     let error = validate(json!(1)).unwrap_err();
-    assert!(
-        error.starts_with("the value is not valid under any"),
-        "{error}"
-    );
+    assert!(error.starts_with("the value is not valid under any"), "{error}");
 }
 
 #[test]
@@ -196,23 +136,12 @@ fn validates_across_files_and_recursively_without_showing_values() {
         "{type: object, properties: {title: {const: {title: a}}, site: {$ref: '#/Site'}, parts: {type: array, items: {$ref: '#/Tree'}}}}",
     );
     let validate = |value| {
-        runtime
-            .schemas()
-            .validate(&runtime.contract().senders["sendTree"].payloads[0], &value)
+        runtime.schemas().validate(&runtime.contract().senders["sendTree"].payloads[0], &value)
     };
-    assert_eq!(
-        validate(json!({"title": {"title": "a"}, "parts": [{"site": "hall"}]})),
-        Ok(())
-    );
-    assert!(
-        validate(json!({"title": {}})).is_err(),
-        "a property may be called like an annotation"
-    );
+    assert_eq!(validate(json!({"title": {"title": "a"}, "parts": [{"site": "hall"}]})), Ok(()));
+    assert!(validate(json!({"title": {}})).is_err(), "a property may be called like an annotation");
     let error = validate(json!({"parts": [{"site": ["secret"]}]})).unwrap_err();
-    assert_eq!(
-        error,
-        "at /parts/0/site: the value is not of type \"string\""
-    );
+    assert_eq!(error, "at /parts/0/site: the value is not of type \"string\"");
 }
 
 fn document(plant: &Plant) -> Value {
@@ -232,15 +161,9 @@ fn document(plant: &Plant) -> Value {
 
 fn verify(runtime: &Runtime, signed: &Value, presented: &Value) -> Result<Evidence, EvidenceError> {
     let key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
-    let keys = [format!(
-        "MCowBQYDK2VwAyEA{}",
-        STANDARD.encode(key.public_key())
-    )];
-    let trust = Trust {
-        keys: &keys,
-        environment: "production",
-        inbox_prefix: Some("_INBOX.planner"),
-    };
+    let keys = [format!("MCowBQYDK2VwAyEA{}", STANDARD.encode(key.public_key()))];
+    let trust =
+        Trust { keys: &keys, environment: "production", inbox_prefix: Some("_INBOX.planner") };
     runtime.verify_evidence(
         presented.to_string().as_bytes(),
         key.sign(signed.to_string().as_bytes()).as_ref(),
@@ -253,30 +176,14 @@ fn evidence_counts_only_as_signed_and_until_it_expires() {
     let (plant, runtime) = edited(&REQUEST);
     let document = document(&plant);
     let evidence = verify(&runtime, &document, &document).unwrap();
-    assert_eq!(
-        evidence.publisher_identity("answer", "north", 10_000),
-        Ok(())
-    );
+    assert_eq!(evidence.publisher_identity("answer", "north", 10_000), Ok(()));
     assert!(
-        evidence
-            .publisher_identity("answer", "north", 10_001)
-            .unwrap_err()
-            .contains("expired")
+        evidence.publisher_identity("answer", "north", 10_001).unwrap_err().contains("expired")
     );
     assert!(evidence.request_reply("getPlan", 10_001).is_err());
-    assert_eq!(
-        verify(&runtime, &json!({}), &document).unwrap_err(),
-        EvidenceError::Untrusted
-    );
-    let trust = Trust {
-        keys: &["AAAA".to_owned()],
-        environment: "production",
-        inbox_prefix: None,
-    };
-    assert_eq!(
-        runtime.verify_evidence(b"", b"", &trust).unwrap_err(),
-        EvidenceError::Key(1)
-    );
+    assert_eq!(verify(&runtime, &json!({}), &document).unwrap_err(), EvidenceError::Untrusted);
+    let trust = Trust { keys: &["AAAA".to_owned()], environment: "production", inbox_prefix: None };
+    assert_eq!(runtime.verify_evidence(b"", b"", &trust).unwrap_err(), EvidenceError::Key(1));
 }
 
 #[test]
@@ -284,84 +191,34 @@ fn evidence_with_broad_permissions_is_refused() {
     let (plant, runtime) = edited(&REQUEST);
     let north = "/users/0/publish/allow/0";
     let cases = [
-        (
-            "/environment",
-            json!("staging"),
-            Some("environment is staging"),
-        ),
+        ("/environment", json!("staging"), Some("environment is staging")),
         ("/bundleSha256", json!("00"), Some("bundleSha256 is 00")),
         ("/users", json!([]), Some("users is empty")),
-        (
-            north,
-            json!("crew.south.answer"),
-            Some("north may publish to crew.south.answer"),
-        ),
-        (
-            north,
-            json!("crew.*.answer"),
-            Some("north may publish to crew.aa.answer"),
-        ),
-        (
-            north,
-            json!("*.south.>"),
-            Some("north may publish to crew.south.answer"),
-        ),
+        (north, json!("crew.south.answer"), Some("north may publish to crew.south.answer")),
+        (north, json!("crew.*.answer"), Some("north may publish to crew.aa.answer")),
+        (north, json!("*.south.>"), Some("north may publish to crew.south.answer")),
         (north, json!("crew.north.>"), None),
         (north, json!("crew.NOT-A-PEER.answer"), None),
-        (
-            north,
-            json!("crew.{{name()}}.answer"),
-            Some("not a plain subject"),
-        ),
+        (north, json!("crew.{{name()}}.answer"), Some("not a plain subject")),
         (north, json!("$JS.API.>"), Some("$JS.API.STREAM.CREATE.>")),
-        (
-            north,
-            json!("$JS.hub.API.CONSUMER.CREATE.CREW"),
-            Some("only an administrator"),
-        ),
+        (north, json!("$JS.hub.API.CONSUMER.CREATE.CREW"), Some("only an administrator")),
         (north, json!("_INBOX.>"), Some("without being a responder")),
-        (
-            "/users/0/publish/allow",
-            json!([]),
-            Some("north may publish to crew.aa.answer"),
-        ),
-        (
-            "/users/0/subscribe/allow/0",
-            json!("plans.*"),
-            Some("may subscribe to plans.get"),
-        ),
-        (
-            "/users/0/peer",
-            json!("*"),
-            Some("north may publish to crew.north.answer"),
-        ),
-        (
-            "/users/1/allowResponses",
-            json!(true),
-            Some("allow_responses"),
-        ),
+        ("/users/0/publish/allow", json!([]), Some("north may publish to crew.aa.answer")),
+        ("/users/0/subscribe/allow/0", json!("plans.*"), Some("may subscribe to plans.get")),
+        ("/users/0/peer", json!("*"), Some("north may publish to crew.north.answer")),
+        ("/users/1/allowResponses", json!(true), Some("allow_responses")),
         (
             "/users/2/publish/deny/0",
             json!("crew.north.answer"),
             Some("ops may publish to crew.aa.answer"),
         ),
-        (
-            "/users/2/administrator",
-            json!(false),
-            Some("only an administrator"),
-        ),
-        (
-            "/imports/0",
-            json!("crew.>"),
-            Some("import crew.> lets unlisted users"),
-        ),
+        ("/users/2/administrator", json!(false), Some("only an administrator")),
+        ("/imports/0", json!("crew.>"), Some("import crew.> lets unlisted users")),
     ];
     for (pointer, value, expected) in cases {
         let mut document = document(&plant);
         *document.pointer_mut(pointer).unwrap() = value.clone();
-        let error = verify(&runtime, &document, &document)
-            .err()
-            .map(|error| error.to_string());
+        let error = verify(&runtime, &document, &document).err().map(|error| error.to_string());
         match (&error, expected) {
             (None, None) => {}
             (Some(error), Some(expected)) if error.contains(expected) => {}

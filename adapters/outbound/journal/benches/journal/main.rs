@@ -28,20 +28,12 @@ struct Extent {
     readings: usize,
 }
 
-const WHOLE: Extent = Extent {
-    turns: 60,
-    turn: Duration::from_millis(250),
-    records: 1_000_000,
-    readings: 9,
-};
+const WHOLE: Extent =
+    Extent { turns: 60, turn: Duration::from_millis(250), records: 1_000_000, readings: 9 };
 
 /// A smoke test. Its figures are meaningless.
-const QUICK: Extent = Extent {
-    turns: 3,
-    turn: Duration::from_millis(20),
-    records: 5_000,
-    readings: 2,
-};
+const QUICK: Extent =
+    Extent { turns: 3, turn: Duration::from_millis(20), records: 5_000, readings: 2 };
 
 fn main() {
     // Cargo adds `--bench`.

@@ -43,10 +43,7 @@ pub(crate) fn measure(folder: &Path, extent: &Extent, figures: &mut Figures) {
         let consumer = Arc::new(Counting::default());
         let begun = Instant::now();
         let subscription = journal
-            .subscribe(
-                Arc::clone(&consumer) as Arc<dyn Consumer>,
-                SubscribeOptions::default(),
-            )
+            .subscribe(Arc::clone(&consumer) as Arc<dyn Consumer>, SubscribeOptions::default())
             .expect("subscribed");
         let last = head.sequence().expect("records");
         subscription.barrier(last).expect("it gets there");
@@ -68,9 +65,8 @@ fn fill(path: &Path, records: u64) {
     let mut number = 0;
     while number < records {
         let until = records.min(number + at_once);
-        let appends: Vec<_> = (number..until)
-            .map(|number| journal.append_event(&event(number)))
-            .collect();
+        let appends: Vec<_> =
+            (number..until).map(|number| journal.append_event(&event(number))).collect();
         for append in appends {
             // The final count verifies that every append was committed.
             _ = append.wait();

@@ -39,18 +39,12 @@ impl JournalBroker {
     /// As for [`Journal::open`].
     pub fn open(path: &Path) -> Result<Self, OpenError> {
         // The relay already bounds in-flight events, and a record rejected for a full queue would leave a gap.
-        let limits = Limits {
-            max_queued_records: usize::MAX,
-            ..Limits::default()
-        };
+        let limits = Limits { max_queued_records: usize::MAX, ..Limits::default() };
         Ok(Self::new(Journal::open(path, registry(), limits)?))
     }
 
     fn new(journal: Journal) -> Self {
-        Self {
-            journal: Arc::new(journal),
-            whole: Mutex::default(),
-        }
+        Self { journal: Arc::new(journal), whole: Mutex::default() }
     }
 
     /// The journal, for consumers to read.
@@ -59,9 +53,7 @@ impl JournalBroker {
     }
 
     fn failure(&self) -> Option<Failure> {
-        self.journal
-            .failure()
-            .map(|failure| closed(Certainty::NotAccepted, &failure.to_string()))
+        self.journal.failure().map(|failure| closed(Certainty::NotAccepted, &failure.to_string()))
     }
 }
 
@@ -114,19 +106,10 @@ impl Broker for JournalBroker {
                         )
                     }
                 };
-                end = BatchOutcome::Failed(SendFailure {
-                    failure,
-                    lane_only: false,
-                });
+                end = BatchOutcome::Failed(SendFailure { failure, lane_only: false });
                 break;
             }
-            PublishResult {
-                offsets,
-                end,
-                producer: "journal".into(),
-                send,
-                took: since.elapsed(),
-            }
+            PublishResult { offsets, end, producer: "journal".into(), send, took: since.elapsed() }
         })
     }
 
@@ -139,8 +122,7 @@ impl Broker for JournalBroker {
     }
 
     async fn check_topic(&self, _: &Lane) -> TopicCheck {
-        self.failure()
-            .map_or(TopicCheck::AsBound, TopicCheck::Changed)
+        self.failure().map_or(TopicCheck::AsBound, TopicCheck::Changed)
     }
 }
 
@@ -150,26 +132,15 @@ fn record(event: &OutboxEvent) -> Result<EnvelopePublished, Failure> {
         let reason = format!(
             "the envelope has {bytes} bytes, which exceeds the journal's limit of {MAX_ENVELOPE_BYTES}"
         );
-        return Err(Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::RecordTooLarge,
-            reason,
-        ));
+        return Err(Failure::new(Certainty::NotAccepted, FailureClass::RecordTooLarge, reason));
     }
     let key = PartitionKey::from_stored(&event.key).map_err(|error| {
-        Failure::new(
-            Certainty::NotAccepted,
-            FailureClass::RecordIntegrity,
-            error.to_string(),
-        )
+        Failure::new(Certainty::NotAccepted, FailureClass::RecordIntegrity, error.to_string())
     })?;
     Ok(EnvelopePublished {
         occurrence: Occurrence::at(now()),
         partition_key: Sha256Digest::from_bytes(*key.digest().as_bytes()),
-        traceparent: event
-            .traceparent
-            .clone()
-            .filter(|text| is_traceparent(text)),
+        traceparent: event.traceparent.clone().filter(|text| is_traceparent(text)),
         envelope: event.envelope.clone(),
     })
 }
@@ -186,9 +157,7 @@ fn closed(certainty: Certainty, reason: &str) -> Failure {
 /// The record's timestamp, which is informational only.
 #[expect(clippy::disallowed_methods, reason = "a remark in the record")]
 fn now() -> OccurredAt {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let millis = i64::try_from(since.as_millis()).unwrap_or_default();
     OccurredAt::from_epoch_millis(millis).expect("64 bits of milliseconds are in range")
 }
@@ -209,11 +178,7 @@ mod tests {
 
         fn sync_data(&mut self) -> io::Result<()> {
             self.1 += 1;
-            if self.1 == 2 {
-                Err(io::ErrorKind::StorageFull.into())
-            } else {
-                self.0.sync_data()
-            }
+            if self.1 == 2 { Err(io::ErrorKind::StorageFull.into()) } else { self.0.sync_data() }
         }
 
         fn sync_all(&mut self) -> io::Result<()> {
@@ -230,11 +195,7 @@ mod tests {
         });
         let broker = JournalBroker::new(journal.expect("opened"));
         let destination = "all".parse().expect("a name");
-        let lane = Lane {
-            number: 0,
-            destination,
-            partition: 0,
-        };
+        let lane = Lane { number: 0, destination, partition: 0 };
         let event = OutboxEvent {
             position: 1,
             event_id: "e".to_owned(),
@@ -256,10 +217,8 @@ mod tests {
                 })
                 .await
         };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_time()
-            .build()
-            .expect("a runtime");
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         runtime.block_on(async {
             assert_eq!(broker.ready(&lane), Ok(()));
             assert_eq!(

@@ -104,15 +104,8 @@ impl Codec for EnvelopePublishedV1 {
             envelope: payload.bytes("envelope")?.to_owned(),
         };
         payload.finish()?;
-        if published
-            .traceparent
-            .as_deref()
-            .is_some_and(|text| !is_traceparent(text))
-        {
-            return Err(Error::Field {
-                name: "traceparent",
-                expected: "55 ASCII characters",
-            });
+        if published.traceparent.as_deref().is_some_and(|text| !is_traceparent(text)) {
+            return Err(Error::Field { name: "traceparent", expected: "55 ASCII characters" });
         }
         Ok(published)
     }

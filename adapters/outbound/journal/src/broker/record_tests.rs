@@ -39,11 +39,5 @@ fn round_trips_and_prints_on_one_line() {
     event.traceparent = None;
     assert_eq!(read(&event), Ok(event.clone()));
     event.traceparent = Some(TRACEPARENT[1..].to_owned());
-    assert!(matches!(
-        read(&event),
-        Err(Error::Field {
-            name: "traceparent",
-            ..
-        })
-    ));
+    assert!(matches!(read(&event), Err(Error::Field { name: "traceparent", .. })));
 }

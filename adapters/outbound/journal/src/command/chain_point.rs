@@ -19,10 +19,7 @@ pub(super) struct ParseError;
 
 impl From<ChainHead> for ChainPoint {
     fn from(head: ChainHead) -> ChainPoint {
-        ChainPoint {
-            sequence: head.records(),
-            checksum: head.checksum(),
-        }
+        ChainPoint { sequence: head.records(), checksum: head.checksum() }
     }
 }
 
@@ -32,10 +29,7 @@ impl FromStr for ChainPoint {
     fn from_str(text: &str) -> Result<ChainPoint, ParseError> {
         let (sequence, checksum) = text.split_once(':').ok_or(ParseError)?;
         let digest = Sha256Digest::from_hex(checksum).map_err(|_| ParseError)?;
-        Ok(ChainPoint {
-            sequence: sequence.parse().map_err(|_| ParseError)?,
-            checksum: digest,
-        })
+        Ok(ChainPoint { sequence: sequence.parse().map_err(|_| ParseError)?, checksum: digest })
     }
 }
 

@@ -46,11 +46,7 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         writeln!(out, "{summary}")?;
     } else {
         let (records, bytes) = (exported.head.records(), exported.head.end_offset());
-        writeln!(
-            out,
-            "wrote {}: {records} records, {bytes} bytes",
-            to.display()
-        )?;
+        writeln!(out, "wrote {}: {records} records, {bytes} bytes", to.display())?;
         writeln!(out, "head: {head}")?;
     }
     match cause {

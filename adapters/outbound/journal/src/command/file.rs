@@ -70,10 +70,7 @@ impl JournalArgs {
 /// The invalid record, if one caused the error.
 pub(super) fn rejection(error: &OpenError) -> Option<&Rejection> {
     match error {
-        OpenError::History {
-            source: ReadError::Rejected(rejection),
-            ..
-        } => Some(rejection),
+        OpenError::History { source: ReadError::Rejected(rejection), .. } => Some(rejection),
         _ => None,
     }
 }

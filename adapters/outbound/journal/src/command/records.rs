@@ -47,13 +47,7 @@ pub(super) struct Tail {
 pub(super) fn dump(arguments: &Dump, out: &mut impl Write) -> Result<(), Error> {
     let mut reader = arguments.journal.open()?;
     let through = arguments.through.map_or(u64::MAX, NonZeroU64::get);
-    print(
-        &arguments.journal,
-        &mut reader,
-        arguments.from.get(),
-        through,
-        out,
-    )
+    print(&arguments.journal, &mut reader, arguments.from.get(), through, out)
 }
 
 pub(super) fn tail(arguments: &Tail, out: &mut impl Write) -> Result<(), Error> {

@@ -75,13 +75,6 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
             kind.records, kind.bytes, kind.largest
         )?;
     }
-    writeln!(
-        out,
-        "{:<32} {:>7} {:>12} {:>15}",
-        "total",
-        "",
-        head.records(),
-        head.end_offset()
-    )?;
+    writeln!(out, "{:<32} {:>7} {:>12} {:>15}", "total", "", head.records(), head.end_offset())?;
     Ok(())
 }

@@ -47,11 +47,7 @@ fn to_json(value: Stored<'_>) -> Result<Value, Error> {
 
 /// JSON has no NaN or infinity, and `serde_json` would print null.
 fn float(number: f64) -> Value {
-    if number.is_finite() {
-        json!(number)
-    } else {
-        json!({ "float": number.to_string() })
-    }
+    if number.is_finite() { json!(number) } else { json!({ "float": number.to_string() }) }
 }
 
 fn hex(bytes: &[u8]) -> String {

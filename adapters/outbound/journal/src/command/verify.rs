@@ -81,10 +81,9 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         )?;
         match compared {
             Some(bytes) => writeln!(out, "disk: the last {bytes} bytes match the page cache")?,
-            None => writeln!(
-                out,
-                "disk: not compared; the file system does not support direct reads"
-            )?,
+            None => {
+                writeln!(out, "disk: not compared; the file system does not support direct reads")?
+            }
         }
     }
     match &arguments.expect_head {
@@ -117,9 +116,7 @@ fn contains(reader: &mut OfflineReader, expected: &ChainPoint) -> Result<bool, E
     }
     let mut progress = Progress::new("find");
     while reader.position().records() < expected.sequence {
-        reader
-            .next_record()
-            .map_err(|error| file::read_error(&error))?;
+        reader.next_record().map_err(|error| file::read_error(&error))?;
         progress.read(reader);
     }
     Ok(ChainPoint::from(reader.position()) == *expected)

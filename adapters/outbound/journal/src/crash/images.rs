@@ -38,9 +38,7 @@ pub(super) fn each(written: &[u8], batch: &Batch, mut visit: impl FnMut(&str, &[
     };
     if sectors <= ALL_SUBSETS {
         for subset in 0_u32..1 << sectors {
-            shape(&format!("subset {subset:#b}"), &|sector| {
-                subset & (1 << sector) != 0
-            });
+            shape(&format!("subset {subset:#b}"), &|sector| subset & (1 << sector) != 0);
         }
         // File sizes that are not on a sector boundary.
         for length in batch.durable..=batch.end {

@@ -135,12 +135,8 @@ pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
     let folder = tempdir().expect("a folder");
     let path = folder.path().join("claimed");
     let opened_file = OpenedFile::open(&path, Access::Write).expect("a file to claim");
-    let claim = Claim::take(
-        &path,
-        opened_file.location.identity,
-        Arc::new(opened_file.file),
-    )
-    .expect("free");
+    let claim = Claim::take(&path, opened_file.location.identity, Arc::new(opened_file.file))
+        .expect("free");
 
     let queue = Arc::new(Queue::new(Limits::default()));
     let published = Arc::new(Published::new(ChainHead::EMPTY));
@@ -159,11 +155,7 @@ pub(super) fn record_writer(batches: &[(usize, usize)]) -> Recording {
     Writer::new(claim, Box::new(recorder), queue, published).run();
 
     let tape = std::mem::take(&mut *tape.lock().expect("unpoisoned"));
-    Recording {
-        ends: ends(&tape.bytes),
-        bytes: tape.bytes,
-        batches: tape.batches,
-    }
+    Recording { ends: ends(&tape.bytes), bytes: tape.bytes, batches: tape.batches }
 }
 
 /// Where records end, by their headers alone.

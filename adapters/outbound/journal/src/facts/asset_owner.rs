@@ -91,10 +91,7 @@ impl Codec for AssetOwnerRegisteredV1 {
             occurrence: Occurrence::decode(&mut payload)?,
             asset_owner_id: payload.uuid("assetOwnerId")?,
             asset_owner_type: AssetOwnerType::named(payload.ascii("assetOwnerType")?).ok_or(
-                Error::Field {
-                    name: "assetOwnerType",
-                    expected: "NATURAL_PERSON or LEGAL_PERSON",
-                },
+                Error::Field { name: "assetOwnerType", expected: "NATURAL_PERSON or LEGAL_PERSON" },
             )?,
             name: payload.utf8("name")?.to_owned(),
         };

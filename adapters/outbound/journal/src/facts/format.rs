@@ -70,9 +70,7 @@ impl Codec for JournalFormatVersionChangedV1 {
         if target == SUPPORTED_FORMAT {
             Ok(JournalFormatVersionChanged { occurrence, target })
         } else {
-            Err(Error::UnsupportedFormat {
-                target: target.get(),
-            })
+            Err(Error::UnsupportedFormat { target: target.get() })
         }
     }
 }

@@ -23,10 +23,8 @@ pub use occurrence::Occurrence;
 use crate::schema::{Entry, Registry};
 
 static REGISTRY: LazyLock<Arc<Registry>> = LazyLock::new(|| {
-    let entries = [
-        Entry::writing(AssetOwnerRegisteredV1),
-        Entry::writing(JournalFormatVersionChangedV1),
-    ];
+    let entries =
+        [Entry::writing(AssetOwnerRegisteredV1), Entry::writing(JournalFormatVersionChangedV1)];
     Arc::new(Registry::new(entries).expect("two events, each with one version"))
 });
 

@@ -29,11 +29,7 @@ pub struct Occurrence {
 impl Occurrence {
     /// At this time, without a note or correlation.
     pub fn at(occurred_at: OccurredAt) -> Occurrence {
-        Occurrence {
-            occurred_at,
-            note: None,
-            correlation_id: None,
-        }
+        Occurrence { occurred_at, note: None, correlation_id: None }
     }
 
     pub(crate) fn encode(&self, values: &mut Encoder) {

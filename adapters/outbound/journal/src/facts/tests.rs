@@ -65,10 +65,7 @@ fn validates_the_ranges_of_common_values() {
         for wrong in [id(&[0; 15]), id(&[0; 17]), id(&[])] {
             assert_eq!(refused(wrong), "correlationId");
         }
-        assert_eq!(
-            refused(altered(event, 4, |e| _ = e.utf8(None))),
-            "correlationId"
-        );
+        assert_eq!(refused(altered(event, 4, |e| _ = e.utf8(None))), "correlationId");
     }
 }
 
@@ -106,8 +103,5 @@ fn a_format_is_positive_and_only_the_first_is_supported() {
     }
     let null = altered(FORMAT, 5, |e| _ = e.integer(None));
     assert_eq!(refused(null), "targetVersion");
-    assert_eq!(
-        altered(FORMAT, 5, number(2)),
-        Err(Error::UnsupportedFormat { target: 2 })
-    );
+    assert_eq!(altered(FORMAT, 5, number(2)), Err(Error::UnsupportedFormat { target: 2 }));
 }

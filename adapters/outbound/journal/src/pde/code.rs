@@ -42,20 +42,12 @@ pub(crate) const OBJECT_TWO_LENGTH_BYTES: u8 = 145;
 /// The minimal width of an unsigned number, from 1 to 8 bytes.
 pub(crate) const fn width(value: u64) -> usize {
     let significant = (u64::BITS - value.leading_zeros()) as usize;
-    if significant == 0 {
-        1
-    } else {
-        significant.div_ceil(8)
-    }
+    if significant == 0 { 1 } else { significant.div_ceil(8) }
 }
 
 /// The encoded size of bytes or text, including the type code and the length.
 pub(crate) const fn sized_len(body: usize) -> usize {
-    if body <= INLINE_MAX {
-        1 + body
-    } else {
-        1 + width(body as u64) + body
-    }
+    if body <= INLINE_MAX { 1 + body } else { 1 + width(body as u64) + body }
 }
 
 /// The encoded size of an object, including the type code and the length.

@@ -46,11 +46,7 @@ impl Encoder {
         match value {
             None => self.bytes.push(code::INT_NULL),
             Some(Integer { negative, body }) => {
-                let first = if negative {
-                    code::INT_NEGATIVE
-                } else {
-                    code::INT_POSITIVE
-                };
+                let first = if negative { code::INT_NEGATIVE } else { code::INT_POSITIVE };
                 self.tagged_number(first, body);
             }
         }

@@ -60,11 +60,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn nested(input: &'a [u8], base: usize) -> Reader<'a> {
-        Reader {
-            input,
-            position: 0,
-            base,
-        }
+        Reader { input, position: 0, base }
     }
 
     /// Whether every byte was read.
@@ -95,18 +91,11 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// [`ErrorKind::LeftOver`] at the first unread byte.
     pub fn finish(&self) -> Result<(), Error> {
-        if self.is_at_end() {
-            Ok(())
-        } else {
-            Err(self.error(ErrorKind::LeftOver))
-        }
+        if self.is_at_end() { Ok(()) } else { Err(self.error(ErrorKind::LeftOver)) }
     }
 
     fn error(&self, kind: ErrorKind) -> Error {
-        Error {
-            at: self.base + self.position,
-            kind,
-        }
+        Error { at: self.base + self.position, kind }
     }
 
     #[inline]
@@ -245,8 +234,5 @@ fn check_values(mut values: Reader<'_>, depth: usize) -> Result<(), Error> {
 
 #[inline]
 fn ascii(bytes: &[u8]) -> Result<Ascii<'_>, ErrorKind> {
-    std::str::from_utf8(bytes)
-        .ok()
-        .and_then(Ascii::new)
-        .ok_or(ErrorKind::NotAscii)
+    std::str::from_utf8(bytes).ok().and_then(Ascii::new).ok_or(ErrorKind::NotAscii)
 }

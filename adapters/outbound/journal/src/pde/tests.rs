@@ -29,23 +29,13 @@ fn integers_take_the_codes_and_bytes_of_the_specification() {
         (-256, &[0x0c, 0xff]),
         (-257, &[0x0d, 0x00, 0x01]),
         (-512, &[0x0d, 0xff, 0x01]),
-        (
-            i64::MAX,
-            &[0x0b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f],
-        ),
-        (
-            i64::MIN,
-            &[0x13, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f],
-        ),
+        (i64::MAX, &[0x0b, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
+        (i64::MIN, &[0x13, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
     ];
     for (number, bytes) in cases {
         let value = Integer::from(number);
         assert_eq!(encoded(|e| _ = e.integer(Some(value))), bytes, "{number}");
-        assert_eq!(
-            Reader::new(bytes).value(),
-            Ok(Value::Int(Some(value))),
-            "{number}"
-        );
+        assert_eq!(Reader::new(bytes).value(), Ok(Value::Int(Some(value))), "{number}");
         assert_eq!(value.as_i64(), Some(number));
         assert_eq!(value.as_u64(), u64::try_from(number).ok());
     }
@@ -97,10 +87,7 @@ fn bodies_switch_from_inline_to_length_bytes_at_sixteen() {
         let bytes = encoded(|e| _ = e.bytes(Some(&body[..length])));
         assert_eq!(&bytes[..header.len()], header, "{length}");
         assert_eq!(bytes.len(), super::code::sized_len(length));
-        assert_eq!(
-            Reader::new(&bytes).value(),
-            Ok(Value::Bytes(Some(&body[..length])))
-        );
+        assert_eq!(Reader::new(&bytes).value(), Ok(Value::Bytes(Some(&body[..length]))));
     }
 }
 
@@ -123,17 +110,12 @@ fn widths_that_are_not_minimal_are_refused() {
         &[0x28, 0x00],                   // empty bytes with a length byte
         &[0x28, 0x02, 0xaa, 0xaa],       // two bytes with a length byte
         &[0x41, 0x01, b'a'],             // one character with a length byte
-        &[
-            0x29, 0x10, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1,
-        ], // 16 in two length bytes
+        &[0x29, 0x10, 0, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 1], // 16 in two length bytes
         &[0x91, 0x01, 0x00, 0x01],       // object of one byte, two length bytes
         &[0x5b, 0x04, 0x00, b'a', b'a', b'a', b'a'], // text of four, two length bytes
     ];
     for bytes in cases {
-        let expected = Error {
-            at: 0,
-            kind: ErrorKind::NotMinimal,
-        };
+        let expected = Error { at: 0, kind: ErrorKind::NotMinimal };
         assert_eq!(refusal(bytes), expected, "{bytes:02x?}");
     }
 }
@@ -156,20 +138,12 @@ fn codes_outside_the_subset_are_refused_and_all_others_are_known() {
 fn a_value_that_runs_past_its_end_is_refused_where_it_starts() {
     let whole = encoded(|e| {
         e.boolean(Some(true)).object(|inner| {
-            inner
-                .utf8(Some("ä long enough text"))
-                .integer(Some(Integer::from(70_000_u64)));
+            inner.utf8(Some("ä long enough text")).integer(Some(Integer::from(70_000_u64)));
         });
     });
     check(&whole).expect("the whole is canonical");
     for length in 2..whole.len() {
-        assert_eq!(
-            refusal(&whole[..length]),
-            Error {
-                at: 1,
-                kind: ErrorKind::PastEnd
-            }
-        );
+        assert_eq!(refusal(&whole[..length]), Error { at: 1, kind: ErrorKind::PastEnd });
     }
     let huge = [0x2f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     assert_eq!(refusal(&huge).kind, ErrorKind::PastEnd);
@@ -178,13 +152,7 @@ fn a_value_that_runs_past_its_end_is_refused_where_it_starts() {
 #[test]
 fn errors_inside_objects_count_from_the_outermost_byte() {
     let bytes = [0x01, 0x90, 0x04, 0x01, 0x90, 0x01, 0x6c];
-    assert_eq!(
-        refusal(&bytes),
-        Error {
-            at: 6,
-            kind: ErrorKind::Code(0x6c)
-        }
-    );
+    assert_eq!(refusal(&bytes), Error { at: 6, kind: ErrorKind::Code(0x6c) });
 }
 
 #[test]

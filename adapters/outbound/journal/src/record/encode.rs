@@ -98,9 +98,8 @@ pub(crate) fn write(
     *batch = fields.into_bytes();
     batch.extend_from_slice(payload);
 
-    let after = head
-        .seal(&batch[covered_from..], size as u64)
-        .map_err(|_| NotWritten::Exhausted)?;
+    let after =
+        head.seal(&batch[covered_from..], size as u64).map_err(|_| NotWritten::Exhausted)?;
     batch[covered_from - Sha256Digest::LENGTH..covered_from]
         .copy_from_slice(after.checksum().as_bytes());
     Ok((sequence, after))

@@ -155,13 +155,7 @@ fn parse_fields(record: &[u8]) -> Result<Parsed<'_>, Fault> {
         return Err(Fault::Integrity(IntegrityError::ExtraField));
     }
     Ok(Parsed {
-        link: Link {
-            checksum,
-            previous,
-            sequence,
-            covered,
-            length: record.len() as u64,
-        },
+        link: Link { checksum, previous, sequence, covered, length: record.len() as u64 },
         event_type,
         event_version: event_version.value(),
         payload,

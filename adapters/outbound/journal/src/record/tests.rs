@@ -19,14 +19,7 @@ fn record_after(head: &ChainHead, event_type: &EventType, payload: &Payload) -> 
     let (payload, version) = (payload.as_bytes(), EventVersion::ONE);
     let fit = fit(head, event_type, version, payload.len()).expect("it fits");
     let mut bytes = Vec::new();
-    let written = write(
-        &mut bytes,
-        head,
-        event_type,
-        version,
-        payload,
-        payload.len(),
-    );
+    let written = write(&mut bytes, head, event_type, version, payload, payload.len());
     assert_eq!(written.expect("it fits").0, fit.sequence);
     assert_eq!(bytes.len(), fit.size);
     bytes
@@ -60,9 +53,7 @@ fn round_trips_a_record() {
     assert_eq!(parsed.event_version, 1);
     assert_eq!(parsed.payload, payload.as_bytes());
     assert_eq!(parsed.link.sequence, 1);
-    let head = ChainHead::EMPTY
-        .accept(&parsed.link)
-        .expect("the first record");
+    let head = ChainHead::EMPTY.accept(&parsed.link).expect("the first record");
     assert_eq!(head.end_offset(), record.len() as u64);
 }
 
@@ -82,10 +73,7 @@ fn a_record_of_1024_bytes_fits_and_one_of_1025_does_not() {
     let refused = around(&payload_of(largest.as_bytes().len() - 5));
     assert_eq!(
         refused,
-        Err(NotWritten::Oversize {
-            sequence: Sequence::FIRST,
-            size: MAX_RECORD_BYTES + 1
-        })
+        Err(NotWritten::Oversize { sequence: Sequence::FIRST, size: MAX_RECORD_BYTES + 1 })
     );
 }
 
@@ -100,20 +88,14 @@ fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
     assert_eq!(framed_len(&[0x91, 10], false), Ok(None));
     assert_eq!(
         framed_len(&[0x91, 10], true),
-        Err(FramingError::TruncatedTail {
-            needed: 3,
-            present: 2
-        })
+        Err(FramingError::TruncatedTail { needed: 3, present: 2 })
     );
     let mut record = vec![0x91, 0x10, 0x00];
     record.resize(18, 0);
     assert_eq!(framed_len(&record, false), Ok(None));
     assert_eq!(
         framed_len(&record, true),
-        Err(FramingError::TruncatedTail {
-            needed: 19,
-            present: 18
-        })
+        Err(FramingError::TruncatedTail { needed: 19, present: 18 })
     );
     record.push(0);
     assert_eq!(framed_len(&record, false), Ok(Some(19)));
@@ -122,10 +104,7 @@ fn framing_needs_more_bytes_until_eof_then_reports_truncation() {
 #[test]
 fn framing_rejects_invalid_codes_and_lengths_early() {
     for code in (0..=255).filter(|code| *code != 0x91) {
-        assert_eq!(
-            framed_len(&[code], false),
-            Err(FramingError::NotARecord(code))
-        );
+        assert_eq!(framed_len(&[code], false), Err(FramingError::NotARecord(code)));
     }
     // The largest body has 1,021 bytes. Any bytes after it are ignored.
     assert_eq!(framed_len(&[0x91, 0xfd, 0x03], false), Ok(None));
@@ -162,21 +141,12 @@ fn each_of_the_six_fields_must_have_its_shape() {
         ("checksum", framed(|e| _ = e.bytes(Some(&hash[..31])))),
         ("checksum", framed(|e| _ = e.bytes(None))),
         ("previousChecksum", framed(|e| _ = e.bytes(Some(&hash)))),
-        (
-            "sequence",
-            framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(minus)),
-        ),
-        (
-            "sequence",
-            framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(None)),
-        ),
+        ("sequence", framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(minus))),
+        ("sequence", framed(|e| _ = e.bytes(Some(&hash)).bytes(Some(&hash)).integer(None))),
         (
             "eventType",
             framed(|e| {
-                e.bytes(Some(&hash))
-                    .bytes(Some(&hash))
-                    .integer(one)
-                    .ascii(ascii(""));
+                e.bytes(Some(&hash)).bytes(Some(&hash)).integer(one).ascii(ascii(""));
             }),
         ),
         (
@@ -189,10 +159,7 @@ fn each_of_the_six_fields_must_have_its_shape() {
         (
             "eventType",
             framed(|e| {
-                e.bytes(Some(&hash))
-                    .bytes(Some(&hash))
-                    .integer(one)
-                    .utf8(Some("Event"));
+                e.bytes(Some(&hash)).bytes(Some(&hash)).integer(one).utf8(Some("Event"));
             }),
         ),
         (
@@ -235,10 +202,7 @@ fn a_seventh_field_is_refused() {
         e.ascii(pde::Ascii::new("Event")).integer(one);
         e.object(|_| ()).boolean(None);
     });
-    assert!(matches!(
-        parse(&record),
-        Err(Fault::Integrity(IntegrityError::ExtraField))
-    ));
+    assert!(matches!(parse(&record), Err(Fault::Integrity(IntegrityError::ExtraField))));
 }
 
 #[test]

@@ -30,10 +30,7 @@ impl<'a> Fields<'a> {
             return Err(field("payload", "an object"));
         };
         reader.finish().map_err(Error::Encoding)?;
-        Ok(Fields {
-            reader: object.values(),
-            taken: 0,
-        })
+        Ok(Fields { reader: object.values(), taken: 0 })
     }
 
     /// A required signed 64-bit integer.
@@ -139,9 +136,7 @@ impl<'a> Fields<'a> {
         if self.reader.is_at_end() {
             Ok(())
         } else {
-            Err(Error::ExtraValue {
-                expected: self.taken,
-            })
+            Err(Error::ExtraValue { expected: self.taken })
         }
     }
 

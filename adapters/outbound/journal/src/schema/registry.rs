@@ -112,16 +112,10 @@ impl Registry {
         for entry in entries {
             let (event_type, version) = (entry.event_type.clone(), entry.version);
             if registry.find(event_type.as_str(), version.value()).is_ok() {
-                return Err(InvalidRegistry::ReadTwice {
-                    event_type,
-                    version,
-                });
+                return Err(InvalidRegistry::ReadTwice { event_type, version });
             }
             if entry.encode.is_some() && registry.writes(entry.yields) {
-                return Err(InvalidRegistry::WrittenTwice {
-                    event_type,
-                    version,
-                });
+                return Err(InvalidRegistry::WrittenTwice { event_type, version });
             }
             registry.entries.push(entry);
         }
@@ -130,9 +124,7 @@ impl Registry {
 
     /// A registry of one event in one version.
     pub fn of(codec: impl WritingCodec) -> Registry {
-        Registry {
-            entries: vec![Entry::writing(codec)],
-        }
+        Registry { entries: vec![Entry::writing(codec)] }
     }
 
     /// Checks one payload object, given with its header.

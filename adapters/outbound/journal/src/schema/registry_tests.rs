@@ -47,14 +47,10 @@ impl Codec for MetresV1 {
     fn decode(&self, mut payload: Fields<'_>) -> Result<TreeMeasured, Error> {
         let metres = payload.signed("metres")?;
         payload.finish()?;
-        let centimetres = metres.checked_mul(100).ok_or(Error::Field {
-            name: "metres",
-            expected: "the height of a tree",
-        })?;
-        Ok(TreeMeasured {
-            centimetres,
-            kind: None,
-        })
+        let centimetres = metres
+            .checked_mul(100)
+            .ok_or(Error::Field { name: "metres", expected: "the height of a tree" })?;
+        Ok(TreeMeasured { centimetres, kind: None })
     }
 }
 
@@ -79,9 +75,7 @@ impl Codec for CentimetresV2 {
 
 impl WritingCodec for CentimetresV2 {
     fn encode(&self, event: &TreeMeasured, values: &mut Encoder) {
-        values
-            .integer(Some(Integer::from(event.centimetres)))
-            .utf8(event.kind.as_deref());
+        values.integer(Some(Integer::from(event.centimetres))).utf8(event.kind.as_deref());
     }
 }
 
@@ -91,14 +85,9 @@ fn registry() -> Registry {
 }
 
 fn measured(payload: &Payload, version: u32) -> TreeMeasured {
-    let decoded = registry()
-        .decode("TreeMeasured", version, payload.as_bytes())
-        .expect("known");
+    let decoded = registry().decode("TreeMeasured", version, payload.as_bytes()).expect("known");
     let event = decoded.downcast_ref::<TreeMeasured>().expect("the event");
-    TreeMeasured {
-        centimetres: event.centimetres,
-        kind: event.kind.clone(),
-    }
+    TreeMeasured { centimetres: event.centimetres, kind: event.kind.clone() }
 }
 
 #[test]
@@ -107,21 +96,12 @@ fn reads_every_version_and_writes_the_newest() {
         values.integer(Some(Integer::from(31_i64)));
     })
     .expect("canonical");
-    let expected = TreeMeasured {
-        centimetres: 3_100,
-        kind: None,
-    };
+    let expected = TreeMeasured { centimetres: 3_100, kind: None };
     assert_eq!(measured(&historical, 1), expected);
 
-    let today = TreeMeasured {
-        centimetres: 3_105,
-        kind: Some("oak".to_owned()),
-    };
+    let today = TreeMeasured { centimetres: 3_105, kind: Some("oak".to_owned()) };
     let record = registry().record_of(&today).expect("it is written");
-    assert_eq!(
-        (record.event_type.as_str(), record.version.value()),
-        ("TreeMeasured", 2)
-    );
+    assert_eq!((record.event_type.as_str(), record.version.value()), ("TreeMeasured", 2));
     assert_eq!(measured(&record.payload, 2), today);
 }
 
@@ -133,16 +113,10 @@ fn validates_each_version_with_its_own_codec() {
     .expect("canonical");
     let as_version = |version| registry().validate("TreeMeasured", version, metres.as_bytes());
     assert_eq!(as_version(1), Ok(()));
-    assert!(matches!(
-        as_version(2),
-        Err(Error::Field { name: "kind", .. })
-    ));
+    assert!(matches!(as_version(2), Err(Error::Field { name: "kind", .. })));
     assert_eq!(
         as_version(3),
-        Err(Error::NoCodec {
-            event_type: "TreeMeasured".to_owned(),
-            version: 3
-        })
+        Err(Error::NoCodec { event_type: "TreeMeasured".to_owned(), version: 3 })
     );
 }
 
@@ -150,10 +124,7 @@ fn validates_each_version_with_its_own_codec() {
 fn an_event_without_a_writing_codec_has_no_record() {
     assert_eq!(registry().record_of(&TreeFelled), Err(Error::NoWriter));
     let reading = Registry::new([Entry::reading(MetresV1)]).expect("one codec");
-    let measured = TreeMeasured {
-        centimetres: 1,
-        kind: None,
-    };
+    let measured = TreeMeasured { centimetres: 1, kind: None };
     assert_eq!(reading.record_of(&measured), Err(Error::NoWriter));
 }
 

@@ -37,10 +37,7 @@ fn journal_of(records: usize, path: &Path) -> Journal {
     };
     for _ in 0..records {
         let outcome = journal.append_event(&event).wait();
-        assert!(
-            matches!(outcome, AppendOutcome::Committed { .. }),
-            "{outcome:?}"
-        );
+        assert!(matches!(outcome, AppendOutcome::Committed { .. }), "{outcome:?}");
     }
     journal
 }
@@ -84,8 +81,6 @@ fn closing_wakes_barrier_waiters() {
         thread::yield_now();
     }
     journal.close();
-    let closed = Err(BarrierError::Closed {
-        processed_through: 0,
-    });
+    let closed = Err(BarrierError::Closed { processed_through: 0 });
     assert_eq!(waiting.join().expect("it ended"), closed);
 }

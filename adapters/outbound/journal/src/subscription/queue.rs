@@ -19,10 +19,7 @@ pub struct QueueBounds {
 /// 65,536 records or 8 MiB.
 impl Default for QueueBounds {
     fn default() -> QueueBounds {
-        QueueBounds {
-            records: 65_536,
-            bytes: 8 << 20,
-        }
+        QueueBounds { records: 65_536, bytes: 8 << 20 }
     }
 }
 
@@ -52,10 +49,7 @@ pub(crate) enum Taken {
 impl Queue {
     /// A queue that collects commits from now on.
     pub(crate) fn joined(bounds: QueueBounds) -> Queue {
-        Queue {
-            bounds,
-            state: State::Joined(VecDeque::new()),
-        }
+        Queue { bounds, state: State::Joined(VecDeque::new()) }
     }
 
     /// Adds a batch, or clears the queue if the batch does not fit.

@@ -183,10 +183,7 @@ impl Dispatcher {
                 fault: Fault::Schema(source),
             })))
         };
-        let codec = self
-            .registry
-            .find(record.event_type, record.event_version)
-            .map_err(refused)?;
+        let codec = self.registry.find(record.event_type, record.event_version).map_err(refused)?;
         if self.filter.wants(codec.yields()) {
             let event = codec.decode(record.payload).map_err(refused)?;
             self.consumer

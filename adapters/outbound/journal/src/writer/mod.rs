@@ -126,11 +126,8 @@ impl Writer {
     }
 
     fn publish(&mut self, head: ChainHead) {
-        let batch = Batch {
-            before: self.head,
-            after: head,
-            bytes: Arc::new(mem::take(&mut self.batch)),
-        };
+        let batch =
+            Batch { before: self.head, after: head, bytes: Arc::new(mem::take(&mut self.batch)) };
         self.head = head;
         self.published.publish(&batch);
         // The buffer is used again unless a subscription has yet to read it.
@@ -142,17 +139,9 @@ impl Writer {
         let written = self
             .storage
             .write_at(&self.batch, offset)
-            .map_err(|source| CommitFailure::Write {
-                offset,
-                bytes,
-                source,
-            })?;
+            .map_err(|source| CommitFailure::Write { offset, bytes, source })?;
         if written != bytes {
-            return Err(CommitFailure::ShortWrite {
-                offset,
-                bytes,
-                written,
-            });
+            return Err(CommitFailure::ShortWrite { offset, bytes, written });
         }
         self.storage.sync_data().map_err(CommitFailure::Sync)
     }

@@ -48,20 +48,12 @@ enum Admission {
 
 impl Pending {
     pub(crate) fn new(record: NewRecord, ticket: Ticket) -> Pending {
-        let NewRecord {
-            event_type,
-            version,
-            payload,
-        } = record;
+        let NewRecord { event_type, version, payload } = record;
         let payload_len = payload.as_bytes().len();
         let name_len = event_type.as_str().len();
         let worst = record::worst_encoded_len(name_len, version.value(), payload_len);
         Pending {
-            payload: if payload_len > MAX_RECORD_BYTES {
-                Vec::new()
-            } else {
-                payload.into_bytes()
-            },
+            payload: if payload_len > MAX_RECORD_BYTES { Vec::new() } else { payload.into_bytes() },
             event_type,
             version,
             payload_len,
@@ -75,10 +67,7 @@ impl Queue {
     pub(crate) fn new(limits: Limits) -> Queue {
         Queue {
             limits,
-            state: Mutex::new(State {
-                pending: VecDeque::new(),
-                admission: Admission::Open,
-            }),
+            state: Mutex::new(State { pending: VecDeque::new(), admission: Admission::Open }),
             work: Condvar::new(),
         }
     }
@@ -122,10 +111,7 @@ impl Queue {
             if !matches!(state.admission, Admission::Open) {
                 return None;
             }
-            state = self
-                .work
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let (mut idle, begun) = (0, Instant::now());
         while state.pending.len() < expected && idle < IDLE_YIELDS && begun.elapsed() < YIELDING {
@@ -133,11 +119,7 @@ impl Queue {
             drop(state);
             thread::yield_now();
             state = self.lock();
-            idle = if state.pending.len() > before {
-                0
-            } else {
-                idle + 1
-            };
+            idle = if state.pending.len() > before { 0 } else { idle + 1 };
         }
         let mut bytes = 0;
         let taken = state

@@ -33,28 +33,13 @@ pub(crate) struct AppenderExit {
 
 /// Runs a command until its appender exits.
 pub(crate) fn run_until_failure(command: &mut Command) -> AppenderExit {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = command.output().expect("it starts");
+    let Output { status, stdout, stderr } = command.output().expect("it starts");
     let stderr_text = String::from_utf8(stderr).expect("text");
-    assert!(
-        !status.success(),
-        "the appender should have failed: {stderr_text}"
-    );
+    assert!(!status.success(), "the appender should have failed: {stderr_text}");
     let printed = String::from_utf8(stdout).expect("text");
-    let count = |word| {
-        stderr_text
-            .lines()
-            .filter(|line| line.starts_with(word))
-            .count()
-    };
+    let count = |word| stderr_text.lines().filter(|line| line.starts_with(word)).count();
     AppenderExit {
-        acknowledged: printed
-            .lines()
-            .last()
-            .map_or(0, |line| line.parse().expect("a sequence")),
+        acknowledged: printed.lines().last().map_or(0, |line| line.parse().expect("a sequence")),
         uncertain: count("uncertain: "),
         latched: count("latched: "),
         stderr_text,

@@ -30,14 +30,9 @@ fn refused(outcome: AppendOutcome) -> Refusal {
 fn records_are_refused_for_their_schema_and_take_no_sequence() {
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
-    let stranger = NewRecord {
-        event_type: EventType::new("Stranger").expect("valid"),
-        ..numbered(1)
-    };
-    let newer = NewRecord {
-        version: EventVersion::new(2).expect("valid"),
-        ..numbered(1)
-    };
+    let stranger =
+        NewRecord { event_type: EventType::new("Stranger").expect("valid"), ..numbered(1) };
+    let newer = NewRecord { version: EventVersion::new(2).expect("valid"), ..numbered(1) };
     let empty = NewRecord {
         event_type: event_type(),
         version: EventVersion::ONE,
@@ -62,11 +57,7 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
     let path = dir.path().join("j");
     let (gate, sync_data) = Gate::new();
     let writes = Writes::default();
-    let hooks = Hooks {
-        write: writes.noted(),
-        sync_data,
-        ..Hooks::default()
-    };
+    let hooks = Hooks { write: writes.noted(), sync_data, ..Hooks::default() };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     let first = journal.append(numbered(1));
     gate.await_sync();
@@ -86,20 +77,13 @@ fn one_oversized_record_in_a_batch_fails_alone_with_the_real_sequence() {
         match refused(oversized) {
             Refusal::Oversize { sequence, size } => {
                 assert_eq!(sequence.value(), 3);
-                assert!(
-                    size > 1_024 && size > filler && size < filler + 200,
-                    "{size}"
-                );
+                assert!(size > 1_024 && size > filler && size < filler + 200, "{size}");
             }
             other => panic!("{other:?}"),
         }
     }
     assert_eq!(committed(five), 3);
-    assert_eq!(
-        writes.sizes().len(),
-        2,
-        "one write for the whole second batch"
-    );
+    assert_eq!(writes.sizes().len(), 2, "one write for the whole second batch");
     drop(gate);
     drop(journal);
     assert_eq!(contents(&path), [(1, 1), (2, 2), (3, 5)]);
@@ -129,11 +113,7 @@ fn batches_are_bounded_in_records_and_bytes() {
     ] {
         let (gate, sync_data) = Gate::new();
         let writes = Writes::default();
-        let hooks = Hooks {
-            write: writes.noted(),
-            sync_data,
-            ..Hooks::default()
-        };
+        let hooks = Hooks { write: writes.noted(), sync_data, ..Hooks::default() };
         let limits = limits.expect("valid");
         let journal = hooked::open(&dir.path().join(name), limits, hooks).expect("it opens");
         let mut appends = vec![journal.append(filled(0, 200))];
@@ -157,10 +137,7 @@ fn full_queue_rejects_appends_and_excludes_the_in_flight_batch() {
     let in_flight = journal.append(numbered(1));
     gate.await_sync();
     let waiting = [journal.append(numbered(2)), journal.append(numbered(3))];
-    assert_eq!(
-        refused(journal.append(numbered(4)).wait()),
-        Refusal::QueueFull
-    );
+    assert_eq!(refused(journal.append(numbered(4)).wait()), Refusal::QueueFull);
     drop(gate);
     assert_eq!(committed(in_flight.wait()), 1);
     let [two, three] = waiting.map(|append| append.wait());
@@ -175,10 +152,7 @@ fn records_are_invisible_until_synced() {
     let mut reader = journal.reader().expect("a reader");
     let append = journal.append(numbered(1));
     gate.await_sync();
-    assert!(
-        std::fs::metadata(&path).expect("there").len() > 0,
-        "written"
-    );
+    assert!(std::fs::metadata(&path).expect("there").len() > 0, "written");
     assert_eq!(journal.head().records(), 0);
     assert_eq!(reader.next_record().expect("readable"), None);
     gate.pass();
@@ -301,14 +275,9 @@ fn append_future_needs_no_runtime() {
     assert_eq!(committed(block_on(append)), 1);
     opener.join().expect("it ended");
     // An append that completes before it is polled.
-    let refused_at_once = journal.append(NewRecord {
-        version: EventVersion::new(9).expect("valid"),
-        ..numbered(2)
-    });
-    assert!(matches!(
-        block_on(refused_at_once),
-        AppendOutcome::Refused(_)
-    ));
+    let refused_at_once =
+        journal.append(NewRecord { version: EventVersion::new(9).expect("valid"), ..numbered(2) });
+    assert!(matches!(block_on(refused_at_once), AppendOutcome::Refused(_)));
 }
 
 #[test]

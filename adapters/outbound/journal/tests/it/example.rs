@@ -9,11 +9,8 @@ use tempfile::tempdir;
 use crate::appender::example_path;
 
 fn last_line(journal: &Path, names: &[&str]) -> String {
-    let output = Command::new(example_path("owners"))
-        .arg(journal)
-        .args(names)
-        .output()
-        .expect("it runs");
+    let output =
+        Command::new(example_path("owners")).arg(journal).args(names).output().expect("it runs");
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).expect("text");
     text.lines().last().expect("a line").to_owned()

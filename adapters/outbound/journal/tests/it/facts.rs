@@ -48,10 +48,7 @@ fn owner(
 }
 
 fn change(occurrence: Occurrence) -> Box<dyn Event> {
-    Box::new(JournalFormatVersionChanged {
-        occurrence,
-        target: facts::SUPPORTED_FORMAT,
-    })
+    Box::new(JournalFormatVersionChanged { occurrence, target: facts::SUPPORTED_FORMAT })
 }
 
 fn golden() -> Vec<Box<dyn Event>> {
@@ -60,12 +57,7 @@ fn golden() -> Vec<Box<dyn Event>> {
     let (n, o) = (|count| "n".repeat(count), |count| "o".repeat(count));
     vec![
         owner(occurrence(0, 0, None, None), nil, NaturalPerson, ""),
-        owner(
-            occurrence(MIN_SECONDS, 0, Some(""), Some(nil)),
-            full,
-            LegalPerson,
-            "A",
-        ),
+        owner(occurrence(MIN_SECONDS, 0, Some(""), Some(nil)), full, LegalPerson, "A"),
         owner(
             occurrence(MAX_SECONDS, 999_999_999, Some(&n(15)), Some(full)),
             ASCENDING_UUID,
@@ -91,24 +83,14 @@ fn golden() -> Vec<Box<dyn Event>> {
             LegalPerson,
             &"ß".repeat(127),
         ),
-        change(occurrence(
-            MIN_SECONDS,
-            999_999_999,
-            Some("from 1 to 1"),
-            Some(ASCENDING_UUID),
-        )),
+        change(occurrence(MIN_SECONDS, 999_999_999, Some("from 1 to 1"), Some(ASCENDING_UUID))),
         owner(
             occurrence(255, 65_535, Some("\0\n\x7f"), None),
             ASCENDING_UUID,
             NaturalPerson,
             &o(255),
         ),
-        owner(
-            occurrence(256, 65_536, None, None),
-            ASCENDING_UUID,
-            NaturalPerson,
-            &o(256),
-        ),
+        owner(occurrence(256, 65_536, None, None), ASCENDING_UUID, NaturalPerson, &o(256)),
         owner(
             occurrence(MIN_SECONDS, 999_999_999, Some(&n(400)), Some(full)),
             full,
@@ -116,18 +98,8 @@ fn golden() -> Vec<Box<dyn Event>> {
             &o(454),
         ),
         change(occurrence(MAX_SECONDS, 0, Some(&n(256)), Some(full))),
-        owner(
-            occurrence(0, 0, None, None),
-            ASCENDING_UUID,
-            LegalPerson,
-            &o(216),
-        ),
-        owner(
-            occurrence(0, 0, None, None),
-            ASCENDING_UUID,
-            LegalPerson,
-            &o(217),
-        ),
+        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &o(216)),
+        owner(occurrence(0, 0, None, None), ASCENDING_UUID, LegalPerson, &o(217)),
     ]
 }
 
@@ -142,10 +114,7 @@ fn appending_the_golden_facts_writes_the_golden_bytes() {
     }
     drop(journal);
     let written = fs::read(&path).expect("readable");
-    let difference = written
-        .iter()
-        .zip(GOLDEN)
-        .position(|(ours, golden)| ours != golden);
+    let difference = written.iter().zip(GOLDEN).position(|(ours, golden)| ours != golden);
     assert_eq!(difference, None, "the first differing byte");
     assert_eq!(written.len(), GOLDEN.len());
 }

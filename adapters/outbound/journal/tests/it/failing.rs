@@ -43,21 +43,14 @@ fn assert_latched(path: &Path, journal: Journal, published: &[(u64, i64)]) {
     assert_eq!(journal.head().records(), published.len() as u64);
 
     let length = fs::metadata(path).expect("there").len();
-    assert!(matches!(
-        open(path),
-        Err(OpenError::AlreadyOpen { .. } | OpenError::Latched { .. })
-    ));
+    assert!(matches!(open(path), Err(OpenError::AlreadyOpen { .. } | OpenError::Latched { .. })));
     drop(journal);
     assert!(matches!(open(path), Err(OpenError::Latched { .. })));
     let moved = path.with_extension("moved");
     fs::rename(path, &moved).expect("moved");
     assert!(matches!(open(&moved), Err(OpenError::Latched { .. })));
     fs::rename(&moved, path).expect("moved back");
-    assert_eq!(
-        fs::metadata(path).expect("there").len(),
-        length,
-        "neither truncated nor repaired"
-    );
+    assert_eq!(fs::metadata(path).expect("there").len(), length, "neither truncated nor repaired");
 }
 
 /// Simulates a new process by copying the file to another inode.
@@ -84,16 +77,10 @@ fn a_failed_sync_makes_its_batch_uncertain_and_the_queue_latched() {
 
     assert_eq!(committed(first.wait()), 1);
     for append in batch {
-        assert_eq!(
-            expect_uncertain(append.wait()),
-            "cannot sync the journal file to disk"
-        );
+        assert_eq!(expect_uncertain(append.wait()), "cannot sync the journal file to disk");
     }
     for append in behind {
-        assert_eq!(
-            expect_latched(append.wait()),
-            "cannot sync the journal file to disk"
-        );
+        assert_eq!(expect_latched(append.wait()), "cannot sync the journal file to disk");
     }
     match journal.failure().as_deref() {
         Some(CommitFailure::Sync(source)) => assert_eq!(source.to_string(), "planted"),
@@ -124,10 +111,7 @@ fn a_failed_write_is_uncertain_and_not_tried_again() {
     assert_eq!(committed(journal.append(numbered(1)).wait()), 1);
     let offset = journal.head().end_offset();
     let failure = expect_uncertain(journal.append(numbered(2)).wait());
-    assert_eq!(
-        failure,
-        format!("cannot write {offset} bytes at offset {offset}")
-    );
+    assert_eq!(failure, format!("cannot write {offset} bytes at offset {offset}"));
     assert_latched(&path, journal, &[(1, 1)]);
     assert_eq!(contents(&as_next_process(&path)), [(1, 1)]);
 }
@@ -168,10 +152,7 @@ fn disk_full_mid_record_leaves_a_truncated_tail() {
 fn write_to_a_full_disk_is_uncertain() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
-    let hooks = Hooks {
-        write: Box::new(|_, _, _| Err(no_space())),
-        ..Hooks::default()
-    };
+    let hooks = Hooks { write: Box::new(|_, _, _| Err(no_space())), ..Hooks::default() };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     expect_uncertain(journal.append(numbered(1)).wait());
     assert_latched(&path, journal, &[]);
@@ -196,10 +177,8 @@ fn failure_does_not_affect_other_journals() {
     let dir = tempdir().expect("a directory");
     let broken = dir.path().join("broken");
     let sound = dir.path().join("sound");
-    let hooks = Hooks {
-        sync_data: Box::new(|_| Err(io::Error::other("planted"))),
-        ..Hooks::default()
-    };
+    let hooks =
+        Hooks { sync_data: Box::new(|_| Err(io::Error::other("planted"))), ..Hooks::default() };
     let one = hooked::open(&broken, Limits::default(), hooks).expect("it opens");
     let other = open(&sound).expect("it opens");
     expect_uncertain(one.append(numbered(1)).wait());
@@ -211,10 +190,8 @@ fn failure_does_not_affect_other_journals() {
 fn a_latched_file_cannot_be_replaced_by_one_that_gets_its_inode() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
-    let hooks = Hooks {
-        sync_data: Box::new(|_| Err(io::Error::other("planted"))),
-        ..Hooks::default()
-    };
+    let hooks =
+        Hooks { sync_data: Box::new(|_| Err(io::Error::other("planted"))), ..Hooks::default() };
     let journal = hooked::open(&path, Limits::default(), hooks).expect("it opens");
     expect_uncertain(journal.append(numbered(1)).wait());
     drop(journal);
@@ -235,12 +212,6 @@ fn rejects_appends_after_the_file_is_removed() {
     let journal = crate::numbered::open(&path).expect("it opens");
     crate::numbered::committed(journal.append(numbered(1)).wait());
     std::fs::remove_file(&path).expect("removed");
-    assert!(matches!(
-        journal.append(numbered(2)).wait(),
-        AppendOutcome::Uncertain(_)
-    ));
-    assert!(matches!(
-        journal.append(numbered(3)).wait(),
-        AppendOutcome::Latched(_)
-    ));
+    assert!(matches!(journal.append(numbered(2)).wait(), AppendOutcome::Uncertain(_)));
+    assert!(matches!(journal.append(numbered(3)).wait(), AppendOutcome::Latched(_)));
 }

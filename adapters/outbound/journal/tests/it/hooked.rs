@@ -45,10 +45,7 @@ impl Default for Hooks {
 impl Hooks {
     /// Skips syncs, for tests with many records.
     pub(crate) fn unsynced() -> Hooks {
-        Hooks {
-            sync_data: Box::new(|_| Ok(())),
-            ..Hooks::default()
-        }
+        Hooks { sync_data: Box::new(|_| Ok(())), ..Hooks::default() }
     }
 }
 
@@ -96,10 +93,7 @@ pub(crate) fn open_with(
 /// A journal whose writer blocks in every sync until the gate releases it.
 pub(crate) fn gated(path: &Path, limits: Limits) -> (Gate, Journal) {
     let (gate, sync_data) = Gate::new();
-    let hooks = Hooks {
-        sync_data,
-        ..Hooks::default()
-    };
+    let hooks = Hooks { sync_data, ..Hooks::default() };
     (gate, open(path, limits, hooks).expect("it opens"))
 }
 
@@ -151,15 +145,11 @@ impl Gate {
 
     /// Lets the sync run.
     pub(crate) fn pass(&self) {
-        self.go
-            .send(Ok(()))
-            .expect("the writer is blocked at the gate");
+        self.go.send(Ok(())).expect("the writer is blocked at the gate");
     }
 
     /// Lets the sync fail.
     pub(crate) fn fail(&self, error: io::Error) {
-        self.go
-            .send(Err(error))
-            .expect("the writer is blocked at the gate");
+        self.go.send(Err(error)).expect("the writer is blocked at the gate");
     }
 }

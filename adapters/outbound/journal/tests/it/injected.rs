@@ -54,10 +54,7 @@ fn write_or_sync_error_latches_the_journal_without_retry() {
             "every append of a round should have exactly one outcome"
         );
         let last = calls.last().expect("calls");
-        assert!(
-            last.contains("INJECTED"),
-            "{fault}: something follows in {calls:#?}"
-        );
+        assert!(last.contains("INJECTED"), "{fault}: something follows in {calls:#?}");
         let count = assert_acknowledged_records_survive(&path, ended.acknowledged);
 
         // The next process can append.

@@ -36,10 +36,7 @@ fn acknowledged_records_survive_sigkill() {
             Some(last_acknowledged)
         };
         loop {
-            assert!(
-                begun.elapsed() < TIMEOUT,
-                "timed out before record {target}"
-            );
+            assert!(begun.elapsed() < TIMEOUT, "timed out before record {target}");
             let reached =
                 read_acknowledgement(lines.next()).expect("the child exited before it was killed");
             if reached >= target {

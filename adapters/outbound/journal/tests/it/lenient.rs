@@ -64,10 +64,7 @@ impl Codec for AnyTarget {
         payload.optional_uuid("correlationId")?;
         let target = payload.positive("targetVersion")?;
         payload.finish()?;
-        Ok(JournalFormatVersionChanged {
-            occurrence: Occurrence::at(occurred_at),
-            target,
-        })
+        Ok(JournalFormatVersionChanged { occurrence: Occurrence::at(occurred_at), target })
     }
 }
 
@@ -85,14 +82,9 @@ pub(crate) struct Counted {
 }
 
 impl Counted {
-    pub(crate) const HUNDREDS_V1: Counted = Counted {
-        version: EventVersion::ONE,
-        unit: 100,
-    };
-    pub(crate) const UNITS_V2: Counted = Counted {
-        version: EventVersion::new(2).expect("not 0"),
-        unit: 1,
-    };
+    pub(crate) const HUNDREDS_V1: Counted = Counted { version: EventVersion::ONE, unit: 100 };
+    pub(crate) const UNITS_V2: Counted =
+        Counted { version: EventVersion::new(2).expect("not 0"), unit: 1 };
 }
 
 impl Codec for Counted {

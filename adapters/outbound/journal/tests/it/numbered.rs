@@ -50,9 +50,7 @@ impl Codec for NumberedV1 {
 
 impl WritingCodec for NumberedV1 {
     fn encode(&self, event: &Numbered, values: &mut Encoder) {
-        values
-            .integer(Some(Integer::from(event.number)))
-            .bytes(Some(&vec![0x5a; event.filler]));
+        values.integer(Some(Integer::from(event.number))).bytes(Some(&vec![0x5a; event.filler]));
     }
 }
 
@@ -119,10 +117,7 @@ pub(crate) fn contents(path: &Path) -> Vec<(u64, i64)> {
 /// Extracts the validation error from a failed open.
 pub(crate) fn rejection<T: std::fmt::Debug>(opened: Result<T, OpenError>) -> Rejection {
     match opened {
-        Err(OpenError::History {
-            source: ReadError::Rejected(rejection),
-            ..
-        }) => rejection,
+        Err(OpenError::History { source: ReadError::Rejected(rejection), .. }) => rejection,
         other => panic!("not refused for its history: {other:?}"),
     }
 }

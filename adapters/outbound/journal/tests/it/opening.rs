@@ -106,10 +106,7 @@ fn offline_readers_share_the_file_and_block_writers() {
 fn only_regular_files_are_opened() {
     let dir = tempdir().expect("a directory");
     let fifo = dir.path().join("fifo");
-    let made = Command::new("mkfifo")
-        .arg(&fifo)
-        .status()
-        .expect("mkfifo runs");
+    let made = Command::new("mkfifo").arg(&fifo).status().expect("mkfifo runs");
     assert!(made.success());
     let socket = dir.path().join("socket");
     let _listener = std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
@@ -188,14 +185,9 @@ fn a_sync_that_fails_at_open_refuses_the_history_and_latches_the_file() {
     let dir = tempdir().expect("a directory");
     let path = dir.path().join("j");
     numbered::write(&path, [1]);
-    let hooks = Hooks {
-        sync_all: Box::new(|_| Err(io::Error::other("planted"))),
-        ..Hooks::default()
-    };
-    assert!(matches!(
-        hooked::open(&path, Limits::default(), hooks),
-        Err(OpenError::Sync { .. })
-    ));
+    let hooks =
+        Hooks { sync_all: Box::new(|_| Err(io::Error::other("planted"))), ..Hooks::default() };
+    assert!(matches!(hooked::open(&path, Limits::default(), hooks), Err(OpenError::Sync { .. })));
     // A second sync would report success without having written anything.
     assert!(matches!(open(&path), Err(OpenError::Latched { .. })));
 }

@@ -51,10 +51,7 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
                     .map(|index| {
                         let number = producer * EACH + index;
                         let sequence = committed(journal.append(numbered(number)).wait());
-                        assert!(
-                            sequence > before,
-                            "a producer's own records keep their order"
-                        );
+                        assert!(sequence > before, "a producer's own records keep their order");
                         before = sequence;
                         (sequence, number)
                     })
@@ -63,14 +60,9 @@ fn sequences_are_contiguous_and_every_acknowledged_record_is_there() {
         })
         .collect();
 
-    let acknowledged: BTreeMap<u64, i64> = producers
-        .into_iter()
-        .flat_map(|producer| producer.join().expect("it ended"))
-        .collect();
-    assert!(
-        acknowledged.keys().copied().eq(1..=total),
-        "contiguous from 1"
-    );
+    let acknowledged: BTreeMap<u64, i64> =
+        producers.into_iter().flat_map(|producer| producer.join().expect("it ended")).collect();
+    assert!(acknowledged.keys().copied().eq(1..=total), "contiguous from 1");
     let seen = follower.join().expect("it ended");
     let expected: Vec<_> = acknowledged.into_iter().collect();
     assert_eq!(seen, expected);

@@ -22,10 +22,7 @@ fn the_public_surface_is_the_one_checked_in() {
         fs::write(&path, &surface).expect("writable");
     }
     let known = fs::read_to_string(&path).expect("readable");
-    let difference = surface
-        .lines()
-        .zip(known.lines())
-        .position(|(now, then)| now != then);
+    let difference = surface.lines().zip(known.lines()).position(|(now, then)| now != then);
     assert!(
         surface == known,
         "the public surface differs from {} at line {:?}; if that is meant, run the test with {UPDATE}=1",
@@ -37,9 +34,8 @@ fn the_public_surface_is_the_one_checked_in() {
 #[test]
 fn registration_head_offline_unregister_and_recovery_do_not_exist() {
     let surface = surface();
-    let names: Vec<&str> = surface
-        .split(|character: char| !character.is_alphanumeric() && character != '_')
-        .collect();
+    let names: Vec<&str> =
+        surface.split(|character: char| !character.is_alphanumeric() && character != '_').collect();
     for known in ["Subscription", "barrier", "processed_through", "subscribe"] {
         assert!(names.contains(&known), "{known} is seen");
     }

@@ -81,22 +81,16 @@ impl Consumer for Recorder {
 /// Subscribes from the first record on, to everything.
 pub(crate) fn subscribe(journal: &Journal, consumer: &Arc<Recorder>) -> Subscription {
     let consumer = Arc::clone(consumer) as Arc<dyn Consumer>;
-    journal
-        .subscribe(consumer, SubscribeOptions::default())
-        .expect("subscribed")
+    journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed")
 }
 
 /// Waits until the subscription has dropped its consumer, after which there are no more calls.
 pub(crate) fn await_release(consumer: &Arc<Recorder>) {
-    until("the consumer is dropped", || {
-        Arc::strong_count(consumer) == 1
-    });
+    until("the consumer is dropped", || Arc::strong_count(consumer) == 1);
 }
 
 pub(crate) fn await_online(subscription: &Subscription) {
-    until("the subscription is online", || {
-        subscription.state() == SubscriptionState::Online
-    });
+    until("the subscription is online", || subscription.state() == SubscriptionState::Online);
 }
 
 pub(crate) fn sequence(value: u64) -> Sequence {
@@ -111,17 +105,12 @@ pub(crate) fn wait_until_processed(
     let (answer, answered) = channel();
     let subscription = subscription.clone();
     thread::spawn(move || answer.send(subscription.barrier(sequence(minimum))));
-    answered
-        .recv_timeout(TIMEOUT)
-        .expect("the barrier timed out")
+    answered.recv_timeout(TIMEOUT).expect("the barrier timed out")
 }
 
 /// The calls expected for these sequence numbers, where each event's number equals its sequence.
 pub(crate) fn events(sequences: impl IntoIterator<Item = u64>) -> Vec<Call> {
-    sequences
-        .into_iter()
-        .map(|place| Call::Event(place, place as i64))
-        .collect()
+    sequences.into_iter().map(|place| Call::Event(place, place as i64)).collect()
 }
 
 /// Blocks a callback until the test releases it.

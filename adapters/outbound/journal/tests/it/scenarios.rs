@@ -103,23 +103,14 @@ fn historical_codec() {
     let path = dir.path().join("j");
     let historical = Registry::of(Counted::HUNDREDS_V1);
     let old = Journal::open(&path, Arc::new(historical), Limits::default()).expect("it opens");
-    let seven_hundred = Numbered {
-        number: 700,
-        filler: 0,
-    };
+    let seven_hundred = Numbered { number: 700, filler: 0 };
     assert_eq!(committed(old.append_event(&seven_hundred).wait()), 1);
     drop(old);
 
-    let entries = [
-        Entry::reading(Counted::HUNDREDS_V1),
-        Entry::writing(Counted::UNITS_V2),
-    ];
+    let entries = [Entry::reading(Counted::HUNDREDS_V1), Entry::writing(Counted::UNITS_V2)];
     let registry = Arc::new(Registry::new(entries).expect("two versions"));
     let journal = Journal::open(&path, registry, Limits::default()).expect("it opens");
-    let eight = Numbered {
-        number: 8,
-        filler: 0,
-    };
+    let eight = Numbered { number: 8, filler: 0 };
     assert_eq!(committed(journal.append_event(&eight).wait()), 2);
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
@@ -190,11 +181,7 @@ fn chained_format_event() {
     assert_eq!(committed(journal.append_event(&to(1)).wait()), 2);
     let recorder = Recorder::new();
     let subscription = subscribe(&journal, &recorder);
-    assert_eq!(
-        wait_until_processed(&subscription, 2),
-        Ok(()),
-        "replayed normally"
-    );
+    assert_eq!(wait_until_processed(&subscription, 2), Ok(()), "replayed normally");
     drop(journal);
     let reopened = Journal::open(&path, facts::registry(), Limits::default());
     assert_eq!(reopened.expect("chained").head().records(), 2);
@@ -208,10 +195,7 @@ fn chained_format_event() {
     }
     drop(newer);
     let refused = rejection(Journal::open(&path, facts::registry(), Limits::default()));
-    assert_eq!(
-        (refused.layer(), refused.sequence, refused.offset),
-        (Layer::Schema, 2, end)
-    );
+    assert_eq!((refused.layer(), refused.sequence, refused.offset), (Layer::Schema, 2, end));
 }
 
 /// A new subscriber gets every record in order, even while an earlier one is blocked.
@@ -243,10 +227,7 @@ fn late_subscriber() {
     assert_eq!(wait_until_processed(&early_subscription, 5), Ok(()));
 
     let without_online = |calls: Vec<Call>| -> Vec<Call> {
-        calls
-            .into_iter()
-            .filter(|call| *call != Call::Online)
-            .collect()
+        calls.into_iter().filter(|call| *call != Call::Online).collect()
     };
     assert_eq!(early.calls()[3], Call::Online);
     assert_eq!(without_online(early.calls()), events(1..=5));
@@ -257,10 +238,7 @@ fn late_subscriber() {
 #[test]
 fn filtered_progress() {
     let dir = tempdir().expect("a directory");
-    let entries = [
-        Entry::writing(NumberedV1),
-        Entry::writing(facts::AssetOwnerRegisteredV1),
-    ];
+    let entries = [Entry::writing(NumberedV1), Entry::writing(facts::AssetOwnerRegisteredV1)];
     let registry = Arc::new(Registry::new(entries).expect("two events"));
     let journal =
         hooked::open_with(&dir.path().join("j"), registry, Hooks::unsynced()).expect("it opens");
@@ -274,26 +252,16 @@ fn filtered_progress() {
     for _ in 1..1_000 {
         append(&owner);
     }
-    let thousandth = Numbered {
-        number: 1_000,
-        filler: 0,
-    };
+    let thousandth = Numbered { number: 1_000, filler: 0 };
     assert_eq!(append(&thousandth), 1_000);
     for _ in 1_000..1_050 {
         append(&owner);
     }
     let recorder = Recorder::new();
-    let options = SubscribeOptions {
-        filter: Filter::only::<Numbered>(),
-        ..SubscribeOptions::default()
-    };
-    let subscription = journal
-        .subscribe(recorder.clone(), options)
-        .expect("subscribed");
-    assert_eq!(
-        recorder.await_calls(2),
-        [Call::Event(1_000, 1_000), Call::Online]
-    );
+    let options =
+        SubscribeOptions { filter: Filter::only::<Numbered>(), ..SubscribeOptions::default() };
+    let subscription = journal.subscribe(recorder.clone(), options).expect("subscribed");
+    assert_eq!(recorder.await_calls(2), [Call::Event(1_000, 1_000), Call::Online]);
     for _ in 1_050..1_100 {
         append(&owner);
     }
@@ -324,12 +292,7 @@ fn append_during_readiness_callback() {
     hold.release();
     assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
     assert_eq!(subscription.state(), SubscriptionState::Online);
-    let expected = [
-        Call::Event(1, 1),
-        Call::Online,
-        Call::Event(2, 2),
-        Call::Event(3, 3),
-    ];
+    let expected = [Call::Event(1, 1), Call::Online, Call::Event(2, 2), Call::Event(3, 3)];
     assert_eq!(recorder.calls(), expected);
 }
 
@@ -348,16 +311,10 @@ fn consumer_throws() {
         committed(journal.append(numbered(number)).wait());
     }
     assert_eq!(wait_until_processed(&unharmed, 5), Ok(()));
-    let degraded = Err(BarrierError::Degraded {
-        processed_through: 2,
-    });
+    let degraded = Err(BarrierError::Degraded { processed_through: 2 });
     assert_eq!(wait_until_processed(&failed, 3), degraded);
     assert_eq!(wait_until_processed(&failed, 5), degraded);
-    assert_eq!(
-        wait_until_processed(&failed, 2),
-        Ok(()),
-        "the safe cursor is kept"
-    );
+    assert_eq!(wait_until_processed(&failed, 2), Ok(()), "the safe cursor is kept");
     assert_eq!(failed.state(), SubscriptionState::Degraded);
     await_online(&unharmed);
     assert!(!failing.calls().contains(&Call::Event(4, 4)));

@@ -84,15 +84,10 @@ fn a_consumer_that_falls_behind_reads_on_from_the_file_and_stays_online() {
         Ok(())
     });
     let options = SubscribeOptions {
-        queue: QueueBounds {
-            records: 10,
-            bytes: u64::MAX,
-        },
+        queue: QueueBounds { records: 10, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
-    let subscription = journal
-        .subscribe(recorder.clone(), options)
-        .expect("subscribed");
+    let subscription = journal.subscribe(recorder.clone(), options).expect("subscribed");
     recorder.await_calls(1);
     // The first two rounds overflow the queue, and the third fits.
     for through in [500, 1_000, 1_005] {
@@ -133,9 +128,7 @@ fn identifies_consumers_by_arc_and_rejects_duplicates() {
         assert!(matches!(subscribe(), Err(SubscribeError::Duplicate)));
         assert_eq!(
             wait_until_processed(&subscription, 1),
-            Err(BarrierError::Degraded {
-                processed_through: 0
-            })
+            Err(BarrierError::Degraded { processed_through: 0 })
         );
         assert!(matches!(subscribe(), Err(SubscribeError::Duplicate)));
     }
@@ -148,18 +141,13 @@ fn replay_starts_at_the_requested_record_without_a_gap() {
     append(&journal, 1..=3);
     let from = |replay_from| {
         let recorder = Recorder::new();
-        let options = SubscribeOptions {
-            replay_from: sequence(replay_from),
-            ..SubscribeOptions::default()
-        };
+        let options =
+            SubscribeOptions { replay_from: sequence(replay_from), ..SubscribeOptions::default() };
         let subscribed = journal.subscribe(recorder.clone(), options);
         subscribed.map(|subscription| (recorder, subscription))
     };
     let gap = from(5).map(|_| ());
-    assert!(
-        matches!(&gap, Err(SubscribeError::Range(range)) if range.next == 4),
-        "{gap:?}"
-    );
+    assert!(matches!(&gap, Err(SubscribeError::Range(range)) if range.next == 4), "{gap:?}");
     let begun = [2, 4].map(|first| (first, from(first).expect("without a gap")));
     for (first, (recorder, subscription)) in &begun {
         assert!(subscription.processed_through() >= first - 1);
@@ -184,10 +172,8 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
         fn apply(&self, sequence: Sequence, _event: &dyn Event) -> Result<(), ConsumerError> {
             let own = self.own.wait();
             let mut seen = self.seen.lock().map_err(|_| "poisoned")?;
-            if let Some(before) = sequence
-                .value()
-                .checked_sub(1)
-                .and_then(|n| Sequence::new(n).ok())
+            if let Some(before) =
+                sequence.value().checked_sub(1).and_then(|n| Sequence::new(n).ok())
             {
                 seen.push(own.barrier(before));
             }
@@ -206,16 +192,12 @@ fn a_callback_may_append_and_wait_but_not_for_itself() {
         own: OnceLock::new(),
         seen: Mutex::default(),
     });
-    let subscription = journal
-        .subscribe(echo.clone(), SubscribeOptions::default())
-        .expect("subscribed");
+    let subscription =
+        journal.subscribe(echo.clone(), SubscribeOptions::default()).expect("subscribed");
     assert!(echo.own.set(subscription.clone()).is_ok());
     assert_eq!(wait_until_processed(&subscription, 3), Ok(()));
     let (reached, own) = (Ok(()), Err(BarrierError::OwnCallback));
-    assert_eq!(
-        *echo.seen.lock().expect("unpoisoned"),
-        [own, reached, own, reached, own]
-    );
+    assert_eq!(*echo.seen.lock().expect("unpoisoned"), [own, reached, own, reached, own]);
     // The consumer holds the journal, so that dropping would not end it.
     journal.close();
 }
@@ -236,9 +218,7 @@ fn closing_ends_delivery_and_wakes_waiters() {
     append(&journal, 1..=3);
     hold.await_entry();
     journal.close();
-    let closed = Err(BarrierError::Closed {
-        processed_through: 1,
-    });
+    let closed = Err(BarrierError::Closed { processed_through: 1 });
     assert_eq!(wait_until_processed(&subscription, 3), closed);
     assert_eq!(wait_until_processed(&subscription, 1), Ok(()));
     hold.release();
@@ -284,9 +264,7 @@ fn a_consumer_that_is_refused_because_the_journal_closes_is_not_degraded() {
     await_release(&recorder);
     assert_ne!(subscription.state(), SubscriptionState::Degraded);
     writer.release();
-    let closed = Err(BarrierError::Closed {
-        processed_through: 0,
-    });
+    let closed = Err(BarrierError::Closed { processed_through: 0 });
     assert_eq!(wait_until_processed(&subscription, 1), closed);
 }
 
@@ -306,10 +284,7 @@ fn a_callback_may_close_the_journal() {
     });
     let subscription = subscribe(&journal, &recorder);
     let closed = wait_until_processed(&subscription, 2);
-    assert!(
-        matches!(closed, Err(BarrierError::Closed { .. })),
-        "{closed:?}"
-    );
+    assert!(matches!(closed, Err(BarrierError::Closed { .. })), "{closed:?}");
     assert_eq!(recorder.await_calls(1), events(1..=1));
     open(&dir.path().join("j")).expect("the file is free");
 }
@@ -328,9 +303,7 @@ fn a_file_that_changed_under_a_subscription_degrades_it_alone() {
     let subscription = subscribe(&journal, &recorder);
     assert_eq!(
         wait_until_processed(&subscription, 2),
-        Err(BarrierError::Degraded {
-            processed_through: 1
-        })
+        Err(BarrierError::Degraded { processed_through: 1 })
     );
     assert_eq!(recorder.calls(), events(1..=1));
     append(&journal, 4..=4);
@@ -383,10 +356,7 @@ impl Consumer for Failing {
 
 #[test]
 fn every_failure_keeps_the_cursor_and_logs_its_context() {
-    tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(|| Log)
-        .init();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(|| Log).init();
     let dir = tempdir().expect("a directory");
     let journal = open(&dir.path().join("j")).expect("it opens");
     append(&journal, 1..=1);
@@ -401,17 +371,14 @@ fn every_failure_keeps_the_cursor_and_logs_its_context() {
     let subscribed = failures.map(|(name, state, ..)| {
         let consumer = Arc::new(Failing(name));
         let address = format!("{:p}", Arc::as_ptr(&consumer));
-        let subscription = journal
-            .subscribe(consumer, SubscribeOptions::default())
-            .expect("subscribed");
+        let subscription =
+            journal.subscribe(consumer, SubscribeOptions::default()).expect("subscribed");
         // The cut-over uses the current head, so wait for it before appending more.
         let settled = match state {
             "Online" => SubscriptionState::Online,
             _ => SubscriptionState::Degraded,
         };
-        until("it is online or degraded", || {
-            subscription.state() == settled
-        });
+        until("it is online or degraded", || subscription.state() == settled);
         (subscription, address)
     });
     append(&journal, 2..=2);
@@ -447,10 +414,7 @@ fn logged(consumer: &str) -> String {
             assert!(lines.next().is_none(), "logged once: {log}");
             return line.to_owned();
         }
-        assert!(
-            begun.elapsed() < hooked::TIMEOUT,
-            "{consumer} is not in {log}"
-        );
+        assert!(begun.elapsed() < hooked::TIMEOUT, "{consumer} is not in {log}");
         thread::yield_now();
     }
 }

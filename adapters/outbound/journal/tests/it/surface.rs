@@ -37,19 +37,11 @@ impl Module {
     fn load(file: &Path, folder: &Path) -> Module {
         let source = fs::read_to_string(file).unwrap_or_else(|error| panic!("{file:?}: {error}"));
         let parsed = syn::parse_file(&source).expect("it compiles");
-        let items: Vec<Item> = parsed
-            .items
-            .into_iter()
-            .filter(|item| !is_for_tests(item))
-            .collect();
+        let items: Vec<Item> =
+            parsed.items.into_iter().filter(|item| !is_for_tests(item)).collect();
         let mut children = BTreeMap::new();
         for item in &items {
-            if let Item::Mod(ItemMod {
-                ident,
-                content: None,
-                ..
-            }) = item
-            {
+            if let Item::Mod(ItemMod { ident, content: None, .. }) = item {
                 let inside = folder.join(ident.to_string());
                 let candidates: [PathBuf; 2] = [inside.join("mod.rs"), inside.with_extension("rs")];
                 let file = candidates.iter().find(|file| file.exists());
@@ -112,8 +104,7 @@ fn public_items(module: &Module, root: &Module) -> Vec<Item> {
             Item::Mod(item) if is_public(&item.vis) => {
                 let child = &module.children[&item.ident.to_string()];
                 let mut item = item.clone();
-                item.attrs
-                    .retain(|attribute| attribute.path().is_ident("cfg"));
+                item.attrs.retain(|attribute| attribute.path().is_ident("cfg"));
                 item.semi = None;
                 item.content = Some((Default::default(), public_items(child, root)));
                 found.push(Item::Mod(item));
@@ -175,10 +166,7 @@ fn defined(items: &[Item]) -> Vec<String> {
     let mut names = Vec::new();
     for item in items {
         match item {
-            Item::Mod(ItemMod {
-                content: Some((_, items)),
-                ..
-            }) => names.extend(defined(items)),
+            Item::Mod(ItemMod { content: Some((_, items)), .. }) => names.extend(defined(items)),
             item => names.extend(name_of(item).map(Ident::to_string)),
         }
     }
@@ -195,10 +183,7 @@ fn bare(mut item: Item) -> Option<Item> {
         Item::Enum(item) => {
             for variant in &mut item.variants {
                 variant.attrs.clear();
-                variant
-                    .fields
-                    .iter_mut()
-                    .for_each(|field| field.attrs.clear());
+                variant.fields.iter_mut().for_each(|field| field.attrs.clear());
             }
             (is_public(&item.vis), &mut item.attrs)
         }
@@ -276,16 +261,12 @@ fn hide_private(fields: &mut Fields) {
 }
 
 fn matters(attribute: &Attribute) -> bool {
-    ["derive", "non_exhaustive", "must_use"]
-        .iter()
-        .any(|name| attribute.path().is_ident(name))
+    ["derive", "non_exhaustive", "must_use"].iter().any(|name| attribute.path().is_ident(name))
 }
 
 fn is_for_tests(item: &Item) -> bool {
     let Item::Mod(item) = item else { return false };
-    item.attrs
-        .iter()
-        .any(|attribute| *attribute == parse_quote!(#[cfg(test)]))
+    item.attrs.iter().any(|attribute| *attribute == parse_quote!(#[cfg(test)]))
 }
 
 fn is_public(visibility: &Visibility) -> bool {
@@ -301,10 +282,5 @@ fn elided_expr() -> Expr {
 }
 
 fn text(items: Vec<Item>) -> String {
-    prettyplease::unparse(&syn::File {
-        shebang: None,
-        frontmatter: None,
-        attrs: Vec::new(),
-        items,
-    })
+    prettyplease::unparse(&syn::File { shebang: None, frontmatter: None, attrs: Vec::new(), items })
 }

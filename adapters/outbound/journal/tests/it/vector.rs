@@ -56,9 +56,7 @@ struct Follower {
 fn hooks(mut syncs: u32) -> Hooks {
     Hooks {
         sync_data: Box::new(move |_| {
-            syncs = syncs
-                .checked_sub(1)
-                .ok_or_else(|| io::Error::other("the disk is gone"))?;
+            syncs = syncs.checked_sub(1).ok_or_else(|| io::Error::other("the disk is gone"))?;
             Ok(())
         }),
         ..Hooks::default()
@@ -70,15 +68,11 @@ fn append(journal: &Journal, vector: &mut Vec<i64>, appends: &[Append]) -> bool 
     let record = |append| match append {
         Append::Number(number) => numbered(number),
         Append::Oversize => filled(0, 1_000),
-        Append::UnknownType => NewRecord {
-            event_type: EventType::literal("Stranger"),
-            ..numbered(0)
-        },
+        Append::UnknownType => {
+            NewRecord { event_type: EventType::literal("Stranger"), ..numbered(0) }
+        }
     };
-    let pending: Vec<_> = appends
-        .iter()
-        .map(|append| journal.append(record(*append)))
-        .collect();
+    let pending: Vec<_> = appends.iter().map(|append| journal.append(record(*append))).collect();
     let mut latched = false;
     for (append, pending) in appends.iter().zip(pending) {
         match (append, pending.wait()) {
@@ -103,18 +97,11 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
     let recorder = Recorder::new();
     let options = SubscribeOptions {
         replay_from: Sequence::new(from as u64).expect("from 1"),
-        queue: QueueBounds {
-            records: room,
-            bytes: u64::MAX,
-        },
+        queue: QueueBounds { records: room, bytes: u64::MAX },
         ..SubscribeOptions::default()
     };
     match journal.subscribe(recorder.clone(), options) {
-        Ok(subscription) => Some(Follower {
-            recorder,
-            subscription,
-            from: from as usize,
-        }),
+        Ok(subscription) => Some(Follower { recorder, subscription, from: from as usize }),
         Err(SubscribeError::Range(range)) => {
             assert_eq!((from > next, range.next), (true, next as u64));
             None
@@ -127,10 +114,7 @@ fn subscribe(journal: &Journal, vector: &[i64], back: i64, room: u64) -> Option<
 fn check(followers: &[Follower], vector: &[i64]) {
     for follower in followers {
         if let Ok(last) = Sequence::new(vector.len() as u64) {
-            assert_eq!(
-                wait_until_processed(&follower.subscription, last.value()),
-                Ok(())
-            );
+            assert_eq!(wait_until_processed(&follower.subscription, last.value()), Ok(()));
         }
         let expected: Vec<Call> = (follower.from..=vector.len())
             .map(|place| Call::Event(place as u64, vector[place - 1]))

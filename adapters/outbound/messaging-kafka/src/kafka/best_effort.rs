@@ -26,17 +26,14 @@ impl BestEffortBroker for Kafka {
             .cluster
             .topic_ready(destination)
             .and_then(|()| Ok((parts.topic(destination)?, parts.producer(Role::Isolated)?)));
-        let (topic, producer) = prepared.map_err(|failure| Failure {
-            certainty: Certainty::NotAccepted,
-            ..failure
-        })?;
+        let (topic, producer) =
+            prepared.map_err(|failure| Failure { certainty: Certainty::NotAccepted, ..failure })?;
         let mut sent = formatted_record(&topic, 0, record);
         sent.partition = None;
         // The client implements the default itself.
         let partitioner = parts.setup().options.partitioners.get(&topic).copied();
-        if let Some((partitioner, key)) = partitioner
-            .filter(|one| *one != Partitioner::default())
-            .zip(record.key.as_ref())
+        if let Some((partitioner, key)) =
+            partitioner.filter(|one| *one != Partitioner::default()).zip(record.key.as_ref())
         {
             let partitions = self.topics().remove(destination).ok_or_else(closed)?;
             sent.partition = Some(partitioner.partition_of(key, partitions));

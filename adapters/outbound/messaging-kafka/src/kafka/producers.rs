@@ -53,8 +53,7 @@ impl Producers {
 
     /// Stops using the selected producers for new batches. Each closes when its batches in flight have completed.
     pub(super) fn retire(&mut self, selected: impl Fn(Role, &Arc<Producer>) -> bool) {
-        self.running
-            .retain(|role, producer| !selected(*role, producer));
+        self.running.retain(|role, producer| !selected(*role, producer));
     }
 
     /// Retires all producers in favour of a new main one.

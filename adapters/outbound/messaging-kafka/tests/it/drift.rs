@@ -37,10 +37,7 @@ async fn follows_added_partitions_and_stops_the_lanes_of_removed_ones() {
         panic!("the lane of a removed partition is ready");
     };
     assert_eq!(failure.class, FailureClass::DestinationChanged);
-    assert!(
-        failure.reason.contains("partition 2 does not exist"),
-        "{failure}"
-    );
+    assert!(failure.reason.contains("partition 2 does not exist"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -57,10 +54,7 @@ async fn stops_lanes_while_a_topic_setting_is_unsafe() {
         let failure = probe_until(&kafka, Some(FailureClass::DestinationChanged)).await;
         let reason = failure.expect("a failure").reason;
         assert!(reason.contains(&format!("{name} is {value},")), "{reason}");
-        assert!(matches!(
-            kafka.check_topic(&lane(0)).await,
-            TopicCheck::Changed(_)
-        ));
+        assert!(matches!(kafka.check_topic(&lane(0)).await, TopicCheck::Changed(_)));
         topic.kafka.configure(&[]).await;
         probe_until(&kafka, None).await;
     }
@@ -75,21 +69,14 @@ async fn never_asks_the_broker_to_create_a_topic() {
     let kafka = Kafka::start(configuration(brokers, Security::Plaintext, &topics)).expect("valid");
     assert!(kafka.look().await.is_err());
     let published = kafka.publish(batch(0, vec![event(1, 10)])).await;
-    assert!(
-        matches!(published.end, BatchOutcome::Failed(_)),
-        "{published:?}"
-    );
+    assert!(matches!(published.end, BatchOutcome::Failed(_)), "{published:?}");
 
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", cluster.bootstrap_servers());
     let default_producer: BaseProducer = config.create().expect("producer");
     let client = default_producer.client();
-    client
-        .fetch_metadata(Some("control"), BROKER_TIMEOUT)
-        .expect("metadata");
-    let all = client
-        .fetch_metadata(None, BROKER_TIMEOUT)
-        .expect("metadata");
+    client.fetch_metadata(Some("control"), BROKER_TIMEOUT).expect("metadata");
+    let all = client.fetch_metadata(None, BROKER_TIMEOUT).expect("metadata");
     let names: Vec<_> = all.topics().iter().map(|topic| topic.name()).collect();
     assert_eq!(names, ["control"]);
 }
@@ -97,10 +84,7 @@ async fn never_asks_the_broker_to_create_a_topic() {
 async fn await_partitions(kafka: &Kafka, count: i32) {
     let deadline = Instant::now() + BROKER_TIMEOUT;
     while kafka.look().await.is_err() || !kafka.topics().into_values().eq([count]) {
-        assert!(
-            Instant::now() < deadline,
-            "timed out waiting for {count} partitions"
-        );
+        assert!(Instant::now() < deadline, "timed out waiting for {count} partitions");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

@@ -12,9 +12,7 @@ use std::time::{Duration, Instant};
 
 /// Replicates a partition on all three brokers, and rotates the leader by partition.
 fn on_all_brokers(partition: i32) -> Vec<i32> {
-    (0..3)
-        .map(|replica| (partition + replica) % 3 + 1)
-        .collect()
+    (0..3).map(|replica| (partition + replica) % 3 + 1).collect()
 }
 
 /// Starts a relay on a new topic, and waits until it has delivered 500 events.
@@ -78,9 +76,7 @@ async fn stalls_below_the_minimum_in_sync_replicas_and_recovers() {
     brokers.until_in_sync(&harness.topic, &[1]).await;
     harness.append(500);
     let pending = harness.pending_lanes();
-    harness
-        .becomes_unready(0, FailureClass::BrokerUnavailable)
-        .await;
+    harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     assert_eq!(harness.pending_lanes(), pending);
     brokers.resume(2);
     harness.assert_delivered(brokers, &[]).await;
@@ -93,9 +89,7 @@ async fn recovers_from_an_outage_longer_than_every_timeout() {
         brokers.freeze(broker);
     }
     harness.append(500);
-    harness
-        .becomes_unready(0, FailureClass::BrokerUnavailable)
-        .await;
+    harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     // Longer than the batch deadline and the client's message timeout.
     harness.append_for(TIMEOUT * 7).await;
     assert!(harness.unready(0).is_some());
@@ -103,23 +97,11 @@ async fn recovers_from_an_outage_longer_than_every_timeout() {
         brokers.resume(broker);
     }
     // The cluster has to elect leaders first.
-    brokers
-        .until(
-            &harness.topic,
-            "every partition has a leader",
-            |(_, leader)| leader > 0,
-        )
-        .await;
+    brokers.until(&harness.topic, "every partition has a leader", |(_, leader)| leader > 0).await;
     let recovered_at = Instant::now();
-    harness
-        .until("the lane is ready again", || harness.unready(0).is_none())
-        .await;
+    harness.until("the lane is ready again", || harness.unready(0).is_none()).await;
     // Recovery must not wait for the once-a-minute probe of a healthy cluster.
-    assert!(
-        recovered_at.elapsed() < Duration::from_secs(30),
-        "{:?}",
-        recovered_at.elapsed()
-    );
+    assert!(recovered_at.elapsed() < Duration::from_secs(30), "{:?}", recovered_at.elapsed());
     harness.assert_delivered(brokers, &[]).await;
 }
 
@@ -136,18 +118,8 @@ async fn a_best_effort_send_to_brokers_that_hang_is_indeterminate() {
     (1..=3).for_each(|broker| brokers.freeze(broker));
     let second = Outcome::from(kafka.send_once(&destination, &record).await);
     (1..=3).for_each(|broker| brokers.resume(broker));
-    brokers
-        .until(
-            &harness.topic,
-            "every partition has a leader",
-            |(_, leader)| leader > 0,
-        )
-        .await;
-    assert_eq!(
-        [first.name(), second.name()],
-        ["ACKNOWLEDGED", "INDETERMINATE"],
-        "{second:?}"
-    );
+    brokers.until(&harness.topic, "every partition has a leader", |(_, leader)| leader > 0).await;
+    assert_eq!([first.name(), second.name()], ["ACKNOWLEDGED", "INDETERMINATE"], "{second:?}");
 }
 
 /// The reload cannot validate the new settings, and in-flight batches belong to the old producer.
@@ -158,15 +130,9 @@ async fn reloading_secrets_while_brokers_hang_loses_no_event() {
         brokers.freeze(broker);
     }
     harness.append(500);
-    harness
-        .becomes_unready(0, FailureClass::BrokerUnavailable)
-        .await;
+    harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let renewed = plain(brokers, Listener::Plain, &harness.topic);
-    harness
-        .kafka
-        .renew(renewed)
-        .await
-        .expect("accepted without validation");
+    harness.kafka.renew(renewed).await.expect("accepted without validation");
     harness.append(500);
     for broker in [1, 2, 3] {
         brokers.resume(broker);
@@ -180,9 +146,7 @@ async fn probing_dead_brokers_does_not_spin() {
     for broker in [2, 3, 1] {
         brokers.kill(broker);
     }
-    harness
-        .becomes_unready(0, FailureClass::BrokerUnavailable)
-        .await;
+    harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let before = cpu_time();
     harness.append_for(Duration::from_secs(10)).await;
     let used = cpu_time() - before;
@@ -199,11 +163,8 @@ async fn probing_dead_brokers_does_not_spin() {
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux");
     let (_, fields) = stat.rsplit_once(") ").expect("the end of the process name");
-    let ticks = fields
-        .split(' ')
-        .skip(11)
-        .take(2)
-        .map(|ticks| ticks.parse::<u64>().expect("a number"));
+    let ticks =
+        fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number"));
     Duration::from_millis(ticks.sum::<u64>() * 10)
 }
 
@@ -214,22 +175,11 @@ async fn a_leaderless_partition_does_not_block_the_others() {
     let (brokers, _lock, mut harness) = running_relay(single_replica).await;
     brokers.kill(3);
     harness.append(1_000);
-    harness
-        .becomes_unready(0, FailureClass::BrokerUnavailable)
-        .await;
+    harness.becomes_unready(0, FailureClass::BrokerUnavailable).await;
     let stalled_lane = harness.lane(0).number;
-    let others = || {
-        harness
-            .pending_lanes()
-            .iter()
-            .all(|lane| *lane == stalled_lane)
-    };
+    let others = || harness.pending_lanes().iter().all(|lane| *lane == stalled_lane);
     harness.until("the other lanes drain", others).await;
-    harness
-        .until("another partition is ready", || {
-            harness.unready(1).is_none()
-        })
-        .await;
+    harness.until("another partition is ready", || harness.unready(1).is_none()).await;
     brokers.resume(3);
     harness.assert_delivered(brokers, &[]).await;
 }
@@ -239,20 +189,14 @@ async fn an_oversized_record_fails_alone() {
     const LIMIT: u32 = 50_000;
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(PARTITIONS, on_all_brokers).await;
-    brokers
-        .set(&topic, &[("max.message.bytes", &LIMIT.to_string())])
-        .await;
+    brokers.set(&topic, &[("max.message.bytes", &LIMIT.to_string())]).await;
     let large_topic = brokers.topic(1, on_all_brokers).await;
     // The other topic raises the client's size limit, so that the rejection comes from the broker.
     let topics = [
         ("shop-events", topic.as_str(), LIMIT),
         ("customer-events", &large_topic, TopicBinding::MESSAGE_BYTES),
     ];
-    let plain = configuration(
-        brokers.addresses(Listener::Plain),
-        Security::Plaintext,
-        &topics,
-    );
+    let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     let mut harness = RelayHarness::with(plain);
     // Each lane has several batches in flight, with the oversized record among them.
     harness.append(4_000);
@@ -267,21 +211,15 @@ async fn an_oversized_record_fails_alone() {
         assert_eq!(failure.class, FailureClass::RecordTooLarge);
         assert!(failure.reason.contains("too large"), "{failure}");
     }
-    harness
-        .assert_delivered(brokers, &[rejected_by_broker, rejected_by_client])
-        .await;
+    harness.assert_delivered(brokers, &[rejected_by_broker, rejected_by_client]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_temporarily_lowered_size_limit_fails_no_event() {
     let (brokers, _lock, mut harness) = running_relay(on_all_brokers).await;
-    brokers
-        .set(&harness.topic, &[("max.message.bytes", "400")])
-        .await;
+    brokers.set(&harness.topic, &[("max.message.bytes", "400")]).await;
     harness.append(2_000);
-    harness
-        .becomes_unready(0, FailureClass::DestinationChanged)
-        .await;
+    harness.becomes_unready(0, FailureClass::DestinationChanged).await;
     harness.append_for(TIMEOUT).await;
     brokers.set(&harness.topic, &[]).await;
     harness.assert_delivered(brokers, &[]).await;
@@ -297,9 +235,7 @@ async fn continues_after_a_topic_is_expanded_or_recreated() {
     brokers.delete(&topic).await;
     harness.forget_appended();
     harness.append(500);
-    harness
-        .becomes_unready(0, FailureClass::DestinationMissing)
-        .await;
+    harness.becomes_unready(0, FailureClass::DestinationMissing).await;
     brokers.create(&topic, PARTITIONS, on_all_brokers).await;
     harness.append(500);
     harness.assert_delivered(brokers, &[]).await;
@@ -318,9 +254,7 @@ async fn checks_provisioning_evidence_against_the_brokers() {
     let evidence = Evidence::verify(&document, &signature, &trusted, "production");
 
     let (brokers, _lock) = Brokers::exclusive().await;
-    brokers
-        .create("shop.events", PARTITIONS, on_all_brokers)
-        .await;
+    brokers.create("shop.events", PARTITIONS, on_all_brokers).await;
     let mut attested = plain(brokers, Listener::Plain, "shop.events");
     attested.evidence = Some(evidence.expect("signed"));
     let kafka = Kafka::start(attested).expect("a configuration");
@@ -336,13 +270,9 @@ async fn checks_provisioning_evidence_against_the_brokers() {
         }
     };
     probe_until_class(None).await;
-    brokers
-        .set("shop.events", &[("min.insync.replicas", "1")])
-        .await;
+    brokers.set("shop.events", &[("min.insync.replicas", "1")]).await;
     let reason = probe_until_class(Some(FailureClass::EvidenceRefused)).await;
     assert!(reason.contains("min.insync.replicas"), "{reason}");
-    brokers
-        .set("shop.events", &[("min.insync.replicas", "2")])
-        .await;
+    brokers.set("shop.events", &[("min.insync.replicas", "2")]).await;
     probe_until_class(None).await;
 }

@@ -50,15 +50,9 @@ struct Observations(Mutex<Vec<Observation>>);
 
 impl Observer for Observations {
     fn observe(&self, observation: Observation) {
-        if !matches!(
-            observation,
-            Observation::Looked | Observation::Recorded { .. }
-        ) {
+        if !matches!(observation, Observation::Looked | Observation::Recorded { .. }) {
             println!("{observation:?}");
-            self.0
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(observation);
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).push(observation);
         }
     }
 }
@@ -89,17 +83,10 @@ pub(crate) fn configuration(
             message_bytes: *message_bytes,
             in_sync_replicas: 1,
         };
-        (
-            LogicalDestinationId::parse(*destination).expect("valid"),
-            binding,
-        )
+        (LogicalDestinationId::parse(*destination).expect("valid"), binding)
     });
     Configuration {
-        connection: Connection {
-            brokers,
-            security,
-            timeout: TIMEOUT,
-        },
+        connection: Connection { brokers, security, timeout: TIMEOUT },
         destinations: destinations.collect(),
         buffer_bytes: Configuration::BUFFER_BYTES,
         evidence: None,
@@ -118,10 +105,8 @@ impl RelayHarness {
     }
 
     pub(crate) fn with(configuration: Configuration) -> Self {
-        let shop = configuration
-            .destinations
-            .iter()
-            .find(|(name, _)| name.as_str() == "shop-events");
+        let shop =
+            configuration.destinations.iter().find(|(name, _)| name.as_str() == "shop-events");
         let topic = shop.expect("bound").1.topic.clone();
         let time = Arc::new(RealTime(Instant::now()));
         let store = FakeStore::new(time.clone(), None);
@@ -250,37 +235,26 @@ impl RelayHarness {
 
     /// Waits until a partition is blocked by a failure of this class.
     pub(crate) async fn becomes_unready(&self, partition: i32, class: FailureClass) {
-        let has_class = || {
-            self.unready(partition)
-                .is_some_and(|failure| failure.class == class)
-        };
+        let has_class = || self.unready(partition).is_some_and(|failure| failure.class == class);
         self.until(class.as_str(), has_class).await;
     }
 
     /// The id and failure of each event that the relay has reported as failed.
     pub(crate) fn failed_events(&self) -> Vec<(String, Failure)> {
-        let observations = self
-            .observations
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let failed = observations
-            .iter()
-            .filter_map(|observation| match observation {
-                Observation::Trouble {
-                    event_id, failure, ..
-                } => Some((event_id.clone(), failure.clone())),
-                _ => None,
-            });
+        let observations = self.observations.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = observations.iter().filter_map(|observation| match observation {
+            Observation::Trouble { event_id, failure, .. } => {
+                Some((event_id.clone(), failure.clone()))
+            }
+            _ => None,
+        });
         failed.collect()
     }
 
     /// The lanes that have pending events.
     pub(crate) fn pending_lanes(&self) -> BTreeSet<i32> {
         let waiting = self.store.waiting();
-        let lanes = waiting
-            .iter()
-            .filter_map(|position| self.lanes.get(position));
+        let lanes = waiting.iter().filter_map(|position| self.lanes.get(position));
         lanes.copied().collect()
     }
 

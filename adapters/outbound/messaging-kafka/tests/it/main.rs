@@ -2,10 +2,7 @@
 //!
 //! Invariant: a test fails, and is never skipped, if a broker cannot start. Delivery is verified by reading the topics
 //! with a separate consumer.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "tests sleep to prolong a fault and between polls"
-)]
+#![expect(clippy::disallowed_methods, reason = "tests sleep to prolong a fault and between polls")]
 
 mod broker_suite;
 mod drift;

@@ -17,10 +17,7 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     let topic = SharedTopic::new(1, &[("message.timestamp.before.max.ms", "3600000")]).await;
     let kafka = topic.adapter();
     probe_until(&kafka, None).await;
-    let old = WireRecord {
-        timestamp: Some(1_000),
-        ..WireRecord::default()
-    };
+    let old = WireRecord { timestamp: Some(1_000), ..WireRecord::default() };
     let expected = Failure::new(
         Certainty::NotAccepted,
         FailureClass::RecordRefused,
@@ -30,10 +27,7 @@ async fn refuses_a_record_whose_own_timestamp_is_rejected() {
     let sent = kafka.send_once(&lane(0).destination, &old).await;
     assert_eq!(sent, Err(expected.clone()));
     for alone in [false, true] {
-        let request = Batch {
-            alone,
-            ..batch(0, vec![event(1, 10)])
-        };
+        let request = Batch { alone, ..batch(0, vec![event(1, 10)]) };
         let published = kafka.publish_formatted(request, [(1, old.clone())].into());
         assert_eq!(published.await.end, BatchOutcome::Refused(expected.clone()));
     }
@@ -59,14 +53,8 @@ async fn reports_a_rejected_timestamp_with_its_remedy() {
          message.timestamp.before.max.ms or message.timestamp.after.max.ms; correct the clock or raise the limit",
     );
     for timestamp in [None, Some(0)] {
-        let record = WireRecord {
-            timestamp,
-            ..WireRecord::default()
-        };
-        let isolated = Batch {
-            alone: true,
-            ..batch(0, vec![event(1, 10)])
-        };
+        let record = WireRecord { timestamp, ..WireRecord::default() };
+        let isolated = Batch { alone: true, ..batch(0, vec![event(1, 10)]) };
         let published = kafka.publish_formatted(isolated, [(1, record)].into());
         match published.await.end {
             BatchOutcome::Failed(fault) => assert_eq!(fault.failure, expected),
@@ -111,18 +99,12 @@ async fn replaces_the_producer_after_a_fatal_error() {
     let third = send(5, 10).await;
 
     for rejected in [&rejected_locally, &rejected_by_broker] {
-        assert!(
-            matches!(rejected.end, BatchOutcome::Refused(_)),
-            "{rejected:?}"
-        );
+        assert!(matches!(rejected.end, BatchOutcome::Refused(_)), "{rejected:?}");
     }
     for published in [&rejected_locally, &second, &rejected_by_broker] {
         assert_eq!(published.producer, first.producer);
     }
     assert_ne!(third.producer, first.producer);
-    assert_eq!(
-        (third.offsets, third.end),
-        (vec![2], BatchOutcome::Complete)
-    );
+    assert_eq!((third.offsets, third.end), (vec![2], BatchOutcome::Complete));
     assert_eq!(topic.event_ids(0), ["e-1", "e-3", "e-5"]);
 }

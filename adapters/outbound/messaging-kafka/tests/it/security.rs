@@ -14,10 +14,7 @@ use outbound_messaging_kafka::{
 use std::time::Instant;
 
 fn now() -> DatabaseInstant {
-    let micros = std::time::UNIX_EPOCH
-        .elapsed()
-        .expect("after 1970")
-        .as_micros();
+    let micros = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_micros();
     DatabaseInstant::from_epoch_micros(i64::try_from(micros).expect("fits in i64"))
 }
 
@@ -50,9 +47,7 @@ async fn rejection(attempt: impl AsyncFn() -> Failure) -> Failure {
 async fn classifies_access_failures_and_rotates_secrets_under_load() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers
-        .topic(PARTITIONS, |partition| {
-            vec![partition % 3 + 1, (partition + 1) % 3 + 1]
-        })
+        .topic(PARTITIONS, |partition| vec![partition % 3 + 1, (partition + 1) % 3 + 1])
         .await;
     let [(user, password), (other_user, other_password)] = USERS;
     let trusted = brokers.authority.pem.as_str();
@@ -69,11 +64,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
             secure(brokers, &topic, user, "guessed", trusted),
             FailureClass::AuthenticationFailed,
         ),
-        (
-            "authority",
-            secure(brokers, &topic, user, password, &other.pem),
-            FailureClass::TlsFailed,
-        ),
+        ("authority", secure(brokers, &topic, user, password, &other.pem), FailureClass::TlsFailed),
         ("host name", by_address, FailureClass::TlsFailed),
         (
             "rights",
@@ -111,20 +102,14 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
             Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, "")
         }
     };
-    assert_eq!(
-        rejection(renew).await.class,
-        FailureClass::AuthenticationFailed
-    );
+    assert_eq!(rejection(renew).await.class, FailureClass::AuthenticationFailed);
     harness
         .append_during(async {
             brokers.set_password(user, CHANGED).await;
             brokers.reissue("other.pem", &other).await;
         })
         .await;
-    let renewed = harness
-        .kafka
-        .renew(secure(brokers, &topic, user, CHANGED, &both))
-        .await;
+    let renewed = harness.kafka.renew(secure(brokers, &topic, user, CHANGED, &both)).await;
     renewed.expect("the new password and CA are accepted");
     // Restarting a broker forces new connections, which need the new password and the new CA.
     harness.append(500);
@@ -135,10 +120,7 @@ async fn classifies_access_failures_and_rotates_secrets_under_load() {
     brokers.set_password(user, password).await;
     restore_certificates(brokers, &topic).await;
 
-    assert!(
-        log::count("kafka client") > 0,
-        "the Kafka client's messages are logged"
-    );
+    assert!(log::count("kafka client") > 0, "the Kafka client's messages are logged");
     for secret in [password, other_password, CHANGED, "guessed", "xxxxxxxx"] {
         assert_eq!(log::count(secret), 0, "{secret} was logged");
     }
@@ -164,9 +146,7 @@ async fn assert_refused_until_renewed(name: &str, certificate: fn(&Authority) ->
     let trusted = format!("{}{}", brokers.authority.pem, authority.pem);
     let configuration = secure(brokers, &topic, user, password, &trusted);
 
-    brokers
-        .install(&format!("{name}.pem"), &certificate(&authority))
-        .await;
+    brokers.install(&format!("{name}.pem"), &certificate(&authority)).await;
     let deadline = Instant::now() + BROKER_TIMEOUT;
     // An established connection outlives the change, so each attempt needs a new client.
     let kafka = loop {

@@ -88,17 +88,10 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(17, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
-    let plain = configuration(
-        brokers.addresses(Listener::Plain),
-        Security::Plaintext,
-        &topics,
-    );
+    let plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     let kafka = Kafka::start(plain.clone()).expect("a configuration");
     kafka.partitions().await.expect("a usable topic");
-    let mut sender = Sender {
-        kafka,
-        partition: 0,
-    };
+    let mut sender = Sender { kafka, partition: 0 };
     let producers = async |sender: &mut Sender| {
         let mut names = Vec::new();
         for partition in 0..LANES {
@@ -114,10 +107,7 @@ async fn spreads_many_lanes_over_producers_and_reloads_them_all() {
     assert_eq!(first.len(), 2, "{first:?}");
     sender.kafka.renew(plain).await.expect("a reload");
     let reloaded = producers(&mut sender).await;
-    assert!(
-        reloaded.iter().all(|name| !first.contains(name)),
-        "{reloaded:?}"
-    );
+    assert!(reloaded.iter().all(|name| !first.contains(name)), "{reloaded:?}");
     assert_eq!(reloaded.len(), 2, "{reloaded:?}");
 }
 
@@ -126,23 +116,14 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let (brokers, _lock) = Brokers::exclusive().await;
     let topic = brokers.topic(2, |_| vec![1, 2]).await;
     let topics = [("shop-events", topic.as_str(), TopicBinding::MESSAGE_BYTES)];
-    let mut plain = configuration(
-        brokers.addresses(Listener::Plain),
-        Security::Plaintext,
-        &topics,
-    );
+    let mut plain = configuration(brokers.addresses(Listener::Plain), Security::Plaintext, &topics);
     plain.buffer_bytes = 2 << 20;
-    let sender = Sender {
-        kafka: Kafka::start(plain).expect("a configuration"),
-        partition: 1,
-    };
+    let sender = Sender { kafka: Kafka::start(plain).expect("a configuration"), partition: 1 };
     let destination = LogicalDestinationId::parse("shop-events").expect("valid");
     let partitions = sender.kafka.partitions().await.expect("a usable topic");
     assert_eq!(partitions, [(destination.clone(), 2)].into());
     let events = |numbers: std::ops::Range<i64>, bytes| {
-        numbers
-            .map(|number| event(number, bytes))
-            .collect::<Vec<_>>()
+        numbers.map(|number| event(number, bytes)).collect::<Vec<_>>()
     };
 
     // A batch is not sent if its predecessor is unknown or was only partly sent.
@@ -153,10 +134,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
         sender.send(3, Some(2), false, events(3..6, 10))
     );
     assert_eq!((first.offsets, first.end), (vec![0], BatchOutcome::Short));
-    assert_eq!(
-        (follower.offsets, follower.end),
-        (vec![], BatchOutcome::Short)
-    );
+    assert_eq!((follower.offsets, follower.end), (vec![], BatchOutcome::Short));
     let called = Instant::now();
     let whole = sender.send(4, None, false, events(1..4, 10));
     let follower = sender.send(5, Some(4), false, events(4..6, 10));
@@ -165,24 +143,14 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     // A batch reaches the client only after its predecessor ends. That wait counts as send time, not broker time.
     assert!(calls + follower.send >= whole.took);
     assert!(follower.took > follower.send);
-    assert_eq!(
-        (whole.offsets, whole.end),
-        (vec![1, 2, 3], BatchOutcome::Complete)
-    );
-    assert_eq!(
-        (follower.offsets, follower.end),
-        (vec![4, 5], BatchOutcome::Complete)
-    );
+    assert_eq!((whole.offsets, whole.end), (vec![1, 2, 3], BatchOutcome::Complete));
+    assert_eq!((follower.offsets, follower.end), (vec![4, 5], BatchOutcome::Complete));
     assert_eq!(whole.producer, follower.producer);
 
     // A batch that exceeds the buffer is cut to the prefix that fits.
     let large = sender.send(6, None, false, events(6..16, 500_000)).await;
     assert_eq!(large.end, BatchOutcome::Short);
-    assert!(
-        (1..10).contains(&large.offsets.len()),
-        "{:?}",
-        large.offsets
-    );
+    assert!((1..10).contains(&large.offsets.len()), "{:?}", large.offsets);
     let next = 6 + i64::try_from(large.offsets.len()).expect("few");
 
     // When the client rejects a record, earlier records are acknowledged and later ones are not sent.
@@ -203,10 +171,8 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     };
     assert_eq!(sender.kafka.check_topic(&lane).await, TopicCheck::AsBound);
 
-    let best = sender
-        .kafka
-        .publish_best_effort(&destination, b"k", b"hint", &[("id", "h-1")])
-        .await;
+    let best =
+        sender.kafka.publish_best_effort(&destination, b"k", b"hint", &[("id", "h-1")]).await;
     assert!(best.expect("sent") >= 0);
 
     let record =
@@ -218,10 +184,7 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
     let headers: Vec<_> = headers
         .iter()
         .map(|header| {
-            (
-                header.key,
-                std::str::from_utf8(header.value.expect("a value")).expect("UTF-8"),
-            )
+            (header.key, std::str::from_utf8(header.value.expect("a value")).expect("UTF-8"))
         })
         .collect();
     assert_eq!(
@@ -233,18 +196,9 @@ async fn sends_the_first_record_alone_and_later_batches_in_order() {
             ("traceparent", PARENT),
         ]
     );
-    let now = std::time::UNIX_EPOCH
-        .elapsed()
-        .expect("after 1970")
-        .as_millis();
-    let sent_at = record
-        .timestamp()
-        .to_millis()
-        .and_then(|at| u128::try_from(at).ok());
-    assert!(
-        sent_at.is_some_and(|at| at <= now && now - at < 120_000),
-        "{sent_at:?}"
-    );
+    let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis();
+    let sent_at = record.timestamp().to_millis().and_then(|at| u128::try_from(at).ok());
+    assert!(sent_at.is_some_and(|at| at <= now && now - at < 120_000), "{sent_at:?}");
 }
 
 fn read_one(
@@ -260,9 +214,7 @@ fn read_one(
         .expect("consumer");
     let mut assignment = TopicPartitionList::new();
     let from = Offset::Offset(offset);
-    assignment
-        .add_partition_offset(topic, partition, from)
-        .expect("a partition");
+    assignment.add_partition_offset(topic, partition, from).expect("a partition");
     consumer.assign(&assignment).expect("assigned");
     let read = consumer.poll(Duration::from_secs(60)).expect("in time");
     read.expect("a record").detach()

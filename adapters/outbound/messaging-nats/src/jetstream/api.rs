@@ -90,11 +90,7 @@ impl StreamInfo {
 
     /// The sum of the limits at which old messages are discarded. It serves only to notice a change.
     pub(super) fn size_limit(&self) -> Option<i64> {
-        let sum = self
-            .config
-            .max_bytes
-            .max(0)
-            .saturating_add(self.config.max_msgs.max(0));
+        let sum = self.config.max_bytes.max(0).saturating_add(self.config.max_msgs.max(0));
         (self.config.discard == "old" && sum > 0).then_some(sum)
     }
 
@@ -108,10 +104,7 @@ impl StreamInfo {
 
     /// Identifies the stream by its creation time, which changes if it is recreated. NATS has no cluster id.
     pub(super) fn identity(&self) -> TopicIdentity {
-        TopicIdentity {
-            cluster_id: None,
-            topic_id: Some(self.created.clone()),
-        }
+        TopicIdentity { cluster_id: None, topic_id: Some(self.created.clone()) }
     }
 }
 
@@ -177,10 +170,9 @@ pub(super) async fn exchange<T>(
             FailureClass::DeadlineExceeded,
             format!("{subject}: {reason}"),
         ),
-        publish::Failure::Refused(_) => rejected(
-            FailureClass::BrokerUnavailable,
-            format!("{subject}: {failure}"),
-        ),
+        publish::Failure::Refused(_) => {
+            rejected(FailureClass::BrokerUnavailable, format!("{subject}: {failure}"))
+        }
     })
 }
 
@@ -217,11 +209,7 @@ pub(super) async fn stream_info(
     let response = call::<StreamInfo>(connection, "STREAM.INFO", stream, json!({})).await?;
     let info = response.map_err(|error| error.failure(stream))?;
     // Without a leader, a replica responds with its own state.
-    if info
-        .cluster
-        .as_ref()
-        .is_some_and(|one| one.leader.is_none())
-    {
+    if info.cluster.as_ref().is_some_and(|one| one.leader.is_none()) {
         let reason = format!("stream {stream} has no leader");
         return Err(rejected(FailureClass::BrokerUnavailable, reason));
     }

@@ -53,13 +53,8 @@ pub(super) async fn publish(
             && let Some(index) = ready.pop_first().filter(|index| *index < end)
         {
             let headers = std::mem::take(&mut headers[index]);
-            let stored = store(
-                connection,
-                binding,
-                domain,
-                headers,
-                events[index].envelope.clone(),
-            );
+            let stored =
+                store(connection, binding, domain, headers, events[index].envelope.clone());
             in_flight.push_back(async move { (index, stored.await) });
         }
         match in_flight.next().await {
@@ -123,10 +118,7 @@ fn incomplete(failure: Option<Failure>, may_be_stored: bool) -> BatchOutcome {
 
 /// No lane needs isolation, because every publish has its own response.
 pub(super) fn failed(failure: Failure) -> BatchOutcome {
-    BatchOutcome::Failed(SendFailure {
-        failure,
-        lane_only: false,
-    })
+    BatchOutcome::Failed(SendFailure { failure, lane_only: false })
 }
 
 /// Returns the message's stream sequence. For a duplicate, that is the original's.
@@ -137,10 +129,7 @@ async fn store(
     headers: HeaderMap,
     payload: Vec<u8>,
 ) -> Result<i64, Failure> {
-    let target = Target {
-        stream: Some(&binding.stream),
-        domain: Some(domain),
-    };
+    let target = Target { stream: Some(&binding.stream), domain: Some(domain) };
     let request = connection.publish_to(target, &binding.subject, headers, payload);
     let ack = api::exchange(connection, &binding.subject, request).await?;
     match ack.error {

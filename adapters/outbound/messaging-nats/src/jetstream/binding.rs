@@ -55,10 +55,9 @@ impl Binding {
         if !subject.is_ok_and(|subject| subject.missed_by(&config.subjects).is_none()) {
             problems.push(format!("its subjects do not include {}", self.subject));
         }
-        for (name, actual, required) in [
-            ("storage", &config.storage, "file"),
-            ("retention", &config.retention, "limits"),
-        ] {
+        for (name, actual, required) in
+            [("storage", &config.storage, "file"), ("retention", &config.retention, "limits")]
+        {
             if actual != required {
                 problems.push(format!("{name} is {actual}, but must be {required}"));
             }
@@ -74,10 +73,9 @@ impl Binding {
         }
         let max_msg_size = usize::try_from(config.max_msg_size).ok();
         let max_msg_size = max_msg_size.filter(|size| *size > 0).unwrap_or(usize::MAX);
-        for (name, limit) in [
-            ("max_msg_size", max_msg_size),
-            ("the server's max_payload", max_payload),
-        ] {
+        for (name, limit) in
+            [("max_msg_size", max_msg_size), ("the server's max_payload", max_payload)]
+        {
             if limit < self.message_bytes {
                 let minimum = self.message_bytes;
                 problems.push(format!(

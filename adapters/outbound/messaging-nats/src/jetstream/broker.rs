@@ -97,9 +97,7 @@ impl JetStream {
 
     async fn stream_info(&self, topic: &str) -> Option<api::StreamInfo> {
         let (state, target) = (self.monitor.state(), StreamSubject::parse(topic)?);
-        api::stream_info(&state.connection, target.stream)
-            .await
-            .ok()
+        api::stream_info(&state.connection, target.stream).await.ok()
     }
 }
 
@@ -214,21 +212,9 @@ async fn send(
         )
     };
     let send = called.elapsed();
-    let (offsets, end) = batch::publish(
-        connection,
-        binding,
-        &stream.domain,
-        &batch.events,
-        headers_of,
-    )
-    .await;
-    Ok(PublishResult {
-        offsets,
-        end,
-        producer: "jetstream".into(),
-        send,
-        took: called.elapsed(),
-    })
+    let (offsets, end) =
+        batch::publish(connection, binding, &stream.domain, &batch.events, headers_of).await;
+    Ok(PublishResult { offsets, end, producer: "jetstream".into(), send, took: called.elapsed() })
 }
 
 #[async_trait::async_trait]
@@ -236,9 +222,7 @@ impl TopicInspector for JetStream {
     fn topics(&self) -> Vec<(String, String)> {
         let state = self.monitor.state();
         let bindings = state.bindings.iter();
-        bindings
-            .map(|(id, binding)| (id.to_string(), binding.topic()))
-            .collect()
+        bindings.map(|(id, binding)| (id.to_string(), binding.topic())).collect()
     }
 
     async fn identify(&self, topic: &str) -> Option<TopicIdentity> {

@@ -58,10 +58,7 @@ impl Probe {
     /// Checks the streams now. It times out by itself.
     pub async fn run(connection: &Connection, bindings: &Bindings) -> Self {
         if let Err(failure) = require_supported(connection).await {
-            return Self {
-                servers: Err(failure),
-                streams: BTreeMap::new(),
-            };
+            return Self { servers: Err(failure), streams: BTreeMap::new() };
         }
         let names: BTreeSet<&str> = bindings.values().map(|one| one.stream.as_str()).collect();
         let requests = names.iter().map(|name| api::stream_info(connection, name));
@@ -95,10 +92,7 @@ impl Probe {
             servers: outage.map_or(Ok(()), |failure| {
                 Err(rejected(FailureClass::BrokerUnavailable, &failure.reason))
             }),
-            streams: bindings
-                .iter()
-                .map(|(id, binding)| (id.clone(), usable(binding)))
-                .collect(),
+            streams: bindings.iter().map(|(id, binding)| (id.clone(), usable(binding))).collect(),
         }
     }
 
@@ -156,10 +150,7 @@ impl State {
 
 impl Monitor {
     pub(super) fn new(state: State) -> Self {
-        Self {
-            state: RwLock::new(Arc::new(state)),
-            probe_now: Notify::new(),
-        }
+        Self { state: RwLock::new(Arc::new(state)), probe_now: Notify::new() }
     }
 
     pub(super) fn state(&self) -> Arc<State> {

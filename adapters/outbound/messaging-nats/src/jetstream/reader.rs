@@ -63,10 +63,7 @@ struct StoredMessage {
 impl StreamReader {
     /// A reader that has not connected yet.
     pub fn new(settings: crate::Settings) -> Self {
-        Self {
-            settings,
-            connection: OnceCell::new(),
-        }
+        Self { settings, connection: OnceCell::new() }
     }
 
     /// The stream, and a cursor over all that it has of the subject now.
@@ -184,10 +181,7 @@ impl Cursor {
         match api::call::<Found>(&self.connection, "STREAM.MSG.GET", stream, request).await {
             Ok(Ok(found)) => match found.message.record() {
                 Some(record) => Ok(Some(record)),
-                None => Err(unavailable(
-                    topic,
-                    "the server returned a malformed message",
-                )),
+                None => Err(unavailable(topic, "the server returned a malformed message")),
             },
             Ok(Err(error)) if error.err_code == NO_MESSAGE => Ok(None),
             Ok(Err(error)) => Err(unavailable(topic, error.failure(stream).reason)),
@@ -213,16 +207,11 @@ impl StoredMessage {
             value: Some(STANDARD.decode(self.data).ok()?),
             headers: headers.collect(),
         };
-        record.key = record
-            .header(ORDERING_KEY)
-            .map(|key| key.as_bytes().to_vec());
+        record.key = record.header(ORDERING_KEY).map(|key| key.as_bytes().to_vec());
         Some(record)
     }
 }
 
 fn unavailable(topic: &str, reason: impl ToString) -> TopicReadError {
-    TopicReadError::Unavailable {
-        topic: topic.to_owned(),
-        reason: reason.to_string(),
-    }
+    TopicReadError::Unavailable { topic: topic.to_owned(), reason: reason.to_string() }
 }

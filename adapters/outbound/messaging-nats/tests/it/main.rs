@@ -28,19 +28,11 @@ async fn prepare(nats: &Nats, replicas: usize, limit: u64) -> Connection {
         );
         assert!(created["error"].is_null(), "{created}");
     }
-    Connection::open(&Settings {
-        servers: vec![nats.url()],
-        ..Settings::default()
-    })
-    .await
-    .unwrap()
+    Connection::open(&Settings { servers: vec![nats.url()], ..Settings::default() }).await.unwrap()
 }
 
 fn consumer(name: &str) -> Consumer {
-    Consumer {
-        stream: "S".to_owned(),
-        name: name.to_owned(),
-    }
+    Consumer { stream: "S".to_owned(), name: name.to_owned() }
 }
 
 /// A message for stream `S` whose id is its payload.

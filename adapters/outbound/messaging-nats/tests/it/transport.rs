@@ -21,20 +21,13 @@ async fn publish(connection: &Connection, message: Outgoing) -> Published {
 
 #[track_caller]
 fn assert_refused(outcome: &Published, reason: &str) {
-    assert!(
-        matches!(outcome, Published::Refused(text) if text.contains(reason)),
-        "{outcome:?}"
-    );
+    assert!(matches!(outcome, Published::Refused(text) if text.contains(reason)), "{outcome:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_each_id_once_and_reports_refusals() {
-    for (version, nodes) in [
-        (VERSIONS[0], 1),
-        (VERSIONS[1], 1),
-        (VERSIONS[0], 3),
-        (VERSIONS[1], 3),
-    ] {
+    for (version, nodes) in [(VERSIONS[0], 1), (VERSIONS[1], 1), (VERSIONS[0], 3), (VERSIONS[1], 3)]
+    {
         let nats = Nats::start(version, nodes);
         let connection = prepare(&nats, nodes, 1).await;
         let stored = async |payload| {
@@ -43,24 +36,11 @@ async fn stores_each_id_once_and_reports_refusals() {
         eventually("the message is stored", async || stored("1").await).await;
         assert_refused(&publish(&connection, message("s.ask", "2")).await, "10077");
         assert!(stored("1").await, "a full stream recognizes a stored id");
-        assert!(
-            !stored("2").await,
-            "{} on {nodes} nodes acknowledged a refused id",
-            version.0
-        );
-        assert_refused(
-            &publish(&connection, message("other", "3")).await,
-            "no stream captures",
-        );
-        let elsewhere = Outgoing {
-            stream: Some("T".to_owned()),
-            ..message("s.ask", "4")
-        };
+        assert!(!stored("2").await, "{} on {nodes} nodes acknowledged a refused id", version.0);
+        assert_refused(&publish(&connection, message("other", "3")).await, "no stream captures");
+        let elsewhere = Outgoing { stream: Some("T".to_owned()), ..message("s.ask", "4") };
         assert_refused(&publish(&connection, elsewhere).await, "10060");
-        let large = Outgoing {
-            payload: "5".repeat(2 << 20),
-            ..message("s.ask", "5")
-        };
+        let large = Outgoing { payload: "5".repeat(2 << 20), ..message("s.ask", "5") };
         assert_refused(&publish(&connection, large).await, "max payload");
         nats.answer("STREAM.PURGE.S", &json!({}));
         if (version, nodes) == (VERSIONS[0], 3) {
@@ -73,10 +53,7 @@ async fn stores_each_id_once_and_reports_refusals() {
             continue;
         }
         eventually("the refused message is stored", async || stored("2").await).await;
-        assert_eq!(
-            nats.answer("STREAM.INFO.S", &json!({}))["state"]["messages"],
-            1
-        );
+        assert_eq!(nats.answer("STREAM.INFO.S", &json!({}))["state"]["messages"], 1);
     }
 }
 
@@ -89,44 +66,21 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
         connection.publish(&[message("s.ask", "0")]).await;
         assert!(drained(u64::MAX).await, "other subjects do not count");
         connection.publish(&[message("s.answer", "1")]).await;
-        let mut subscription = connection
-            .subscribe(&Source::Consumer(answers.clone()))
-            .await
-            .unwrap();
+        let mut subscription =
+            connection.subscribe(&Source::Consumer(answers.clone())).await.unwrap();
         let first = receive_one(&mut *subscription).await;
         let stored_ms = first.stored_ms.unwrap();
-        assert_eq!(
-            (first.subject.as_str(), &first.payload[..]),
-            ("s.answer", &b"1"[..])
-        );
-        assert_eq!(
-            (drained(stored_ms - 1).await, drained(stored_ms).await),
-            (true, false)
-        );
-        subscription
-            .settle(&[Disposition::Redeliver(Duration::from_millis(10))])
-            .await
-            .unwrap();
+        assert_eq!((first.subject.as_str(), &first.payload[..]), ("s.answer", &b"1"[..]));
+        assert_eq!((drained(stored_ms - 1).await, drained(stored_ms).await), (true, false));
+        subscription.settle(&[Disposition::Redeliver(Duration::from_millis(10))]).await.unwrap();
         assert_eq!(receive_one(&mut *subscription).await, first);
         connection.publish(&[message("s.answer", "2")]).await;
-        subscription
-            .settle(&[Disposition::Acknowledge])
-            .await
-            .unwrap();
-        eventually("the first message is acknowledged", async || {
-            drained(stored_ms).await
-        })
-        .await;
+        subscription.settle(&[Disposition::Acknowledge]).await.unwrap();
+        eventually("the first message is acknowledged", async || drained(stored_ms).await).await;
         assert!(!drained(u64::MAX).await);
-        let missing = connection
-            .subscribe(&Source::Consumer(consumer("absent")))
-            .await
-            .err()
-            .unwrap();
-        assert!(
-            missing.to_string().contains("bundle provision --apply"),
-            "{missing}"
-        );
+        let missing =
+            connection.subscribe(&Source::Consumer(consumer("absent"))).await.err().unwrap();
+        assert!(missing.to_string().contains("bundle provision --apply"), "{missing}");
     }
 }
 
@@ -134,23 +88,11 @@ async fn is_drained_only_when_earlier_messages_are_acknowledged() {
 async fn delivers_core_messages_and_refuses_while_disconnected() {
     let nats = Nats::start(VERSIONS[0], 1);
     let connection = prepare(&nats, 1, 100).await;
-    let mut subscription = connection
-        .subscribe(&Source::Core("core.*".to_owned()))
-        .await
-        .unwrap();
-    let core = Outgoing {
-        stream: None,
-        ..message("core.a", "1")
-    };
-    assert_eq!(
-        publish(&connection, core.clone()).await,
-        Published::Acknowledged
-    );
+    let mut subscription = connection.subscribe(&Source::Core("core.*".to_owned())).await.unwrap();
+    let core = Outgoing { stream: None, ..message("core.a", "1") };
+    assert_eq!(publish(&connection, core.clone()).await, Published::Acknowledged);
     let received = receive_one(&mut *subscription).await;
-    assert_eq!(
-        (received.subject.as_str(), received.stored_ms),
-        ("core.a", None)
-    );
+    assert_eq!((received.subject.as_str(), received.stored_ms), ("core.a", None));
     drop(nats);
     eventually("the client notices", async || !connection.is_connected()).await;
     assert_refused(&publish(&connection, core).await, "not connected");
@@ -169,29 +111,15 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
             matches!(&captured, Response::Unknown(text) if text.starts_with("stream S captures s.rpc")),
             "{captured:?}"
         );
-        let _silent = connection
-            .subscribe(&Source::Core("silent".to_owned()))
-            .await
-            .unwrap();
-        assert!(matches!(
-            ask("silent", Duration::from_millis(100)).await,
-            Response::Unknown(_)
-        ));
+        let _silent = connection.subscribe(&Source::Core("silent".to_owned())).await.unwrap();
+        assert!(matches!(ask("silent", Duration::from_millis(100)).await, Response::Unknown(_)));
 
         let mut responder = BufReader::new(TcpStream::connect(("127.0.0.1", nats.port())).unwrap());
-        responder
-            .get_mut()
-            .write_all(b"CONNECT {\"verbose\":false}\r\nSUB rpc 1\r\n")
-            .unwrap();
+        responder.get_mut().write_all(b"CONNECT {\"verbose\":false}\r\nSUB rpc 1\r\n").unwrap();
         let reply = r#"{"stream":"video","seq":1,"codec":"av1"}"#;
         std::thread::spawn(move || {
             let inbox = Message::read(&mut responder).unwrap().reply.unwrap();
-            write!(
-                responder.get_mut(),
-                "PUB {inbox} {}\r\n{reply}\r\n",
-                reply.len()
-            )
-            .unwrap();
+            write!(responder.get_mut(), "PUB {inbox} {}\r\n{reply}\r\n", reply.len()).unwrap();
             Message::read(&mut responder)
         });
         eventually("the responder replies", async || {
@@ -203,18 +131,13 @@ async fn distinguishes_replies_from_silence_and_from_a_capturing_stream() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connects_in_the_background_and_hides_credentials() {
-    let nats = Nats::configured(
-        VERSIONS[1],
-        "authorization { user: ops, password: hunter2 }",
-    );
+    let nats = Nats::configured(VERSIONS[1], "authorization { user: ops, password: hunter2 }");
     let settings = Settings {
         servers: vec![nats.url().replace("//", "//ops:hunter2@")],
         ..Settings::default()
     };
     let connection = Connection::open_in_background(&settings).await.unwrap();
-    let subscribed = connection
-        .subscribe(&Source::Core("core.*".to_owned()))
-        .await;
+    let subscribed = connection.subscribe(&Source::Core("core.*".to_owned())).await;
     assert!(subscribed.is_ok(), "a call waits for the first connection");
     eventually("the client connects", async || connection.is_connected()).await;
     assert!(!format!("{settings:?}{connection:?}").contains("hunter2"));

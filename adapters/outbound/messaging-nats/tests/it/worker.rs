@@ -14,12 +14,8 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
     for version in VERSIONS {
         let nats = Nats::start(version, 1);
         let connection = prepare(&nats, 1, 100).await;
-        let pulling = async || {
-            connection
-                .are_pulling(&[consumer("ask"), consumer("absent")])
-                .await
-                .unwrap()
-        };
+        let pulling =
+            async || connection.are_pulling(&[consumer("ask"), consumer("absent")]).await.unwrap();
         assert_eq!(pulling().await, [false, false]);
         let worker = Worker {
             connection: connection.clone(),
@@ -36,34 +32,17 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
             Ok(number * 2)
         };
         let checks = async {
-            connection
-                .publish(&[message("s.ask", "malformed"), message("s.ask", "21")])
+            connection.publish(&[message("s.ask", "malformed"), message("s.ask", "21")]).await;
+            eventually("the request is redelivered", async || calls.load(Ordering::SeqCst) >= 2)
                 .await;
-            eventually("the request is redelivered", async || {
-                calls.load(Ordering::SeqCst) >= 2
-            })
-            .await;
-            eventually("the busy worker pulls", async || {
-                pulling().await == [true, false]
-            })
-            .await;
-            assert!(
-                !connection
-                    .is_drained(&consumer("ask"), u64::MAX)
-                    .await
-                    .unwrap()
-            );
+            eventually("the busy worker pulls", async || pulling().await == [true, false]).await;
+            assert!(!connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap());
             release.notify_one();
-            let mut answers = connection
-                .subscribe(&Source::Consumer(consumer("answer")))
-                .await
-                .unwrap();
+            let mut answers =
+                connection.subscribe(&Source::Consumer(consumer("answer"))).await.unwrap();
             assert_eq!(receive_one(&mut *answers).await.payload, b"42");
             eventually("both requests are settled", async || {
-                connection
-                    .is_drained(&consumer("ask"), u64::MAX)
-                    .await
-                    .unwrap()
+                connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap()
             })
             .await;
         };
@@ -71,10 +50,7 @@ async fn retries_failures_discards_malformed_requests_and_pulls_while_busy() {
             ended = worker.run(handler) => panic!("{ended:?}"),
             () = checks => {}
         }
-        eventually("the last pull expires", async || {
-            pulling().await == [false, false]
-        })
-        .await;
+        eventually("the last pull expires", async || pulling().await == [false, false]).await;
     }
 }
 
@@ -92,27 +68,16 @@ async fn a_handler_that_panics_or_hangs_affects_only_its_own_request() {
     let handler = |number: u32| async move {
         match number {
             0 => std::future::pending().await,
-            _ => assert_ne!(
-                calls.fetch_add(1, Ordering::SeqCst),
-                0,
-                "the first call panics"
-            ),
+            _ => assert_ne!(calls.fetch_add(1, Ordering::SeqCst), 0, "the first call panics"),
         }
         Ok::<_, String>(number * 2)
     };
     let checks = async {
-        connection
-            .publish(&[message("s.ask", "0"), message("s.ask", "21")])
-            .await;
+        connection.publish(&[message("s.ask", "0"), message("s.ask", "21")]).await;
         let answers = Source::Consumer(consumer("answer"));
         let mut answers = connection.subscribe(&answers).await.unwrap();
         assert_eq!(receive_one(&mut *answers).await.payload, b"42");
-        assert!(
-            !connection
-                .is_drained(&consumer("ask"), u64::MAX)
-                .await
-                .unwrap()
-        );
+        assert!(!connection.is_drained(&consumer("ask"), u64::MAX).await.unwrap());
     };
     tokio::select! {
         ended = worker.run(handler) => panic!("{ended:?}"),

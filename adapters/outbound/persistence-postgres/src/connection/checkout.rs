@@ -43,11 +43,7 @@ impl Checkout {
         if let Some(places) = &places {
             places.usage().in_use += 1;
         }
-        Self {
-            connection: Some(connection),
-            return_deadline,
-            places,
-        }
+        Self { connection: Some(connection), return_deadline, places }
     }
 
     /// Hands the connection over to a `sqlx::Transaction`, which returns it without a deadline.
@@ -117,9 +113,7 @@ impl Places {
     /// logins. That shows only when no ping has begun recently.
     pub(super) fn any_lost(&self, pool: &PgPool, logins: usize) -> bool {
         let usage = self.usage();
-        let pings_are_overdue = usage
-            .last_vacated
-            .is_some_and(|at| at.elapsed() > LONGEST_PING);
+        let pings_are_overdue = usage.last_vacated.is_some_and(|at| at.elapsed() > LONGEST_PING);
         pings_are_overdue && pool.size() as usize > pool.num_idle() + usage.in_use + logins
     }
 

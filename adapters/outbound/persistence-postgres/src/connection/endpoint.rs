@@ -28,11 +28,7 @@ impl Endpoint {
         // PgBouncer rejects this startup parameter, and the server's default has been lossless since PostgreSQL 12.
         let options = options.extra_float_digits(None).ssl_mode(tls.mode);
         if options.get_socket().is_some() || options.get_host().starts_with('/') {
-            return Self {
-                options,
-                upstream: None,
-                route: Mutex::default(),
-            };
+            return Self { options, upstream: None, route: Mutex::default() };
         }
 
         let host = options.get_host().trim_matches(['[', ']']).to_owned();
@@ -54,14 +50,7 @@ impl Endpoint {
                 Some(ip) => options.host(&ip.to_string()).hostaddr(ip),
                 None => options,
             },
-            upstream: needs_tunnel.then(|| {
-                Arc::new(Upstream {
-                    host,
-                    hostaddr,
-                    port,
-                    tls,
-                })
-            }),
+            upstream: needs_tunnel.then(|| Arc::new(Upstream { host, hostaddr, port, tls })),
             route: Mutex::default(),
         }
     }
@@ -79,9 +68,7 @@ impl Endpoint {
             Some(tunnel) => tunnel.redirect(self.options.clone()),
             None => self.options.clone(),
         };
-        Ok(Arc::clone(
-            cached.insert(Arc::new(Route { options, tunnel })),
-        ))
+        Ok(Arc::clone(cached.insert(Arc::new(Route { options, tunnel }))))
     }
 }
 

@@ -71,9 +71,7 @@ impl Hosts {
     /// Selects the primary and returns its index. Concurrent callers share one search.
     pub(super) async fn search(&self, default_timeout: Duration) -> Result<usize, Fault> {
         let started = Instant::now();
-        let limit = self
-            .longest_search(default_timeout)
-            .saturating_add(default_timeout);
+        let limit = self.longest_search(default_timeout).saturating_add(default_timeout);
         let Ok(mut last) = timeout(limit, self.last_search.lock()).await else {
             return Err(Fault::Unavailable(format!(
                 "no connection to the database: the search for the primary has not ended within \
@@ -122,10 +120,7 @@ impl Hosts {
             };
             reasons.push(format!("{endpoint}: {reason}"));
         }
-        Err(format!(
-            "no connection to the database at {}",
-            reasons.join("; at ")
-        ))
+        Err(format!("no connection to the database at {}", reasons.join("; at ")))
     }
 
     /// Returns a connection, or the reason why the server is unsuitable.

@@ -25,10 +25,7 @@ const UNSUPPORTED: &[(&[&str], &str)] = &[
     (&["requiressl", "ssl"], "use sslmode instead"),
     (&["sslpassword"], "provide an unencrypted sslkey"),
     (&["sslcrldir"], "use sslcrl instead"),
-    (
-        &["ssl_min_protocol_version", "ssl_max_protocol_version"],
-        "TLS 1.2 and 1.3 are offered",
-    ),
+    (&["ssl_min_protocol_version", "ssl_max_protocol_version"], "TLS 1.2 and 1.3 are offered"),
     (
         &["gssencmode", "gsslib", "gssdelegation", "krbsrvname"],
         "GSSAPI is not supported; use TLS with a password or a client certificate",
@@ -68,9 +65,7 @@ impl Parameters {
     pub(super) fn new(url: &url::Url) -> Self {
         let mut after_secret = false;
         let parameters = url.query_pairs().zip(1..).map(|((name, value), position)| {
-            let is_word = name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+            let is_word = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
             let may_be_secret = after_secret || !is_word || value.is_empty() || value.contains('@');
             after_secret |= name.ends_with("password");
             // The spellings that sqlx accepts besides libpq's.
@@ -81,17 +76,9 @@ impl Parameters {
                 "ssl-key" => "sslkey",
                 name => name,
             };
-            Parameter {
-                name: name.to_owned(),
-                value: value.into_owned(),
-                position,
-                may_be_secret,
-            }
+            Parameter { name: name.to_owned(), value: value.into_owned(), position, may_be_secret }
         });
-        Self {
-            remaining: parameters.collect(),
-            warnings: Vec::new(),
-        }
+        Self { remaining: parameters.collect(), warnings: Vec::new() }
     }
 
     /// Removes a parameter and returns its last value.
@@ -124,10 +111,7 @@ impl Parameters {
             if satisfied.is_some_and(|(_, value)| value.eq_ignore_ascii_case(&one.value)) {
                 continue;
             }
-            match UNSUPPORTED
-                .iter()
-                .find(|(names, _)| names.contains(&one.name.as_str()))
-            {
+            match UNSUPPORTED.iter().find(|(names, _)| names.contains(&one.name.as_str())) {
                 Some((_, advice)) => self.warn(&one.name, &format!("is ignored: {advice}")),
                 None if one.may_be_secret && satisfied.is_none() => self.warn(
                     &format!("number {}", one.position),

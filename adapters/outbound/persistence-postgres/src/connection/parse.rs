@@ -16,15 +16,8 @@ use std::time::Duration;
 use url::Url;
 
 /// Parameters that sqlx interprets, besides `options`.
-const FORWARDED: [&str; 7] = [
-    "dbname",
-    "user",
-    "password",
-    "sslrootcert",
-    "sslcert",
-    "sslkey",
-    "statement-cache-capacity",
-];
+const FORWARDED: [&str; 7] =
+    ["dbname", "user", "password", "sslrootcert", "sslcert", "sslkey", "statement-cache-capacity"];
 
 /// One entry of the host list.
 struct Address {
@@ -42,9 +35,8 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
     let mode = take_ssl_mode(text, &mut parameters).map(|mode| mode.parse());
     let mode = mode.transpose().map_err(|_| UrlError::Malformed)?;
     let crl = parameters.take("sslcrl").map(PathBuf::from);
-    let application = parameters
-        .take("application_name")
-        .or(parameters.take("fallback_application_name"));
+    let application =
+        parameters.take("application_name").or(parameters.take("fallback_application_name"));
 
     let mut forwarded = parameters.take_all(|name| {
         name == "options" || (name.starts_with("options[") && name.ends_with(']'))
@@ -71,10 +63,8 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             None if protected || tls.system_roots => PgSslMode::VerifyFull,
             None => tls.mode,
             Some(PgSslMode::Require | PgSslMode::VerifyCa) if tls.system_roots => {
-                parameters.warn(
-                    "sslmode",
-                    "is raised to verify-full, which sslrootcert=system requires",
-                );
+                parameters
+                    .warn("sslmode", "is raised to verify-full, which sslrootcert=system requires");
                 PgSslMode::VerifyFull
             }
             Some(mode) => mode,
@@ -83,10 +73,7 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             return Err(UrlError::Unprotected);
         }
         if address.is_socket() && !matches!(mode, None | Some(PgSslMode::Disable)) {
-            parameters.warn(
-                "sslmode",
-                "is ignored for Unix sockets, which never use TLS",
-            );
+            parameters.warn("sslmode", "is ignored for Unix sockets, which never use TLS");
         }
         report_unused_tls(&tls, &mut parameters);
         endpoints.push(Endpoint::new(options, address.hostaddr, tls));
@@ -104,16 +91,11 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
             several
         }
     };
-    match parameters
-        .take("connect_timeout")
-        .map(|value| value.parse())
-    {
+    match parameters.take("connect_timeout").map(|value| value.parse()) {
         None => {}
         Some(Ok(seconds @ 1..)) => hosts.connect_timeout = Some(Duration::from_secs(seconds)),
-        Some(_) => parameters.warn(
-            "connect_timeout",
-            "is ignored: use a whole number of seconds, at least 1",
-        ),
+        Some(_) => parameters
+            .warn("connect_timeout", "is ignored: use a whole number of seconds, at least 1"),
     }
     match parameters.take("pgbouncer").as_deref() {
         None | Some("false") => {}
@@ -126,9 +108,7 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
 
 /// Replaces the host list, which is not valid in a standard URL, with `localhost` and returns it separately.
 fn split_host_list(text: &str) -> Option<(Url, &str)> {
-    let (_, rest) = text
-        .split_once("://")
-        .filter(|(scheme, _)| is_postgresql(scheme))?;
+    let (_, rest) = text.split_once("://").filter(|(scheme, _)| is_postgresql(scheme))?;
     let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     let (user, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
     let url = Url::parse(&format!("postgres://{user}localhost{tail}")).ok()?;
@@ -138,25 +118,14 @@ fn split_host_list(text: &str) -> Option<(Url, &str)> {
 /// Whether the text starts like a PostgreSQL URL.
 #[doc(hidden)]
 pub fn has_postgresql_scheme(text: &str) -> bool {
-    text.split_once("://")
-        .is_some_and(|(scheme, _)| is_postgresql(scheme))
+    text.split_once("://").is_some_and(|(scheme, _)| is_postgresql(scheme))
 }
 
 /// Accepts the schemes of libpq, JDBC and Django's URL parsers, with or without SQLAlchemy's `+driver`.
 fn is_postgresql(scheme: &str) -> bool {
     let (name, driver) = scheme.split_once('+').unwrap_or((scheme, ""));
-    let names = [
-        "postgres",
-        "postgresql",
-        "jdbc:postgresql",
-        "postgis",
-        "pgsql",
-        "psql",
-    ];
-    names.contains(&name)
-        && driver
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || c == '_')
+    let names = ["postgres", "postgresql", "jdbc:postgresql", "postgis", "pgsql", "psql"];
+    names.contains(&name) && driver.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Takes `sslmode`, or `ssl` as asyncpg and JDBC spell it. In a libpq URL, `ssl` is only reported.
@@ -192,9 +161,7 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     let defaults = PgConnectOptions::new_without_pgpass();
     let default_host = std::env::var("PGHOSTADDR").unwrap_or_else(|_| defaults.get_host().into());
     if hosts == [""] {
-        hosts = hostaddrs
-            .clone()
-            .unwrap_or_else(|| split(default_host.clone()));
+        hosts = hostaddrs.clone().unwrap_or_else(|| split(default_host.clone()));
     }
     let hostaddrs = hostaddrs.unwrap_or_else(|| vec![String::new(); hosts.len()]);
     if let [port] = &ports[..] {
@@ -205,35 +172,21 @@ fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address
     }
     let entries = hosts.into_iter().zip(hostaddrs).zip(ports);
     let addresses = entries.map(|((host, hostaddr), port)| {
-        let port = if port.is_empty() {
-            defaults.get_port()
-        } else {
-            port.parse().ok()?
-        };
-        let ip = (!hostaddr.is_empty())
-            .then(|| hostaddr.parse())
-            .transpose()
-            .ok()?;
+        let port = if port.is_empty() { defaults.get_port() } else { port.parse().ok()? };
+        let ip = (!hostaddr.is_empty()).then(|| hostaddr.parse()).transpose().ok()?;
         let host = match ip {
             Some(_) if host.is_empty() || host.starts_with('/') => hostaddr,
             None if host.is_empty() => default_host.clone(),
             _ => host,
         };
-        Some(Address {
-            host,
-            hostaddr: ip,
-            port,
-        })
+        Some(Address { host, hostaddr: ip, port })
     });
     addresses.collect()
 }
 
 fn report_unused_tls(tls: &Tls, parameters: &mut Parameters) {
     if matches!(tls.mode, PgSslMode::Allow) {
-        parameters.warn(
-            "sslmode",
-            "is treated as disable; use prefer or a stricter mode for TLS",
-        );
+        parameters.warn("sslmode", "is treated as disable; use prefer or a stricter mode for TLS");
     }
     if !tls.is_required() && (tls.root.is_some() || tls.system_roots) {
         parameters.warn(
@@ -243,11 +196,7 @@ fn report_unused_tls(tls: &Tls, parameters: &mut Parameters) {
     } else if !tls.verifies() && matches!(tls.root, Some(Pem::File(_))) {
         parameters.warn("sslrootcert", "names a missing file, so the server is not verified; fix the path and use sslmode=verify-full");
     }
-    if tls
-        .crl
-        .as_ref()
-        .is_some_and(|file| !tls.verifies() || !file.exists())
-    {
+    if tls.crl.as_ref().is_some_and(|file| !tls.verifies() || !file.exists()) {
         parameters.warn(
             "sslcrl",
             "is ignored: the file is missing or sslmode does not verify the server",

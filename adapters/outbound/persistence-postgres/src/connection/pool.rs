@@ -179,17 +179,14 @@ impl Pool {
         settings: &str,
         first: &str,
     ) -> Result<(Tx, Vec<PgRow>), Fault> {
-        self.start(Purpose::Transaction, deadline, settings, first)
-            .await
+        self.start(Purpose::Transaction, deadline, settings, first).await
     }
 
     /// Runs and commits `statements` in one message, with the checks of [`Self::begin`]. They must return rows only if they
     /// find work.
     pub(crate) async fn poll(&self, settings: &str, statements: &str) -> Result<Vec<PgRow>, Fault> {
         let all = format!("{statements}; COMMIT");
-        let (tx, rows) = self
-            .start(Purpose::Poll, self.deadline, settings, &all)
-            .await?;
+        let (tx, rows) = self.start(Purpose::Poll, self.deadline, settings, &all).await?;
         tx.release();
         if let Some(turns) = &self.turns {
             turns.count(u8::from(!rows.is_empty()), Instant::now());
@@ -227,16 +224,9 @@ impl Pool {
         let begun = timeout(limit, async {
             let is_own = self.borrowed().is_none();
             let prepares = purpose == Purpose::Transaction;
-            let begun = begin(
-                &mut tx,
-                is_own,
-                prepares,
-                (&hosts, index),
-                settings,
-                first,
-                check_catalog,
-            )
-            .await?;
+            let begun =
+                begin(&mut tx, is_own, prepares, (&hosts, index), settings, first, check_catalog)
+                    .await?;
             if let Some(application) = self.handlers_of() {
                 application.compare_once(tx.connection()).await?;
             }
@@ -255,18 +245,13 @@ impl Pool {
     }
 
     fn read_only(&self) -> MutexGuard<'_, ReadOnlyWatch> {
-        self.read_only
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.read_only.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Once per interval, drops the connections if the server was read-only, and returns true.
     fn renew_if_read_only(&self) -> bool {
         let mut watch = self.read_only();
-        if watch
-            .checked_at
-            .is_some_and(|at| at.elapsed() < READ_ONLY_INTERVAL)
-        {
+        if watch.checked_at.is_some_and(|at| at.elapsed() < READ_ONLY_INTERVAL) {
             return false;
         }
         watch.checked_at = Some(Instant::now());
@@ -296,9 +281,7 @@ impl Pool {
     ) -> Result<(Arc<Hosts>, usize, Tx), Fault> {
         let turn = match &self.turns {
             Some(turns) => {
-                turns
-                    .take(u8::from(purpose == Purpose::Transaction), Instant::now())
-                    .await
+                turns.take(u8::from(purpose == Purpose::Transaction), Instant::now()).await
             }
             None => None,
         };
@@ -310,22 +293,13 @@ impl Pool {
         let pool = self.pool_for(&hosts, index)?;
         let error = match pool.acquire(self.deadline).await {
             Ok(connection) => {
-                let tx = Tx::new(
-                    connection,
-                    pool,
-                    turn,
-                    deadline,
-                    hosts.statements.are_reused(),
-                );
+                let tx = Tx::new(connection, pool, turn, deadline, hosts.statements.are_reused());
                 return Ok((hosts, index, tx));
             }
             Err(error) => error,
         };
         let unavailable = |reason: String| {
-            format!(
-                "no connection to the database at {}: {reason}",
-                hosts.endpoints[index]
-            )
+            format!("no connection to the database at {}: {reason}", hosts.endpoints[index])
         };
         if matches!(error, sqlx::Error::PoolTimedOut) {
             pool.note_timeout();
@@ -400,11 +374,7 @@ impl Pool {
         }
 
         let pool = options.connect_lazy_with(with_cache(route.options.clone()));
-        RecentFirst::new(
-            pool,
-            places,
-            self.turns.as_ref().map_or(1, |turns| turns.connections),
-        )
+        RecentFirst::new(pool, places, self.turns.as_ref().map_or(1, |turns| turns.connections))
     }
 }
 
@@ -417,16 +387,14 @@ fn with_release_hook(
     // sqlx would close an expired connection without calling the hook, so the hook checks the age.
     let lifetime = options.get_max_lifetime().unwrap_or(Duration::MAX);
 
-    options
-        .max_lifetime(None)
-        .after_release(move |connection, meta| {
-            let places = Arc::clone(&places);
-            Box::pin(async move {
-                let answered = ping(connection, limit).await;
-                places.vacate();
-                answered.map(|()| meta.age < lifetime)
-            })
+    options.max_lifetime(None).after_release(move |connection, meta| {
+        let places = Arc::clone(&places);
+        Box::pin(async move {
+            let answered = ping(connection, limit).await;
+            places.vacate();
+            answered.map(|()| meta.age < lifetime)
         })
+    })
 }
 
 /// Begins the transaction and checks the server's role and backend in the same round trip. Returns whether the server's
@@ -444,18 +412,10 @@ async fn begin(
     first: &str,
     check_catalog: bool,
 ) -> Result<(bool, Vec<PgRow>), Fault> {
-    let catalog = if check_catalog {
-        READ_ONLY_IN_CATALOG
-    } else {
-        "false"
-    };
+    let catalog = if check_catalog { READ_ONLY_IN_CATALOG } else { "false" };
     let reuses = tx.reuses_statements();
     let reset = if prepares && !reuses { RESET } else { "" };
-    let isolation = if is_own {
-        "ISOLATION LEVEL READ COMMITTED"
-    } else {
-        ""
-    };
+    let isolation = if is_own { "ISOLATION LEVEL READ COMMITTED" } else { "" };
     let sql = format!(
         "{reset}BEGIN {isolation} READ WRITE; {settings}; \
          SELECT current_setting('default_transaction_read_only') = 'on' AS read_only, {catalog} AS in_catalog, {BACKEND}; {first}"
@@ -463,16 +423,13 @@ async fn begin(
     // A new connection may reach the primary even at the same address, through DNS or a load balancer.
     let demoted = |reason| Fault::Again(format!("{}: {reason}", hosts.endpoints[index]));
     let connection = tx.connection();
-    let rows = connection
-        .fetch_all(AssertSqlSafe(sql))
-        .await
-        .map_err(|error| {
-            match error.as_database_error().and_then(|error| error.code()) {
-                // A standby rejects READ WRITE as an unsupported feature.
-                Some(code) if code == "0A000" => demoted(STANDBY),
-                _ => Fault::of_begin(error),
-            }
-        })?;
+    let rows = connection.fetch_all(AssertSqlSafe(sql)).await.map_err(|error| {
+        match error.as_database_error().and_then(|error| error.code()) {
+            // A standby rejects READ WRITE as an unsupported feature.
+            Some(code) if code == "0A000" => demoted(STANDBY),
+            _ => Fault::of_begin(error),
+        }
+    })?;
     let mut rows = rows.into_iter();
     let row = rows.next().ok_or(sqlx::Error::RowNotFound)?;
     let read_only: bool = Columns(&row).get("read_only")?;
@@ -497,9 +454,7 @@ pub(super) async fn is_usable(
 }
 
 async fn ping(connection: &mut PgConnection, limit: Duration) -> sqlx::Result<()> {
-    timeout(limit, connection.ping())
-        .await
-        .unwrap_or_else(|_| Err(late()))
+    timeout(limit, connection.ping()).await.unwrap_or_else(|_| Err(late()))
 }
 
 fn primary_changed() -> Fault {

@@ -89,11 +89,7 @@ impl RecentFirst {
     /// Records that a task has waited in vain. Any waiting task may be logging in, so a steady
     /// queue of them would otherwise hide the lost places.
     pub(super) fn note_timeout(&self) {
-        if self
-            .places
-            .as_ref()
-            .is_some_and(|places| places.any_lost(&self.pool, 0))
-        {
+        if self.places.as_ref().is_some_and(|places| places.any_lost(&self.pool, 0)) {
             self.state().has_lost_places = true;
         }
     }

@@ -50,11 +50,7 @@ pub(super) fn has_no_cache(options: &PgConnectOptions) -> bool {
 /// Without a cache, sqlx prepares a handler's query as the unnamed statement, and destroys that
 /// statement when it looks up a custom type.
 pub(super) fn with_cache(options: PgConnectOptions) -> PgConnectOptions {
-    if has_no_cache(&options) {
-        options.statement_cache_capacity(CACHE_CAPACITY)
-    } else {
-        options
-    }
+    if has_no_cache(&options) { options.statement_cache_capacity(CACHE_CAPACITY) } else { options }
 }
 
 /// Fails with [`Fault::Pooled`] unless the connection's cached statements are valid on the backend that `row` describes.
@@ -67,9 +63,7 @@ pub(super) async fn verify_backend(
     let backend: i32 = Columns(row).get("backend")?;
     let marker = format!("SELECT /* backend {backend} */");
     let cached = connection.cached_statements_size();
-    connection
-        .prepare(AssertSqlSafe(marker).into_sql_str())
-        .await?;
+    connection.prepare(AssertSqlSafe(marker).into_sql_str()).await?;
     let moved = cached > 0 && connection.cached_statements_size() > cached;
     if moved || Columns(row).get::<Option<bool>>("pooled")? == Some(true) {
         let renamed = "SELECT bool_and(NOT starts_with(name, 'sqlx_s_')) IS TRUE FROM pg_prepared_statements \

@@ -82,10 +82,7 @@ impl Tls {
 
     /// Whether a server without TLS is rejected.
     pub(super) fn is_required(&self) -> bool {
-        matches!(
-            self.mode,
-            PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull
-        )
+        matches!(self.mode, PgSslMode::Require | PgSslMode::VerifyCa | PgSslMode::VerifyFull)
     }
 
     /// Whether the certificate chain is verified. `require` does so if the root file exists.
@@ -135,11 +132,7 @@ impl Tls {
                 .map_err(failed("send the host name, which may have up to 255 bytes"))?;
         }
         let rejected = |reason: &str| {
-            let roots = if self.root.is_some() {
-                "sslrootcert"
-            } else {
-                "the system CAs"
-            };
+            let roots = if self.root.is_some() { "sslrootcert" } else { "the system CAs" };
             format!(
                 "the server's certificate failed verification against {roots}: {reason}; check the host name and sslrootcert"
             )
@@ -155,11 +148,7 @@ impl Tls {
         }
         let peer = stream.ssl().peer_certificate();
         if checks_name && !peer.is_some_and(|peer| names_host(&peer, host, ip)) {
-            let kind = if ip.is_some() {
-                "IP address"
-            } else {
-                "hostname"
-            };
+            let kind = if ip.is_some() { "IP address" } else { "hostname" };
             return Err(rejected(&format!("{kind} mismatch")).into());
         }
         Ok(stream)
@@ -181,9 +170,7 @@ impl Tls {
             (None, None) => {}
             (Some(certificate), Some(key)) => {
                 let mut chain = certificate.certificates("sslcert")?;
-                context
-                    .set_certificate(&chain.remove(0))
-                    .map_err(failed("use sslcert"))?;
+                context.set_certificate(&chain.remove(0)).map_err(failed("use sslcert"))?;
                 for intermediate in chain {
                     context
                         .add_extra_chain_cert(intermediate)
@@ -208,17 +195,12 @@ impl Tls {
             Some(root) => root.certificates("sslrootcert")?,
             None => {
                 let system = rustls_native_certs::load_native_certs().certs;
-                system
-                    .iter()
-                    .filter_map(|der| X509::from_der(der).ok())
-                    .collect()
+                system.iter().filter_map(|der| X509::from_der(der).ok()).collect()
             }
         };
         let store = context.cert_store_mut();
         for root in roots {
-            store
-                .add_cert(root)
-                .map_err(failed("trust a root certificate"))?;
+            store.add_cert(root).map_err(failed("trust a root certificate"))?;
         }
         if let Some(file) = self.crl.as_ref().filter(|file| file.exists()) {
             library_input::REVOCATION_LIST

@@ -58,10 +58,7 @@ impl Tunnel {
             directory
         };
         let socket = UnixListener::bind(directory.join(format!(".s.PGSQL.{}", upstream.port)))?;
-        Ok(Self {
-            directory,
-            listener: tokio::spawn(accept(socket, upstream)),
-        })
+        Ok(Self { directory, listener: tokio::spawn(accept(socket, upstream)) })
     }
 
     /// False once the runtime that opened it has shut down.
@@ -110,14 +107,8 @@ async fn accept(socket: UnixListener, upstream: Arc<Upstream>) {
             continue;
         };
         // Another process could otherwise log in with this one's client certificate.
-        if client
-            .peer_cred()
-            .is_ok_and(|peer| peer.pid() == Some(this_process))
-        {
-            tokio::spawn(with_empty_error_queue(forward(
-                client,
-                Arc::clone(&upstream),
-            )));
+        if client.peer_cred().is_ok_and(|peer| peer.pid() == Some(this_process)) {
+            tokio::spawn(with_empty_error_queue(forward(client, Arc::clone(&upstream))));
         }
     }
 }

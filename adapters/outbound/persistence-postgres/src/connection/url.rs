@@ -34,11 +34,7 @@ impl PostgresStore {
     /// # Errors
     /// [`UrlError`].
     pub fn at(url: &str, protected: bool, connections: u32) -> Result<Self, UrlError> {
-        Ok(Self::with_hosts(
-            parse(url, protected)?,
-            connections,
-            Self::DEADLINE,
-        ))
+        Ok(Self::with_hosts(parse(url, protected)?, connections, Self::DEADLINE))
     }
 
     /// One message for each parameter of the current URL that is not honoured as written. They contain no values.
@@ -125,11 +121,7 @@ mod tests {
     fn accepts_the_urls_of_frameworks_with_their_tls_setting() {
         for (scheme, query, mode) in [
             ("postgresql+psycopg", "", PgSslMode::VerifyFull),
-            (
-                "postgres+psycopg_async",
-                "sslmode=require",
-                PgSslMode::Require,
-            ),
+            ("postgres+psycopg_async", "sslmode=require", PgSslMode::Require),
             ("postgresql+asyncpg", "ssl=verify-ca", PgSslMode::VerifyCa),
             ("jdbc:postgresql", "ssl=true", PgSslMode::VerifyFull),
             ("postgis", "", PgSslMode::VerifyFull),
@@ -143,10 +135,7 @@ mod tests {
             assert!(hosts.warnings.is_empty(), "{url}");
         }
         for (url, error) in [
-            (
-                "postgresql+asyncpg://db/x?ssl=disable",
-                UrlError::Unprotected,
-            ),
+            ("postgresql+asyncpg://db/x?ssl=disable", UrlError::Unprotected),
             ("postgresql+asyncpg://db/x?ssl=on", UrlError::Malformed),
             ("mysql+pymysql://db/x", UrlError::Malformed),
             ("postgresql+a b://db/x", UrlError::Malformed),
@@ -158,12 +147,7 @@ mod tests {
     #[test]
     fn production_allows_plaintext_only_if_every_host_is_local() {
         let error = |url| parse(&format!("postgres://{url}sslmode=disable"), true).err();
-        for url in [
-            "localhost?",
-            "127.0.0.2,[::1]?",
-            "?host=/run/pg&",
-            "db?hostaddr=::1&",
-        ] {
+        for url in ["localhost?", "127.0.0.2,[::1]?", "?host=/run/pg&", "db?hostaddr=::1&"] {
             assert_eq!(error(url), None, "{url}");
         }
         for url in [
@@ -197,13 +181,8 @@ mod tests {
         ] {
             let store = PostgresStore::at(&format!("postgres://u:hunter2@a,b/x?{query}"), false, 1);
             let warnings = store.expect(query).url_warnings();
-            let [warning] = &warnings[..] else {
-                panic!("{query}: {warnings:?}")
-            };
-            assert!(
-                warning.starts_with(&format!("URL parameter {name} ")),
-                "{warning}"
-            );
+            let [warning] = &warnings[..] else { panic!("{query}: {warnings:?}") };
+            assert!(warning.starts_with(&format!("URL parameter {name} ")), "{warning}");
             assert!(!warning.contains("hunter2"), "{warning}");
         }
     }
@@ -216,24 +195,13 @@ mod tests {
         let full = Ok(PgSslMode::VerifyFull as u8);
         assert_eq!(mode("postgres://u:p@db/x", true), full);
         assert_eq!(mode("postgres://u:p@db/x?sslmode=verify-full", true), full);
-        assert_eq!(
-            mode("postgres://u:p@db/x?sslmode=require", true),
-            Ok(PgSslMode::Require as u8)
-        );
-        assert_eq!(
-            mode("postgres://u:p@db/x?sslmode=prefer", true),
-            Err(UrlError::Unprotected)
-        );
+        assert_eq!(mode("postgres://u:p@db/x?sslmode=require", true), Ok(PgSslMode::Require as u8));
+        assert_eq!(mode("postgres://u:p@db/x?sslmode=prefer", true), Err(UrlError::Unprotected));
         assert_eq!(
             mode("postgres://u:p@db/x?sslmode=disable", false),
             Ok(PgSslMode::Disable as u8)
         );
-        for bad in [
-            "",
-            "db",
-            "mysql://u:hunter2@db/x",
-            "postgres://u:hunter2@db:port/x",
-        ] {
+        for bad in ["", "db", "mysql://u:hunter2@db/x", "postgres://u:hunter2@db:port/x"] {
             assert_eq!(mode(bad, false), Err(UrlError::Malformed), "{bad}");
         }
     }

@@ -76,11 +76,8 @@ impl CdcStore for PostgresStore {
     }
 
     async fn connector(&self, role: ConnectorRole) -> Result<Option<Connector>, StoreError> {
-        let statement = || {
-            query(include_str!("sql/cdc_connector.sql"))
-                .bind(role.as_str())
-                .bind(COUNT_LIMIT)
-        };
+        let statement =
+            || query(include_str!("sql/cdc_connector.sql")).bind(role.as_str()).bind(COUNT_LIMIT);
         let rows = self.run_query(statement).await?;
         Ok(rows.each(|row| connector(row, role))?.pop())
     }
@@ -123,8 +120,7 @@ impl CdcStore for PostgresStore {
             let created = self.run_for(WRITER_WAIT, create).await;
             created.map_err(explain_replication)?;
         }
-        self.cdc_step("SELECT countersign.cdc_record_slot($1)", connector)
-            .await
+        self.cdc_step("SELECT countersign.cdc_record_slot($1)", connector).await
     }
 
     async fn reconfigure(
@@ -162,25 +158,19 @@ impl CdcStore for PostgresStore {
 
     async fn report_gap(&self, connector: &Connector, cause: GapCause) -> Result<(), StoreError> {
         let report = "SELECT countersign.cdc_report_gap($1, $2)";
-        self.run_query(|| query(report).bind(connector.id).bind(cause.as_str()))
-            .await
-            .map(drop)
+        self.run_query(|| query(report).bind(connector.id).bind(cause.as_str())).await.map(drop)
     }
 
     async fn begin_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
-        self.cdc_step("SELECT countersign.cdc_begin_retirement($1)", connector)
-            .await
+        self.cdc_step("SELECT countersign.cdc_begin_retirement($1)", connector).await
     }
 
     async fn finish_retirement(&self, connector: &Connector) -> Result<(), StoreError> {
         let drop = "SELECT pg_drop_replication_slot(s.slot_name) FROM countersign.outbox_cdc_connector c \
                       JOIN pg_replication_slots s ON s.slot_name = c.name AND s.database = current_database() \
                      WHERE c.id = $1 AND c.retiring";
-        self.cdc_step(drop, connector)
-            .await
-            .map_err(explain_replication)?;
-        self.cdc_step("SELECT countersign.cdc_finish_retirement($1)", connector)
-            .await
+        self.cdc_step(drop, connector).await.map_err(explain_replication)?;
+        self.cdc_step("SELECT countersign.cdc_finish_retirement($1)", connector).await
     }
 
     fn pending(&self, connector: &Connector) -> Box<dyn ExpectedEvents> {
@@ -195,11 +185,8 @@ impl CdcStore for PostgresStore {
 #[async_trait]
 impl ExpectedEvents for Pending {
     async fn topics(&self, rewind: bool) -> Result<Vec<(String, Offsets)>, StoreError> {
-        let statement = || {
-            query(include_str!("sql/cdc_topics.sql"))
-                .bind(self.connector)
-                .bind(rewind)
-        };
+        let statement =
+            || query(include_str!("sql/cdc_topics.sql")).bind(self.connector).bind(rewind);
         Ok(self.store.run_query(statement).await?.each(|row| {
             let offsets = serde_json::from_str(row.get("offsets")?);
             Ok((row.get("topic")?, offsets.map_err(|_| invalid("offsets"))?))
@@ -214,10 +201,8 @@ impl ExpectedEvents for Pending {
     ) -> Result<(), StoreError> {
         let ids: Vec<_> = sightings.iter().map(|one| one.event_id.as_str()).collect();
         let keys: Vec<_> = sightings.iter().map(|one| one.key.as_deref()).collect();
-        let hashes: Vec<&[u8]> = sightings
-            .iter()
-            .map(|one| &one.value_sha256.as_bytes()[..])
-            .collect();
+        let hashes: Vec<&[u8]> =
+            sightings.iter().map(|one| &one.value_sha256.as_bytes()[..]).collect();
         let statement = || {
             query("SELECT countersign.cdc_confirm($1, $2, $3, $4, $5, $6::text::jsonb)")
                 .bind(self.connector)
@@ -245,11 +230,7 @@ impl ExpectedEvents for Pending {
                 finished: taken < u64::from(RESEND_BATCH.unsigned_abs()),
             };
             let details = json!({"resent": resent, "lost": batch.lost, "finished": batch.finished});
-            audit::write(
-                &mut tx,
-                &context.entry("cdc_backfill", &self.name, &details),
-            )
-            .await?;
+            audit::write(&mut tx, &context.entry("cdc_backfill", &self.name, &details)).await?;
             tx.commit().await?;
             Ok(batch)
         };
@@ -289,10 +270,7 @@ fn connector(row: Columns<'_>, role: ConnectorRole) -> Decoded<Connector> {
         start_lsn: optional_lsn("start_lsn")?,
         server_changed: row.get("server_changed")?,
         gap: row.get::<Option<&str>>("gap_cause")?.map(gap).transpose()?,
-        slot: row
-            .get::<Option<bool>>("slot_active")?
-            .map(slot)
-            .transpose()?,
+        slot: row.get::<Option<bool>>("slot_active")?.map(slot).transpose()?,
         drift: row.get("drift")?,
         comparison: Comparison {
             matched: count(row, "matched")?,
@@ -315,9 +293,7 @@ fn lsn(text: &str) -> Decoded<Lsn> {
 }
 
 fn invalid(column: &str) -> InvalidData {
-    InvalidData(format!(
-        "column {column} of a CDC connector has an unexpected value"
-    ))
+    InvalidData(format!("column {column} of a CDC connector has an unexpected value"))
 }
 
 /// No role can grant access to slots, so the usual advice for a missing privilege does not apply.

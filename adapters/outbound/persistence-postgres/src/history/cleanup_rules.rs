@@ -13,9 +13,7 @@ use serde_json::json;
 const UNLIMITED_MILLIS: i64 = 36_500 * 86_400_000;
 
 pub(super) fn retention_millis(cleanup: Cleanup) -> Option<i64> {
-    cleanup
-        .retention_millis
-        .filter(|millis| *millis < UNLIMITED_MILLIS)
+    cleanup.retention_millis.filter(|millis| *millis < UNLIMITED_MILLIS)
 }
 
 /// Saves the cleanup rules that reconciliation has read. Compaction that the profile forbids does not explain a missing record.
@@ -76,14 +74,7 @@ pub(super) fn decode(row: Columns<'_>) -> Decoded<CleanupRule> {
         compacts: kind == "COMPACTION",
         tombstone_millis: (kind == "COMPACTION").then_some(setting),
     });
-    let identity = TopicIdentity {
-        cluster_id: row.get("cluster_id")?,
-        topic_id: row.get("topic_id")?,
-    };
-    Ok(CleanupRule::new(
-        identity,
-        cleanup,
-        row.get("starts")?,
-        row.get("until")?,
-    ))
+    let identity =
+        TopicIdentity { cluster_id: row.get("cluster_id")?, topic_id: row.get("topic_id")? };
+    Ok(CleanupRule::new(identity, cleanup, row.get("starts")?, row.get("until")?))
 }

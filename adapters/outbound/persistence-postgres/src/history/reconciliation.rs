@@ -36,8 +36,7 @@ impl ReconciliationStore for PostgresStore {
         if let Some(bounds) = &topic.bounds {
             // In a transaction of its own, so that a verification does not wait for the step.
             let record = || cleanup_rules::record_watched(destination, topic, bounds);
-            self.run(async |tx| tx.fetch_and_commit(record()).await)
-                .await?;
+            self.run(async |tx| tx.fetch_and_commit(record()).await).await?;
         }
         self.run_for(STEP_DEADLINE, async |mut tx| {
             let end_offsets = observe_log(&mut tx, destination, topic).await?;
@@ -46,15 +45,9 @@ impl ReconciliationStore for PostgresStore {
                 .bind(topic.compacted)
                 .bind(events.cast_signed())
                 .bind(end_offsets);
-            let more: Option<bool> = tx
-                .fetch_and_commit(step)
-                .await?
-                .first(|row| row.get("more"))?;
-            Ok(if more == Some(true) {
-                Step::Behind
-            } else {
-                Step::CaughtUp
-            })
+            let more: Option<bool> =
+                tx.fetch_and_commit(step).await?.first(|row| row.get("more"))?;
+            Ok(if more == Some(true) { Step::Behind } else { Step::CaughtUp })
         })
         .await
     }
@@ -73,9 +66,7 @@ impl ReconciliationStore for PostgresStore {
         limit: u32,
     ) -> Result<Vec<Discrepancy>, StoreError> {
         let destinations: Option<Vec<&str>> = (filter.destinations.as_ref()).map(|all| {
-            all.iter()
-                .map(domain_core::identity::LogicalDestinationId::as_str)
-                .collect()
+            all.iter().map(domain_core::identity::LogicalDestinationId::as_str).collect()
         });
         let wanted = json!({
             "destinations": destinations,
@@ -84,10 +75,7 @@ impl ReconciliationStore for PostgresStore {
             "event": filter.event,
         });
         let mut after = filter.after.as_deref().unwrap_or_default().split('~');
-        let position: i64 = after
-            .next()
-            .and_then(|text| text.parse().ok())
-            .unwrap_or(-1);
+        let position: i64 = after.next().and_then(|text| text.parse().ok()).unwrap_or(-1);
         let after: Vec<&str> = after.chain([""; 4]).take(4).collect();
         self.run(async |tx| {
             let list = sqlx::query(include_str!("sql/discrepancies.sql"))
@@ -113,11 +101,7 @@ async fn observe_log<'t>(
     // Compaction can move the start of a partition that still has records.
     let starts = bounds.map(|one| {
         let start = |(start, end): (&i64, &i64)| {
-            if one.cleanup.compacts && start < end {
-                0
-            } else {
-                *start
-            }
+            if one.cleanup.compacts && start < end { 0 } else { *start }
         };
         Vec::from_iter(one.starts.iter().zip(&one.ends).map(start))
     });
@@ -131,9 +115,7 @@ async fn observe_log<'t>(
         .bind(bounds.and_then(|one| cleanup_rules::retention_millis(one.cleanup)))
         .bind(bounds.map(|one| one.read_at.elapsed().as_secs_f64()));
     let is_current: bool = tx.fetch(observe).await?.row()?.get("is_current")?;
-    Ok(bounds
-        .filter(|_| is_current)
-        .map_or(&[][..], |one| &one.ends))
+    Ok(bounds.filter(|_| is_current).map_or(&[][..], |one| &one.ends))
 }
 
 /// Resends missing events. The republish of their keys' later events gets the action's id.

@@ -38,8 +38,7 @@ impl Republisher for PostgresStore {
         selection: &RepublishSelection,
     ) -> Result<Result<ActionOutcome, RepublishRefusal>, StoreError> {
         let command = selection.command(id, context);
-        self.run_action(SELECTING, &command, context, id.as_str(), selection)
-            .await
+        self.run_action(SELECTING, &command, context, id.as_str(), selection).await
     }
 
     async fn statuses(

@@ -86,10 +86,7 @@ impl<'e> Batch<'e> {
         let handled = self.handle_all(tx.into_transaction(arm).await?, new);
         let handled = timeout(inbox.batch_time() + limit, handled).await;
         let (tx, answers) = handled.map_err(|_| timed_out(inbox))??;
-        match timeout(limit, tx.commit())
-            .await
-            .unwrap_or_else(|_| Err(late()))
-        {
+        match timeout(limit, tx.commit()).await.unwrap_or_else(|_| Err(late())) {
             Ok(()) => Ok(answers),
             Err(error) if is_deferred_failure(&error) => Err(BatchError::Handler(error.into())),
             Err(error) => Err(BatchError::Fault(Fault::of_commit(error))),
@@ -184,10 +181,7 @@ impl<'e> Batch<'e> {
     async fn handle(&mut self, tx: Tx, event: &'e Arc<Received>) -> Result<Tx, BatchError> {
         self.unchecked.push(event);
         let inbox = self.inbox;
-        let handled = timeout(
-            inbox.handler_timeout,
-            call_handler(&inbox.handler, tx, event),
-        );
+        let handled = timeout(inbox.handler_timeout, call_handler(&inbox.handler, tx, event));
         let tx = handled.await.map_err(|_| timed_out(inbox))?;
         let tx = tx.map_err(BatchError::Handler)?;
         guard::require_open(&tx).map_err(|ended: Ended| BatchError::Handler(ended.into()))?;
@@ -221,9 +215,7 @@ impl<'e> Batch<'e> {
                     && status.envelope_sha256 == Some(&event.envelope_sha256[..])
                     && status.troubled == Some(false);
                 if !released {
-                    let stored = super::holds::store(inbox, record, None)
-                        .execute(&mut *tx)
-                        .await?;
+                    let stored = super::holds::store(inbox, record, None).execute(&mut *tx).await?;
                     return match stored.rows_affected() {
                         0 => Err(BatchError::Full),
                         _ => Ok((tx, Answer::Stored)),
@@ -300,14 +292,9 @@ async fn insert_new<'e>(
         return Ok(HashSet::new());
     };
     let column = |of: fn(&Received) -> &str| events.iter().map(|event| of(event)).collect();
-    let (tenants, ids): (Vec<&str>, Vec<&str>) = (
-        column(|event| event.tenant_scope()),
-        column(|event| event.event_id.as_str()),
-    );
-    let hashes: Vec<&[u8]> = events
-        .iter()
-        .map(|event| &event.envelope_sha256[..])
-        .collect();
+    let (tenants, ids): (Vec<&str>, Vec<&str>) =
+        (column(|event| event.tenant_scope()), column(|event| event.event_id.as_str()));
+    let hashes: Vec<&[u8]> = events.iter().map(|event| &event.envelope_sha256[..]).collect();
     let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
     let insert = sqlx::query(include_str!("sql/take_in.sql"))
         .bind(inbox.consumer.id.as_str())
@@ -318,9 +305,7 @@ async fn insert_new<'e>(
         .bind(hashes)
         .bind(scopes)
         .bind(inbox.epoch())
-        .bind(Vec::from_iter(
-            events.iter().map(|event| event.record.twin_hash()),
-        ));
+        .bind(Vec::from_iter(events.iter().map(|event| event.record.twin_hash())));
     let rows = tx.fetch(insert).await?.0;
     let mut new = HashSet::with_capacity(rows.len());
     if rows.len() == events.len() {

@@ -45,11 +45,7 @@ impl CheckpointStore for PostgresInbox {
     async fn record_missing_topic(&self, topic: &str) -> Result<(), StoreError> {
         let insert =
             "INSERT INTO countersign.inbox_awaited_topic VALUES ($1, $2) ON CONFLICT DO NOTHING";
-        let insert = || {
-            sqlx::query(insert)
-                .bind(self.consumer.id.as_str())
-                .bind(topic)
-        };
+        let insert = || sqlx::query(insert).bind(self.consumer.id.as_str()).bind(topic);
         self.store.run_query(insert).await.map(drop)
     }
 
@@ -84,8 +80,7 @@ impl CheckpointStore for PostgresInbox {
         self.store
             .run(async |mut tx| {
                 let pin = query(include_str!("sql/pin_id_rule.sql"));
-                tx.execute(pin.bind(rule).bind(is_used).bind(IGNORES_ID_HEADER))
-                    .await?;
+                tx.execute(pin.bind(rule).bind(is_used).bind(IGNORES_ID_HEADER)).await?;
                 tx.fetch_and_commit(query(read)).await?.scalar()
             })
             .await
@@ -95,11 +90,7 @@ impl CheckpointStore for PostgresInbox {
         let pin = "WITH pinned AS (UPDATE countersign.inbox_subscription SET unwraps_unions = true \
                                     WHERE consumer_id = $1 AND $2 AND unwraps_unions IS NULL) \
                    SELECT $2 OR EXISTS (SELECT FROM countersign.inbox_subscription WHERE consumer_id = $1 AND unwraps_unions)";
-        let pin = || {
-            sqlx::query(pin)
-                .bind(self.consumer.id.as_str())
-                .bind(unwraps)
-        };
+        let pin = || sqlx::query(pin).bind(self.consumer.id.as_str()).bind(unwraps);
         Ok(self.store.run_query(pin).await?.scalar()?)
     }
 
@@ -144,8 +135,7 @@ impl CheckpointStore for PostgresInbox {
                 let saved: bool = tx.scalar(save).await?;
                 if saved && filtered > 0 {
                     let count = sqlx::query(count).bind(self.consumer.id.as_str());
-                    tx.execute(count.bind(&owner.topic).bind(filtered.cast_signed()))
-                        .await?;
+                    tx.execute(count.bind(&owner.topic).bind(filtered.cast_signed())).await?;
                 }
                 tx.commit().await?;
                 Ok(match saved {
@@ -276,10 +266,7 @@ impl TopicMoveStore for PostgresInbox {
                 .bind(single_topic)
         };
         Ok(self.store.run_query(read).await?.each(|row| {
-            Ok(PreviousTopic {
-                name: row.get("topic")?,
-                is_read: row.get("is_read")?,
-            })
+            Ok(PreviousTopic { name: row.get("topic")?, is_read: row.get("is_read")? })
         })?)
     }
 

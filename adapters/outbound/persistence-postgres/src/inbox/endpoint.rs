@@ -116,10 +116,7 @@ impl Forwarder {
         loop {
             let ended = self.attempt_ended.notified();
             if lock(&self.in_flight).insert(id.clone()) {
-                return Reservation {
-                    forwarder: self,
-                    id,
-                };
+                return Reservation { forwarder: self, id };
             }
             ended.await;
         }
@@ -134,24 +131,12 @@ impl Forwarder {
         let queue = self.queue.get_or_init(|| {
             let (queue, requests) = mpsc::unbounded_channel();
             // The task must not own the forwarder, whose sender would keep the task alive forever.
-            tokio::spawn(serve(
-                PostgresInbox {
-                    forwarder: None,
-                    ..inbox.clone()
-                },
-                requests,
-            ));
+            tokio::spawn(serve(PostgresInbox { forwarder: None, ..inbox.clone() }, requests));
             queue
         });
         let (reply, answer) = oneshot::channel();
-        drop(queue.send(Request {
-            event: Arc::clone(event),
-            step,
-            reply,
-        }));
-        answer
-            .await
-            .map_err(|_| StoreError::Unavailable("the runtime is shutting down".into()))?
+        drop(queue.send(Request { event: Arc::clone(event), step, reply }));
+        answer.await.map_err(|_| StoreError::Unavailable("the runtime is shutting down".into()))?
     }
 }
 
@@ -164,10 +149,9 @@ async fn serve(inbox: PostgresInbox, mut requests: mpsc::UnboundedReceiver<Reque
         for (index, request) in group.drain(..).enumerate() {
             drop(request.reply.send(match &result {
                 Ok(screenings) => Ok(screenings[index].clone()),
-                Err(StoreError::Refused { what, unready }) => Err(StoreError::Refused {
-                    what: what.clone(),
-                    unready: *unready,
-                }),
+                Err(StoreError::Refused { what, unready }) => {
+                    Err(StoreError::Refused { what: what.clone(), unready: *unready })
+                }
                 Err(StoreError::Unavailable(cause) | StoreError::OutcomeUnknown(cause)) => {
                     Err(StoreError::Unavailable(cause.to_string().into()))
                 }
@@ -248,17 +232,11 @@ fn with_events(
     let events = || selected.iter().map(|index| &*group[*index].event);
     query
         .bind(Vec::from_iter(events().map(Received::tenant_scope)))
-        .bind(Vec::from_iter(
-            events().map(|event| event.event_id.as_str()),
-        ))
-        .bind(Vec::from_iter(
-            events().map(|event| &event.envelope_sha256[..]),
-        ))
+        .bind(Vec::from_iter(events().map(|event| event.event_id.as_str())))
+        .bind(Vec::from_iter(events().map(|event| &event.envelope_sha256[..])))
         .bind(Vec::from_iter(events().map(|event| &*event.record.topic)))
         .bind(Vec::from_iter(events().map(|event| event.record.partition)))
         .bind(Vec::from_iter(events().map(|event| event.record.offset)))
         .bind(Vec::from_iter(events().map(|event| event.record.scope())))
-        .bind(Vec::from_iter(
-            events().map(|event| event.record.twin_hash()),
-        ))
+        .bind(Vec::from_iter(events().map(|event| event.record.twin_hash())))
 }

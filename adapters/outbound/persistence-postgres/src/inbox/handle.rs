@@ -97,9 +97,7 @@ impl PostgresInbox {
 
     /// A statement whose first two parameters identify the consumer.
     pub(super) fn query(&self, sql: &'static str) -> Query<'static, Postgres, PgArguments> {
-        sqlx::query(sql)
-            .bind(self.consumer.id.as_str())
-            .bind(self.consumer.effect_generation)
+        sqlx::query(sql).bind(self.consumer.id.as_str()).bind(self.consumer.effect_generation)
     }
 }
 

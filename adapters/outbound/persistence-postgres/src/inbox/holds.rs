@@ -15,13 +15,7 @@ pub(super) fn store<'q>(
     record: &'q Record,
     failure: Option<&'q Trouble>,
 ) -> Statement<'q> {
-    let Headers {
-        id,
-        contract_id,
-        payload_version,
-        traceparent,
-        tracestate,
-    } = &record.headers;
+    let Headers { id, contract_id, payload_version, traceparent, tracestate } = &record.headers;
     sqlx::query(include_str!("sql/hold.sql"))
         .bind(inbox.consumer.id.as_str())
         .bind(inbox.consumer.effect_generation)
@@ -53,11 +47,7 @@ pub(super) async fn hold(
 ) -> Result<HoldOutcome, Fault> {
     let stored = tx.execute(store(inbox, record, Some(failure))).await?;
     tx.commit().await?;
-    Ok(if stored == 0 {
-        HoldOutcome::Full
-    } else {
-        HoldOutcome::Stored
-    })
+    Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
 }
 
 pub(super) async fn released(

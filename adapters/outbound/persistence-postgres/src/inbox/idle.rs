@@ -11,21 +11,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 impl PostgresInbox {
     pub(super) fn digest(&self) -> Option<String> {
-        self.store.heartbeat.digest(self.consumer.id.as_str(), || {
-            tokio::spawn(beat(self.store.clone()))
-        })
+        self.store
+            .heartbeat
+            .digest(self.consumer.id.as_str(), || tokio::spawn(beat(self.store.clone())))
     }
 
     pub(super) fn may_have_replays(&self) -> bool {
-        self.store
-            .heartbeat
-            .may_have_replays(self.consumer.id.as_str())
+        self.store.heartbeat.may_have_replays(self.consumer.id.as_str())
     }
 
     pub(super) fn retry_scheduled(&self, topic: &str, partition: i32) {
-        self.store
-            .heartbeat
-            .written(self.consumer.id.as_str(), self.name_of(topic, partition));
+        self.store.heartbeat.written(self.consumer.id.as_str(), self.name_of(topic, partition));
     }
 
     /// Skips a read of stored records that would find none.
@@ -37,11 +33,7 @@ impl PostgresInbox {
     ) -> Result<Vec<T>, E> {
         self.store
             .heartbeat
-            .poll(
-                self.consumer.id.as_str(),
-                self.name_of(topic, partition),
-                read,
-            )
+            .poll(self.consumer.id.as_str(), self.name_of(topic, partition), read)
             .await
     }
 

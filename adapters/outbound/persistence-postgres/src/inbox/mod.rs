@@ -37,9 +37,9 @@ impl Inbox for PostgresInbox {
     async fn apply(&self, events: &[Arc<Received>]) -> Result<Vec<Answer>, ApplyError> {
         match (&self.forwarder, events.first()) {
             // A request cannot be rolled back, so a batch ends after its first event.
-            (Some(_), Some(first)) => Ok(vec![
-                self.attempt(first).await.map_err(|failure| failure.error)?,
-            ]),
+            (Some(_), Some(first)) => {
+                Ok(vec![self.attempt(first).await.map_err(|failure| failure.error)?])
+            }
             _ => apply::apply(self, events).await,
         }
     }
@@ -52,15 +52,11 @@ impl Inbox for PostgresInbox {
     }
 
     async fn hold(&self, record: &Record, failure: &Trouble) -> Result<HoldOutcome, StoreError> {
-        self.store
-            .run(async |tx| holds::hold(tx, self, record, failure).await)
-            .await
+        self.store.run(async |tx| holds::hold(tx, self, record, failure).await).await
     }
 
     async fn released(&self, topic: &str, partition: i32) -> Result<Vec<Record>, StoreError> {
-        let read = self
-            .store
-            .run(async |tx| holds::released(tx, self, topic, partition).await);
+        let read = self.store.run(async |tx| holds::released(tx, self, topic, partition).await);
         self.unless_idle(topic, partition, read).await
     }
 
@@ -98,9 +94,7 @@ impl Inbox for PostgresInbox {
         if !self.may_have_replays() {
             return Ok(None);
         }
-        self.store
-            .run(async |tx| replays::uncounted(tx, self, topics).await)
-            .await
+        self.store.run(async |tx| replays::uncounted(tx, self, topics).await).await
     }
 
     async fn replay(
@@ -110,25 +104,19 @@ impl Inbox for PostgresInbox {
         if !self.may_have_replays() {
             return Ok(None);
         }
-        let next = self
-            .store
-            .run(async |tx| replays::running(tx, self, topics).await);
+        let next = self.store.run(async |tx| replays::running(tx, self, topics).await);
         Ok(next.await?.map(|replay| {
             let mut inbox = self.clone();
             inbox.consumer = replay.consumer.clone();
             inbox.epoch = Arc::default();
             inbox.pending_holds = Arc::default();
-            inbox.forwarder = self
-                .forwarder
-                .as_ref()
-                .map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
+            inbox.forwarder =
+                self.forwarder.as_ref().map(|own| Forwarder::new(Arc::clone(&own.endpoint)));
             (replay, Arc::new(inbox) as Arc<dyn Inbox>)
         }))
     }
 
     async fn report(&self, replay: &CommandId, report: &ReplayReport) -> Result<(), StoreError> {
-        self.store
-            .run(async |tx| replays::report(tx, replay, report).await)
-            .await
+        self.store.run(async |tx| replays::report(tx, replay, report).await).await
     }
 }

@@ -20,9 +20,7 @@ pub(super) async fn uncounted(
     let next = "SELECT * FROM countersign.inbox_replay \
                  WHERE consumer_id = $1 AND topic = ANY ($2) AND state = 'PREVIEWED' AND parts IS NULL \
                  ORDER BY trouble IS NOT NULL, CASE WHEN trouble IS NULL THEN asked_at END, random() LIMIT 1";
-    let next = sqlx::query(next)
-        .bind(inbox.consumer.id.as_str())
-        .bind(topics);
+    let next = sqlx::query(next).bind(inbox.consumer.id.as_str()).bind(topics);
     let rows = tx.fetch_and_commit(next).await?;
     rows.first(|row| read(row, inbox))
 }
@@ -86,12 +84,7 @@ pub(super) async fn report(
     report: &ReplayReport,
 ) -> Result<(), Fault> {
     let report = match report {
-        ReplayReport::Counted {
-            parts,
-            matched,
-            sha256,
-            lost,
-        } => {
+        ReplayReport::Counted { parts, matched, sha256, lost } => {
             let parts: Vec<_> = parts.iter().map(|part| part.to_json()).collect();
             let counted = "UPDATE countersign.inbox_replay SET parts = $2, matched = $3, sha256 = $4, trouble = $5 \
                             WHERE replay_id = $1 AND state = 'PREVIEWED' AND parts IS NULL";
@@ -124,10 +117,7 @@ pub(super) async fn report(
             let ended = "UPDATE countersign.inbox_replay SET state = 'CANCELLED', trouble = $2 \
                           WHERE replay_id = $1 AND CASE WHEN $3 THEN state = 'RUNNING' \
                                                         ELSE state = 'PREVIEWED' AND parts IS NULL END";
-            sqlx::query(ended)
-                .bind(replay.as_str())
-                .bind(what)
-                .bind(running)
+            sqlx::query(ended).bind(replay.as_str()).bind(what).bind(running)
         }
     };
     tx.execute(report).await?;

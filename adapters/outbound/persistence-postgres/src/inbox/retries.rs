@@ -15,10 +15,7 @@ use std::time::Duration;
 impl PostgresInbox {
     /// A statement whose first five parameters identify a stored record.
     fn record_query(&self, sql: &'static str, record: &Record) -> Statement<'static> {
-        self.query(sql)
-            .bind(&*record.topic)
-            .bind(record.partition)
-            .bind(record.offset)
+        self.query(sql).bind(&*record.topic).bind(record.partition).bind(record.offset)
     }
 }
 
@@ -48,11 +45,7 @@ impl RetryStore for PostgresInbox {
                 }
                 tx.commit().await?;
                 self.retry_scheduled(&record.topic, record.partition);
-                Ok(if stored == 0 {
-                    HoldOutcome::Full
-                } else {
-                    HoldOutcome::Stored
-                })
+                Ok(if stored == 0 { HoldOutcome::Full } else { HoldOutcome::Stored })
             })
             .await
     }
@@ -90,11 +83,7 @@ impl RetryStore for PostgresInbox {
     }
 
     async fn outstanding(&self, topic: &str, partition: i32) -> Result<Outstanding, StoreError> {
-        let query = || {
-            self.query(include_str!("sql/outstanding.sql"))
-                .bind(topic)
-                .bind(partition)
-        };
+        let query = || self.query(include_str!("sql/outstanding.sql")).bind(topic).bind(partition);
         Ok(match self.store.run_query(query).await?.scalar()? {
             None => Outstanding::Nothing,
             Some(false) => Outstanding::Answered,
@@ -117,11 +106,8 @@ impl RetryStore for PostgresInbox {
     }
 
     async fn reopen(&self, topic: &str, outage: Duration) -> Result<(), StoreError> {
-        let reopen = || {
-            self.query(include_str!("sql/reopen.sql"))
-                .bind(topic)
-                .bind(outage.as_secs_f64())
-        };
+        let reopen =
+            || self.query(include_str!("sql/reopen.sql")).bind(topic).bind(outage.as_secs_f64());
         self.store.run_query(reopen).await.map(drop)
     }
 }

@@ -49,9 +49,7 @@ impl TopicStore for PostgresInbox {
         let subscription = Subscription { inbox: self, topic };
         self.store
             .run_for(ATTACH_DEADLINE, async |mut tx| {
-                let attached = subscription
-                    .attach(&mut tx, group, observed, partitions)
-                    .await?;
+                let attached = subscription.attach(&mut tx, group, observed, partitions).await?;
                 tx.commit().await?;
                 Ok(attached)
             })
@@ -75,10 +73,7 @@ impl TopicStore for PostgresInbox {
     ) -> Result<(), StoreError> {
         let subscription = Subscription { inbox: self, topic };
         let adopt = || {
-            subscription
-                .query(include_str!("sql/adopt_offset.sql"))
-                .bind(partition)
-                .bind(offset)
+            subscription.query(include_str!("sql/adopt_offset.sql")).bind(partition).bind(offset)
         };
         self.store.run_query(adopt).await.map(drop)
     }
@@ -127,10 +122,7 @@ impl TopicStore for PostgresInbox {
             .bind(accepted)
         };
         let (contracts, is_overdue) = self.store.run_query(read).await?.one()?;
-        Ok(PeerContracts {
-            contracts,
-            is_overdue,
-        })
+        Ok(PeerContracts { contracts, is_overdue })
     }
 
     async fn pin_replay(
@@ -149,10 +141,7 @@ impl TopicStore for PostgresInbox {
                 .bind(&observed.topic_id)
         };
         let (cluster_id, topic_id) = self.store.run_query(pin).await?.one()?;
-        Ok(TopicIdentity {
-            cluster_id,
-            topic_id,
-        })
+        Ok(TopicIdentity { cluster_id, topic_id })
     }
 
     async fn replay_filter(
@@ -194,20 +183,11 @@ impl PostgresInbox {
         keep_checkpoints: bool,
     ) -> Result<TopicState, StoreError> {
         let subscription = Subscription { inbox: self, topic };
-        let (partitions, truncated): (Vec<_>, Vec<_>) = report
-            .partitions
-            .iter()
-            .map(|one| (one.partition, one.truncated))
-            .unzip();
-        let (next, end): (Vec<_>, Vec<_>) = report
-            .partitions
-            .iter()
-            .map(|one| one.offsets.unzip())
-            .unzip();
-        let reason = report
-            .reason
-            .as_ref()
-            .map(|reason| reason.replace('\0', "\u{fffd}"));
+        let (partitions, truncated): (Vec<_>, Vec<_>) =
+            report.partitions.iter().map(|one| (one.partition, one.truncated)).unzip();
+        let (next, end): (Vec<_>, Vec<_>) =
+            report.partitions.iter().map(|one| one.offsets.unzip()).unzip();
+        let reason = report.reason.as_ref().map(|reason| reason.replace('\0', "\u{fffd}"));
         self.store
             .run(async |mut tx| {
                 let save = subscription
@@ -237,9 +217,7 @@ struct Subscription<'a> {
 impl Subscription<'_> {
     /// A statement with the consumer as `$1` and the topic as `$2`.
     fn query(&self, sql: &'static str) -> Statement<'_> {
-        sqlx::query(sql)
-            .bind(self.inbox.consumer.id.as_str())
-            .bind(self.topic)
+        sqlx::query(sql).bind(self.inbox.consumer.id.as_str()).bind(self.topic)
     }
 
     async fn attach(
@@ -268,11 +246,8 @@ impl Subscription<'_> {
             Some(TopicChange::ClusterReplaced) => {
                 let stop = "UPDATE countersign.inbox_subscription SET found_cluster_id = $3 \
                              WHERE consumer_id = $1 AND topic = $2";
-                tx.execute(self.query(stop).bind(&observed.cluster_id))
-                    .await?;
-                return Ok(AttachOutcome::ClusterChanged(
-                    known.cluster_id.unwrap_or_default(),
-                ));
+                tx.execute(self.query(stop).bind(&observed.cluster_id)).await?;
+                return Ok(AttachOutcome::ClusterChanged(known.cluster_id.unwrap_or_default()));
             }
         };
         // Also runs without a change: a member that noticed one late may have stored into a partition that is gone.
@@ -284,17 +259,11 @@ impl Subscription<'_> {
             .bind(origin.cluster_id)
             .bind(origin.topic_id);
         tx.execute(rekey).await?;
-        tx.execute(self.query("SELECT countersign.recount_holds($1, $2)"))
-            .await?;
+        tx.execute(self.query("SELECT countersign.recount_holds($1, $2)")).await?;
         if let Some(action) = action {
             let replace = self.query(include_str!("sql/replace_topic.sql"));
-            tx.execute(
-                replace
-                    .bind(&observed.cluster_id)
-                    .bind(&observed.topic_id)
-                    .bind(action),
-            )
-            .await?;
+            tx.execute(replace.bind(&observed.cluster_id).bind(&observed.topic_id).bind(action))
+                .await?;
         }
         let learn = "UPDATE countersign.inbox_subscription \
                         SET cluster_id = coalesce(cluster_id, $3), topic_id = coalesce(topic_id, $4), found_cluster_id = NULL, \
@@ -302,10 +271,7 @@ impl Subscription<'_> {
                                 FROM countersign.inbox_partition WHERE consumer_id = $1 AND topic = $2), $5) \
                       WHERE consumer_id = $1 AND topic = $2";
         tx.execute(
-            self.query(learn)
-                .bind(&observed.cluster_id)
-                .bind(&observed.topic_id)
-                .bind(partitions),
+            self.query(learn).bind(&observed.cluster_id).bind(&observed.topic_id).bind(partitions),
         )
         .await?;
         Ok(AttachOutcome::Ready(self.state(tx, group).await?))
@@ -319,9 +285,7 @@ impl Subscription<'_> {
         let Some(first) = rows.iter().next() else {
             return Ok(TopicState::default());
         };
-        self.inbox
-            .is_paused
-            .store(first.get("paused")?, Ordering::Relaxed);
+        self.inbox.is_paused.store(first.get("paused")?, Ordering::Relaxed);
         let mut partitions = BTreeMap::new();
         for row in rows.iter() {
             if let Some(partition) = row.get::<Option<i32>>("partition")? {
@@ -335,10 +299,7 @@ impl Subscription<'_> {
             }
         }
         Ok(TopicState {
-            stamp: OffsetStamp {
-                identity: identity(first)?,
-                revision: first.get("revision")?,
-            },
+            stamp: OffsetStamp { identity: identity(first)?, revision: first.get("revision")? },
             reset_revision: first.get("reset_revision")?,
             partitions,
             recent_loss: first.get("recent_loss")?,

@@ -69,9 +69,7 @@ impl HandoverStore for PostgresStore {
             let complete = "DELETE FROM countersign.outbox_handover WHERE destination = $1 \
                             AND binding_revision = $2";
             tx.execute(
-                sqlx::query(complete)
-                    .bind(&handover.destination)
-                    .bind(handover.binding_revision),
+                sqlx::query(complete).bind(&handover.destination).bind(handover.binding_revision),
             )
             .await?;
             tx.commit().await
@@ -95,8 +93,5 @@ async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), 
 }
 
 pub(crate) fn identity(row: Columns<'_>) -> Decoded<TopicIdentity> {
-    Ok(TopicIdentity {
-        cluster_id: row.get("cluster_id")?,
-        topic_id: row.get("topic_id")?,
-    })
+    Ok(TopicIdentity { cluster_id: row.get("cluster_id")?, topic_id: row.get("topic_id")? })
 }

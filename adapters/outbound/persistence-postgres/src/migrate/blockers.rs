@@ -44,9 +44,7 @@ impl Blockers {
         loop {
             sleep(Duration::from_secs(1)).await;
 
-            let open = connection
-                .texts("SELECT DISTINCT virtualtransaction FROM pg_locks")
-                .await?;
+            let open = connection.texts("SELECT DISTINCT virtualtransaction FROM pg_locks").await?;
             self.0.retain(|transaction, _| open.contains(transaction));
             if self.0.is_empty() || Instant::now() >= deadline {
                 return Ok(is_long);

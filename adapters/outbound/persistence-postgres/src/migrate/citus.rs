@@ -21,17 +21,12 @@ pub(super) fn script() -> String {
 
 /// Returns a description of the change, if one was needed.
 pub(super) async fn install(connection: &mut Connection) -> sqlx::Result<Option<String>> {
-    let has_citus = !connection
-        .run(&format!("SELECT WHERE {HAS_CITUS}"))
-        .await?
-        .is_empty();
+    let has_citus = !connection.run(&format!("SELECT WHERE {HAS_CITUS}")).await?.is_empty();
     if !has_citus || connection.run(UNGUARDED).await?.is_empty() {
         return Ok(None);
     }
     connection.run(&script()).await?;
-    Ok(Some(
-        "installed the two-phase commit guard for Citus".to_owned(),
-    ))
+    Ok(Some("installed the two-phase commit guard for Citus".to_owned()))
 }
 
 impl PostgresStore {

@@ -196,10 +196,7 @@ async fn step(connection: &mut Connection, task: Task<'_>, may_queue: bool) -> s
             }
         }
     }
-    if history
-        .iter()
-        .all(|(version, _)| *version <= LATEST_VERSION)
-    {
+    if history.iter().all(|(version, _)| *version <= LATEST_VERSION) {
         changes.extend(citus::install(connection).await?);
         changes.extend(install_definitions(connection).await?);
     }
@@ -274,9 +271,6 @@ async fn run_file(connection: &mut Connection, sql: &str) -> sqlx::Result<Vec<Pg
     if connection.run(roles::MISSING).await?.is_empty() {
         return connection.run(sql).await;
     }
-    let block = format!(
-        "DO $countersign$ BEGIN {} END $countersign$",
-        roles::execute(sql)
-    );
+    let block = format!("DO $countersign$ BEGIN {} END $countersign$", roles::execute(sql));
     connection.run(&block).await
 }

@@ -62,8 +62,7 @@ impl PostgresStore {
         let user = || sqlx::query("SELECT quote_ident(current_user)");
         let user: String = grantee.run_query(user).await?.scalar()?;
         let grant = format!("GRANT {role} TO {user} WITH INHERIT TRUE");
-        self.run_query(|| sqlx::query(AssertSqlSafe(grant.as_str())))
-            .await?;
+        self.run_query(|| sqlx::query(AssertSqlSafe(grant.as_str()))).await?;
         Ok(user)
     }
 }

@@ -31,10 +31,7 @@ END IF;
 "
         );
     }
-    let (definitions, seed) = (
-        roles::execute(REPEATABLE),
-        execute(include_str!("seed.sql")),
-    );
+    let (definitions, seed) = (roles::execute(REPEATABLE), execute(include_str!("seed.sql")));
     let (digest, guard) = (repeatable_digest(), execute(&super::citus::script()));
     statement(&format!(
         "{steps}
@@ -53,9 +50,7 @@ END IF;
 /// `begin.sql` as a PL/pgSQL statement.
 pub(super) fn prelude() -> String {
     let lines = include_str!("begin.sql").lines();
-    let lines: Vec<_> = lines
-        .skip_while(|line| !line.starts_with("SET LOCAL"))
-        .collect();
+    let lines: Vec<_> = lines.skip_while(|line| !line.starts_with("SET LOCAL")).collect();
     execute(&lines.join("\n"))
 }
 

@@ -82,10 +82,7 @@ impl Versioned {
         let edits: &[(&str, &str)] = match self.name {
             // The schema exists by now, and this statement would demand CREATE on the database regardless.
             "0001_outbox" => &[("CREATE SCHEMA IF NOT EXISTS countersign;", "")],
-            "0002_append" => &[(
-                "CREATE FUNCTION refuse",
-                "CREATE OR REPLACE FUNCTION refuse",
-            )],
+            "0002_append" => &[("CREATE FUNCTION refuse", "CREATE OR REPLACE FUNCTION refuse")],
             "0021_client_support" => &[
                 ("ADD COLUMN", "ADD COLUMN IF NOT EXISTS"),
                 ("CREATE TABLE", "CREATE TABLE IF NOT EXISTS"),
@@ -93,9 +90,7 @@ impl Versioned {
             ],
             _ => &[],
         };
-        edits
-            .iter()
-            .fold(self.sql.to_owned(), |sql, (old, new)| sql.replace(old, new))
+        edits.iter().fold(self.sql.to_owned(), |sql, (old, new)| sql.replace(old, new))
     }
 
     /// The checksum that sqlx's migrator stores, in hexadecimal.
@@ -112,11 +107,7 @@ fn created_tables(sql: &str) -> impl Iterator<Item = &str> {
     sql.lines()
         .filter_map(|line| line.strip_prefix("CREATE TABLE "))
         .filter(|rest| !rest.starts_with("IF NOT EXISTS "))
-        .filter_map(|rest| {
-            rest.trim_start_matches("countersign.")
-                .split([' ', '('])
-                .next()
-        })
+        .filter_map(|rest| rest.trim_start_matches("countersign.").split([' ', '(']).next())
 }
 
 #[cfg(test)]
@@ -134,10 +125,8 @@ mod tests {
         let mut files: Vec<_> = folder.map(|file| file.unwrap().path()).collect();
         files.retain(|file| file.extension().is_some_and(|extension| extension == "sql"));
         files.sort();
-        let on_disk: String = files
-            .iter()
-            .map(|file| std::fs::read_to_string(file).unwrap())
-            .collect();
+        let on_disk: String =
+            files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
         let versioned: String = VERSIONED.iter().map(|migration| migration.sql).collect();
         assert!(on_disk == versioned + REPEATABLE);
     }
@@ -148,10 +137,7 @@ mod tests {
         let marker = |sql| Versioned { name, sql }.marker();
         let tables = "CREATE TABLE IF NOT EXISTS a ();\nCREATE TABLE countersign.b(id int);\nCREATE TABLE c ();";
         assert_eq!(marker(tables), Some("b"));
-        assert_eq!(
-            marker("-- CREATE TABLE a\nDROP VIEW b;\nCREATE VIEW b AS SELECT;"),
-            None
-        );
+        assert_eq!(marker("-- CREATE TABLE a\nDROP VIEW b;\nCREATE VIEW b AS SELECT;"), None);
     }
 
     /// Such a marker would exist before its migration ran, so the migration would be skipped.
@@ -159,9 +145,7 @@ mod tests {
     fn no_marker_is_a_table_of_an_earlier_migration() {
         let mut earlier = Vec::new();
         for migration in VERSIONED {
-            let exists = migration
-                .marker()
-                .is_some_and(|name| earlier.contains(&name));
+            let exists = migration.marker().is_some_and(|name| earlier.contains(&name));
             assert!(!exists, "{}", migration.name);
             earlier.extend(created_tables(migration.sql));
         }
@@ -171,10 +155,7 @@ mod tests {
     fn every_function_has_one_current_definition() {
         let current = functions(REPEATABLE, "CREATE OR REPLACE FUNCTION ");
         let versioned: String = VERSIONED.iter().map(|migration| migration.sql).collect();
-        for name in functions(&versioned, "CREATE FUNCTION ")
-            .iter()
-            .chain(&current)
-        {
+        for name in functions(&versioned, "CREATE FUNCTION ").iter().chain(&current) {
             let dropped = versioned.contains(&format!("DROP FUNCTION {name};"));
             let definitions = current.iter().filter(|other| *other == name).count();
             // These are overloaded for text and jsonb payloads.

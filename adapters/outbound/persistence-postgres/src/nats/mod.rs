@@ -84,8 +84,7 @@ impl InteractionStore for PostgresStore {
                 "INSERT INTO countersign.interaction_entry (operation_id, revision, entry) \
                  VALUES ($1, $2, $3)",
             );
-            tx.execute(append.bind(&row.id).bind(revision).bind(&commit.entry))
-                .await?;
+            tx.execute(append.bind(&row.id).bind(revision).bind(&commit.entry)).await?;
             tx.commit().await.map(|()| Committed::Saved)
         })
         .await
@@ -114,9 +113,7 @@ impl InteractionStore for PostgresStore {
                  SELECT operation_id FROM due ORDER BY due_ms"
             ));
             let take = take.bind(closure_digest).bind(i64::from(limit));
-            tx.fetch_and_commit(take.bind(signed(postpone_ms)))
-                .await?
-                .scalars()
+            tx.fetch_and_commit(take.bind(signed(postpone_ms))).await?.scalars()
         })
         .await
     }
@@ -163,9 +160,7 @@ impl InteractionStore for PostgresStore {
                 " - $1
                       LIMIT $2 FOR UPDATE SKIP LOCKED))"
             ));
-            let purged = tx
-                .execute(purge.bind(signed(age_ms)).bind(i64::from(limit)))
-                .await?;
+            let purged = tx.execute(purge.bind(signed(age_ms)).bind(i64::from(limit))).await?;
             tx.commit().await.map(|()| purged)
         })
         .await

@@ -23,13 +23,13 @@ impl Effect<Tx> for Invocation {
         context: &ActionContext,
     ) -> Result<Result<Value, Rejection>> {
         Ok(match self.kind() {
-            ActionKind::ResetSubscription => subscriptions::reset(tx, self.subject())
-                .await?
-                .map_err(Into::into),
+            ActionKind::ResetSubscription => {
+                subscriptions::reset(tx, self.subject()).await?.map_err(Into::into)
+            }
             ActionKind::AcceptCluster => crate::relay::clusters::accept(tx, self).await?,
-            ActionKind::ForceHandover => subscriptions::force_handover(tx, self.subject())
-                .await?
-                .map_err(Into::into),
+            ActionKind::ForceHandover => {
+                subscriptions::force_handover(tx, self.subject()).await?.map_err(Into::into)
+            }
             ActionKind::RepairMissingEvents => {
                 reconciliation::repair(tx, id, context, self).await?
             }

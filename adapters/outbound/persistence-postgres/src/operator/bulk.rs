@@ -93,8 +93,7 @@ impl BulkTransaction for Tx {
 
     async fn next_items(&mut self, bulk: &RunningBulk, limit: u64) -> Result<Vec<(i64, BulkItem)>> {
         if bulk.disposition == Disposition::Compensate {
-            self.execute(sqlx::query("SELECT countersign.join_writers()"))
-                .await?;
+            self.execute(sqlx::query("SELECT countersign.join_writers()")).await?;
         }
         let items = sqlx::query(match bulk.of_held_records {
             true => include_str!("sql/next_holds.sql"),

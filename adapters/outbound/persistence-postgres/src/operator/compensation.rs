@@ -100,40 +100,23 @@ pub(super) async fn preview(
     context: &ActionContext,
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
-    let number = |name| {
-        action
-            .option(name)
-            .and_then(|text| text.parse::<i32>().ok())
-    };
+    let number = |name| action.option(name).and_then(|text| text.parse::<i32>().ok());
     let (contract, target) = (action.subject(), number("toVersion"));
     let class = match target {
         Some(_) => FailureClass::InvalidPayload,
         None => FailureClass::TooOld,
     };
-    if action
-        .option("failure")
-        .map_or(Some(FailureClass::InvalidPayload), FailureClass::from_name)
+    if action.option("failure").map_or(Some(FailureClass::InvalidPayload), FailureClass::from_name)
         != Some(class)
     {
         let message = "Give either a new version (`--to-version`) for invalid payloads, or `--failure TOO_OLD` for expired events. Requeue events with other failures.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
-    if tx
-        .exists(sqlx::query("SELECT WHERE countersign.has_cdc_guard()"))
-        .await?
-    {
+    if tx.exists(sqlx::query("SELECT WHERE countersign.has_cdc_guard()")).await? {
         let message = "Events cannot be replaced while a production CDC connector exists. Under polling, run `countersign cdc remove` first.";
         return Ok(Err(Rejection::NotAllowed(message.to_owned())));
     }
-    if !create(
-        tx,
-        id,
-        contract,
-        class,
-        ["toVersion", "canary", "rate"].map(number),
-    )
-    .await?
-    {
+    if !create(tx, id, contract, class, ["toVersion", "canary", "rate"].map(number)).await? {
         return Ok(Err(Refusal::Conflict.into()));
     }
     match target {
@@ -150,9 +133,8 @@ async fn select_expired(
     contract: &str,
 ) -> Result<Result<Value, Rejection>> {
     let select = sqlx::query("SELECT * FROM countersign.select_expired($1, $2, $3)");
-    let (left_out, examples, more): (i64, Vec<String>, bool) = tx
-        .one(select.bind(id.as_str()).bind(contract).bind(MAX_EXPIRED))
-        .await?;
+    let (left_out, examples, more): (i64, Vec<String>, bool) =
+        tx.one(select.bind(id.as_str()).bind(contract).bind(MAX_EXPIRED)).await?;
     let excluded = (left_out > 0).then(|| {
         format!(
             "{left_out} of the events, because {MAYBE_SENT} (starting with {})",
@@ -195,9 +177,8 @@ async fn select_invalid(
         ))));
     }
     let find = sqlx::query("SELECT * FROM countersign.compensation_candidates($1, $2, $3)");
-    let candidates: Vec<Candidate> = tx
-        .all(find.bind(contract).bind(target).bind(MAX_EVENTS))
-        .await?;
+    let candidates: Vec<Candidate> =
+        tx.all(find.bind(contract).bind(target).bind(MAX_EVENTS)).await?;
     let mut outcome = json!({ "contract": contract, "toVersion": target });
     audit_selection(tx, id, context, &outcome).await?;
 
@@ -239,13 +220,8 @@ async fn audit_selection(
     details: &Value,
 ) -> Result<()> {
     let lock = "SELECT FROM countersign.command_session WHERE session = $1 FOR NO KEY UPDATE";
-    tx.execute(sqlx::query(lock).bind(OperatorAction::SESSION))
-        .await?;
-    audit::write(
-        tx,
-        &context.entry("select_compensation", id.as_str(), details),
-    )
-    .await?;
+    tx.execute(sqlx::query(lock).bind(OperatorAction::SESSION)).await?;
+    audit::write(tx, &context.entry("select_compensation", id.as_str(), details)).await?;
     Ok(())
 }
 
@@ -257,11 +233,8 @@ async fn create(
     class: FailureClass,
     [target, canary, rate]: [Option<i32>; 3],
 ) -> Result<bool> {
-    let filter = Filter {
-        class: Some(class),
-        contract: contract.parse().ok(),
-        ..Filter::default()
-    };
+    let filter =
+        Filter { class: Some(class), contract: contract.parse().ok(), ..Filter::default() };
     let mut filter = filter.facts();
     filter["toVersion"] = target.into();
     // Release 0.1.1 would reject every item of this action. It skips a bulk action whose filter has `republish`.
@@ -349,11 +322,7 @@ impl Versions {
     /// The settings that determine an event's ordering key and record.
     fn route(&self, version: i32) -> Option<(&str, &str, bool)> {
         let (version, _) = self.0.get(&version)?;
-        Some((
-            &version.destination,
-            &version.aggregate_type,
-            version.tombstone,
-        ))
+        Some((&version.destination, &version.aggregate_type, version.tombstone))
     }
 }
 
@@ -381,11 +350,8 @@ impl<'c> Selected<'c> {
     fn describe_excluded(&self, versions: &Versions, target: i32) -> Vec<String> {
         let mut phrases = Vec::new();
         if !self.invalid.is_empty() {
-            let schemas: String = versions
-                .0
-                .values()
-                .map(|(version, _)| version.schema.as_str())
-                .collect();
+            let schemas: String =
+                versions.0.values().map(|(version, _)| version.schema.as_str()).collect();
             let fields = FailingField::tally(self.invalid.iter().map(String::as_str), &schemas);
             let fields: Vec<_> = fields.iter().map(ToString::to_string).collect();
             phrases.push(format!(

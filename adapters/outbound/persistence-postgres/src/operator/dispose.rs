@@ -22,9 +22,7 @@ impl EventTransaction for Tx {
                      WHERE e.event_id = $1 AND cause.event_id = $2 AND e.head::json->>'causationId' = $2 \
                        AND e.head::json->>'tenantId' IS NOT DISTINCT FROM cause.head::json->>'tenantId' \
                        AND e.state NOT IN ('EXHAUSTED', 'HOLD', 'SKIPPED', 'COMPENSATED')";
-        let find = sqlx::query(find)
-            .bind(id.map(|id| id.as_str()))
-            .bind(cause.as_str());
+        let find = sqlx::query(find).bind(id.map(|id| id.as_str())).bind(cause.as_str());
         self.exists(find).await
     }
 

@@ -20,14 +20,9 @@ pub(super) async fn page(
 ) -> Result<ExportPage> {
     let items = "SELECT position, e.event_id FROM countersign.outbox_bulk_item i JOIN countersign.outbox_event e USING (position) \
                   WHERE i.bulk_id = $1 AND position > $2 ORDER BY position LIMIT $3";
-    let items = sqlx::query(items)
-        .bind(bulk.as_str())
-        .bind(after)
-        .bind(PAGE_EVENTS + 1);
-    let items: Vec<(i64, EventId)> = tx
-        .fetch(items)
-        .await?
-        .each(|row| Ok((row.get("position")?, row.id("event_id")?)))?;
+    let items = sqlx::query(items).bind(bulk.as_str()).bind(after).bind(PAGE_EVENTS + 1);
+    let items: Vec<(i64, EventId)> =
+        tx.fetch(items).await?.each(|row| Ok((row.get("position")?, row.id("event_id")?)))?;
     let (mut page, mut bytes, mut last) = (ExportPage::default(), 0, after);
     for (number, (position, id)) in (0..).zip(items) {
         if number == PAGE_EVENTS || bytes >= PAGE_BYTES {
@@ -35,10 +30,7 @@ pub(super) async fn page(
             break;
         }
         last = position;
-        let entry = AuditEntry {
-            subject: id.to_string(),
-            ..entry.clone()
-        };
+        let entry = AuditEntry { subject: id.to_string(), ..entry.clone() };
         audit::write(&mut tx, &entry).await?;
         let read = sqlx::query("SELECT countersign.document($1)").bind(id.as_str());
         if let Some(envelope) = tx.scalar::<Option<Vec<u8>>>(read).await? {

@@ -117,8 +117,7 @@ pub(super) async fn await_duplicate(tx: &mut Tx, id: &CommandId) -> Result<bool>
         return Ok(false);
     }
     let lock = format!("SELECT pg_advisory_xact_lock{KEY}");
-    tx.execute(sqlx::query(AssertSqlSafe(lock)).bind(id.as_str()))
-        .await?;
+    tx.execute(sqlx::query(AssertSqlSafe(lock)).bind(id.as_str())).await?;
     Ok(true)
 }
 

@@ -18,19 +18,13 @@ use sqlx::QueryBuilder;
 pub(super) async fn list(tx: Tx, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>> {
     let mut holds = QueryBuilder::new(include_str!("sql/holds.sql"));
     if let Some(only) = only {
-        let mut key = holds
-            .push(" AND consumer_id = ")
-            .push_bind(only.consumer.id.as_str());
-        key = key
-            .push(" AND effect_generation = ")
-            .push_bind(only.consumer.effect_generation);
+        let mut key = holds.push(" AND consumer_id = ").push_bind(only.consumer.id.as_str());
+        key = key.push(" AND effect_generation = ").push_bind(only.consumer.effect_generation);
         key = key.push(" AND topic = ").push_bind(&only.topic);
         key = key.push(" AND partition = ").push_bind(only.partition);
         key.push(" AND record_offset = ").push_bind(only.offset);
     } else {
-        holds
-            .push(" ORDER BY stored_at, record_offset LIMIT ")
-            .push_bind(i64::from(limit));
+        holds.push(" ORDER BY stored_at, record_offset LIMIT ").push_bind(i64::from(limit));
     }
     tx.fetch_and_commit(holds.build()).await?.each(rows::hold)
 }

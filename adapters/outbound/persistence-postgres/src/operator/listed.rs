@@ -72,10 +72,8 @@ async fn select_events(
         return Ok(Ok(None));
     }
     let ids: Vec<_> = events.iter().map(|(id, ..)| id.as_str()).collect();
-    let (generations, versions): (Vec<i64>, Vec<i64>) = events
-        .iter()
-        .map(|&(_, generation, version)| (generation, version))
-        .unzip();
+    let (generations, versions): (Vec<i64>, Vec<i64>) =
+        events.iter().map(|&(_, generation, version)| (generation, version)).unzip();
     let items = sqlx::query(include_str!("sql/select_listed.sql"))
         .bind(id.as_str())
         .bind(ids)

@@ -62,10 +62,7 @@ impl OperatorStore for PostgresStore {
             OperatorAction::Select(_) => SELECTING,
             _ => Duration::ZERO,
         };
-        self.run_for(self.deadline + wait, async |tx| {
-            perform(tx, id, context, action).await
-        })
-        .await
+        self.run_for(self.deadline + wait, async |tx| perform(tx, id, context, action).await).await
     }
 
     async fn invoke(
@@ -75,8 +72,7 @@ impl OperatorStore for PostgresStore {
         invocation: &Invocation,
     ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
         let (command, subject) = (invocation.command(id, context), invocation.subject());
-        self.run_action(SELECTING, &command, context, subject, invocation)
-            .await
+        self.run_action(SELECTING, &command, context, subject, invocation).await
     }
 
     fn verifications(
@@ -112,8 +108,7 @@ impl OperatorStore for PostgresStore {
         selection: &ListedSelection,
     ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
         let command = selection.command(id, context);
-        self.run_action(SELECTING, &command, context, id.as_str(), selection)
-            .await
+        self.run_action(SELECTING, &command, context, id.as_str(), selection).await
     }
 
     async fn advance(&self, most: u32) -> Result<u32, StoreError> {
@@ -167,8 +162,7 @@ impl OperatorStore for PostgresStore {
         entry: &AuditEntry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let read = "SELECT countersign.document($1)";
-        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await)
-            .await
+        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await).await
     }
 
     async fn export_bulk(
@@ -177,18 +171,15 @@ impl OperatorStore for PostgresStore {
         after: i64,
         entry: &AuditEntry,
     ) -> Result<ExportPage, StoreError> {
-        self.run(async |tx| export::page(tx, bulk, after, entry).await)
-            .await
+        self.run(async |tx| export::page(tx, bulk, after, entry).await).await
     }
 
     async fn retention_step(&self, retention: &Retention) -> Result<RetentionStep, StoreError> {
-        self.run(async |tx| retention::step(tx, retention).await)
-            .await
+        self.run(async |tx| retention::step(tx, retention).await).await
     }
 
     async fn remove_old(&self, retention: &Retention) -> Result<u64, StoreError> {
-        self.run(async |tx| retention::remove_old(tx, retention).await)
-            .await
+        self.run(async |tx| retention::remove_old(tx, retention).await).await
     }
 }
 

@@ -7,24 +7,17 @@ use application_core::operator::ports::records::{RecordPage, RecordSearch, Versi
 use application_core::operator::ports::rows::{Decoded, Row as _};
 use application_core::operator::ports::{Hold, PendingRetry, rows};
 
-const PAGE: &str = concat!(
-    include_str!("sql/matching_records.sql"),
-    include_str!("sql/record_page.sql")
-);
-const COUNTS: &str = concat!(
-    include_str!("sql/matching_records.sql"),
-    include_str!("sql/record_counts.sql")
-);
+const PAGE: &str =
+    concat!(include_str!("sql/matching_records.sql"), include_str!("sql/record_page.sql"));
+const COUNTS: &str =
+    concat!(include_str!("sql/matching_records.sql"), include_str!("sql/record_counts.sql"));
 
 pub(super) async fn held(tx: Tx, search: &RecordSearch) -> Result<RecordPage<Hold>> {
     page(tx, search, true, |row| rows::hold(row)).await
 }
 
 pub(super) async fn retrying(tx: Tx, search: &RecordSearch) -> Result<RecordPage<VersionedRetry>> {
-    page(tx, search, false, |row| {
-        Ok((pending_retry(row)?, row.get("row_version")?))
-    })
-    .await
+    page(tx, search, false, |row| Ok((pending_retry(row)?, row.get("row_version")?))).await
 }
 
 pub(super) fn pending_retry(row: Columns<'_>) -> Decoded<PendingRetry> {
@@ -52,10 +45,8 @@ async fn page<T>(
     };
     let counts = tx.fetch(matching(COUNTS)).await?.json()?;
     // One row beyond the page shows that another page exists.
-    let read = matching(PAGE)
-        .bind(search.after.0)
-        .bind(search.after.1)
-        .bind(i64::from(search.limit) + 1);
+    let read =
+        matching(PAGE).bind(search.after.0).bind(search.after.1).bind(i64::from(search.limit) + 1);
     let found = tx.fetch_and_commit(read).await?;
     let (mut page, limit) = (RecordPage::default(), search.limit as usize);
     page.counts = serde_json::from_value(counts)

@@ -68,9 +68,7 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
         asked_by: row.get("asked_by")?,
         approver: row.get("approver")?,
         counted,
-        left: row
-            .get::<Option<i64>>("records_left")?
-            .map(i64::unsigned_abs),
+        left: row.get::<Option<i64>>("records_left")?.map(i64::unsigned_abs),
         trouble: row.get("trouble")?,
     })
 }

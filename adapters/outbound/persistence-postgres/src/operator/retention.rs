@@ -19,15 +19,10 @@ pub(super) async fn step(tx: Tx, retention: &Retention) -> Result<RetentionStep>
 async fn run(mut tx: Tx, remove: &'static str, retention: &Retention) -> Result<RetentionStep> {
     let forget = "SELECT countersign.forget_selections($1 * interval '1 second', $2)";
     let [remove, forget] = [remove, forget].map(|sql| {
-        sqlx::query(sql)
-            .bind(retention.older_than.as_secs_f64())
-            .bind(i64::from(retention.limit))
+        sqlx::query(sql).bind(retention.older_than.as_secs_f64()).bind(i64::from(retention.limit))
     });
     let rows = tx.fetch(remove).await?;
     tx.fetch_and_commit(forget).await?;
     let row = rows.row()?;
-    Ok(RetentionStep {
-        removed: row.count("removed")?,
-        more: row.get("more")?,
-    })
+    Ok(RetentionStep { removed: row.count("removed")?, more: row.get("more")? })
 }

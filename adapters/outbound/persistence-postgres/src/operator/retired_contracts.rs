@@ -34,9 +34,7 @@ pub(super) async fn set(
     };
     if retired == reason.is_some() {
         let state = if retired { "already" } else { "not" };
-        return Ok(Err(Rejection::Unchanged(format!(
-            "This version is {state} retired."
-        ))));
+        return Ok(Err(Rejection::Unchanged(format!("This version is {state} retired."))));
     }
     let set = sqlx::query(
         "SELECT details::text, refusal FROM countersign.set_retirement($1, $2, $3, $4)",

@@ -20,9 +20,7 @@ pub(super) async fn retire(
 }
 
 async fn obstacle(tx: &mut Tx, name: &str, successor: Option<&str>) -> Result<Option<Rejection>> {
-    let status = sqlx::query(include_str!("sql/retirement.sql"))
-        .bind(name)
-        .bind(successor);
+    let status = sqlx::query(include_str!("sql/retirement.sql")).bind(name).bind(successor);
     let status = tx.fetch(status).await?;
     let status = status.row()?;
     let not_found = |name: &str| {

@@ -16,10 +16,7 @@ pub(super) async fn hold(tx: &mut Tx, record: &str) -> Result<Result<Value, Reje
     let Ok(record) = record.parse::<HeldRecord>() else {
         return Ok(Err(no_record()));
     };
-    let hold = named(
-        "SELECT countersign.hold_record($1, $2, $3, $4, $5)::text",
-        &record,
-    );
+    let hold = named("SELECT countersign.hold_record($1, $2, $3, $4, $5)::text", &record);
     Ok(match tx.fetch(hold.bind(record.offset)).await?.json()? {
         Value::Null => Err(no_record()),
         details => Ok(details),

@@ -28,13 +28,10 @@ impl Schedule for PostgresStore {
     async fn find(&self, filter: &ScheduleFilter, limit: u32) -> Result<SchedulePage, StoreError> {
         self.run(async |mut tx| {
             // The filter decides which index is useful.
-            tx.simple("SET LOCAL plan_cache_mode = force_custom_plan")
-                .await?;
+            tx.simple("SET LOCAL plan_cache_mode = force_custom_plan").await?;
             let find =
                 sqlx::query(include_str!("sql/scheduled.sql")).bind(json!(filter).to_string());
-            let find = find
-                .bind(i64::from(limit))
-                .bind(SchedulePage::COUNTED.cast_signed());
+            let find = find.bind(i64::from(limit)).bind(SchedulePage::COUNTED.cast_signed());
             let rows = tx.fetch_and_commit(find).await?;
             serde_json::from_str(rows.scalar()?).map_err(|error| {
                 Fault::Refused(format!("cannot decode the scheduled events: {error}"))
@@ -49,8 +46,7 @@ impl Schedule for PostgresStore {
         entry: &AuditEntry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let read = "SELECT countersign.scheduled_document($1)";
-        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await)
-            .await
+        self.run(async |tx| audit::read_document(tx, read, event_id, entry).await).await
     }
 }
 

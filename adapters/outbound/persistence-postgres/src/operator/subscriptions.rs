@@ -31,8 +31,7 @@ impl SubscriptionAdmin for PostgresStore {
         action: &SubscriptionAction,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let command = action.command(id, context);
-        self.run_action(SELECTING, &command, context, action.subject(id), action)
-            .await
+        self.run_action(SELECTING, &command, context, action.subject(id), action).await
     }
 
     async fn statuses(&self) -> Result<Vec<SubscriptionStatus>, StoreError> {
@@ -90,27 +89,21 @@ impl SubscriptionAdmin for PostgresStore {
         &self,
         search: &RecordSearch,
     ) -> Result<Option<RecordPage<Hold>>, StoreError> {
-        self.run(async |tx| records::held(tx, search).await.map(Some))
-            .await
+        self.run(async |tx| records::held(tx, search).await.map(Some)).await
     }
 
     async fn search_retrying(
         &self,
         search: &RecordSearch,
     ) -> Result<Option<RecordPage<VersionedRetry>>, StoreError> {
-        self.run(async |tx| records::retrying(tx, search).await.map(Some))
-            .await
+        self.run(async |tx| records::retrying(tx, search).await.map(Some)).await
     }
 
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
         self.run(async |tx| {
             let query = sqlx::query(include_str!("sql/retry_details.sql"))
-                .bind(Vec::from_iter(
-                    records.iter().map(|one| one.consumer.id.as_str()),
-                ))
-                .bind(Vec::from_iter(
-                    records.iter().map(|one| one.consumer.effect_generation),
-                ))
+                .bind(Vec::from_iter(records.iter().map(|one| one.consumer.id.as_str())))
+                .bind(Vec::from_iter(records.iter().map(|one| one.consumer.effect_generation)))
                 .bind(Vec::from_iter(records.iter().map(|one| one.topic.as_str())))
                 .bind(Vec::from_iter(records.iter().map(|one| one.partition)))
                 .bind(Vec::from_iter(records.iter().map(|one| one.offset)));
@@ -203,10 +196,7 @@ pub(super) async fn force_handover(
     let force = "WITH forced AS (DELETE FROM countersign.outbox_handover WHERE destination = $1 RETURNING *) \
                  SELECT json_agg(json_build_object('bindingRevision', binding_revision, 'groups', groups, \
                                                    'endOffsets', end_offsets))::text FROM forced";
-    changes(
-        "handovers",
-        &tx.fetch(sqlx::query(force).bind(destination)).await?,
-    )
+    changes("handovers", &tx.fetch(sqlx::query(force).bind(destination)).await?)
 }
 
 /// The outcome of a statement that returns its changes as JSON, or null if it made none.

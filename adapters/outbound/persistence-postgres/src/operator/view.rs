@@ -25,14 +25,8 @@ use domain_core::identity::{CommandId, ContractId, EventId, LogicalDestinationId
 use domain_core::instant::DatabaseInstant;
 use domain_core::trouble::State;
 
-const OFFSET: &str = concat!(
-    include_str!("sql/around.sql"),
-    include_str!("sql/offset.sql")
-);
-const ATTEMPTS: &str = concat!(
-    include_str!("sql/around.sql"),
-    include_str!("sql/attempts.sql")
-);
+const OFFSET: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/offset.sql"));
+const ATTEMPTS: &str = concat!(include_str!("sql/around.sql"), include_str!("sql/attempts.sql"));
 
 #[async_trait::async_trait]
 impl OperatorView for PostgresStore {
@@ -41,9 +35,7 @@ impl OperatorView for PostgresStore {
             let Some(mut event) = event(&mut tx, id).await? else {
                 return tx.commit().await.map(|()| None);
             };
-            let offset = sqlx::query(OFFSET)
-                .bind(event.lane)
-                .bind(event.details.position);
+            let offset = sqlx::query(OFFSET).bind(event.lane).bind(event.details.position);
             let offset = tx.fetch_and_commit(offset).await?;
             event.details.offset = offset.first(|row| row.offset("at_offset"))?.flatten();
             Ok(Some(event.details))
@@ -168,8 +160,7 @@ impl OperatorView for PostgresStore {
         contract: &ContractId,
         tenants: Option<&[TenantScope]>,
     ) -> Result<Vec<FailingField>, StoreError> {
-        self.run(async |tx| failures::fields(tx, destination, contract, tenants).await)
-            .await
+        self.run(async |tx| failures::fields(tx, destination, contract, tenants).await).await
     }
 
     async fn bulks(&self, limit: u32) -> Result<Vec<BulkStatus>, StoreError> {
@@ -192,16 +183,13 @@ impl OperatorView for PostgresStore {
                 .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
                 .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
                 .bind(i64::from(limit));
-            tx.fetch_and_commit(find)
-                .await?
-                .each(|row| rows::bulk_status(row, []))
+            tx.fetch_and_commit(find).await?.each(|row| rows::bulk_status(row, []))
         })
         .await
     }
 
     async fn unstarted_reprocessing(&self, limit: u32) -> Result<Vec<ReplayStatus>, StoreError> {
-        self.run(async |tx| replays::unstarted_reprocessing(tx, limit).await)
-            .await
+        self.run(async |tx| replays::unstarted_reprocessing(tx, limit).await).await
     }
 
     async fn bulk(&self, id: &CommandId) -> Result<Option<BulkStatus>, StoreError> {
@@ -221,8 +209,7 @@ impl OperatorView for PostgresStore {
     }
 
     async fn holds(&self, only: Option<&HeldRecord>, limit: u32) -> Result<Vec<Hold>, StoreError> {
-        self.run(async |tx| holds::list(tx, only, limit).await)
-            .await
+        self.run(async |tx| holds::list(tx, only, limit).await).await
     }
 
     async fn replays(
@@ -230,8 +217,7 @@ impl OperatorView for PostgresStore {
         only: Option<&CommandId>,
         limit: u32,
     ) -> Result<Vec<ReplayStatus>, StoreError> {
-        self.run(async |tx| replays::list(tx, only, limit).await)
-            .await
+        self.run(async |tx| replays::list(tx, only, limit).await).await
     }
 
     fn schedule(&self) -> Option<&dyn application_core::operator::ports::scheduled::Schedule> {
@@ -251,8 +237,7 @@ impl OperatorView for PostgresStore {
         criteria: &AuditCriteria,
         page: PageRequest,
     ) -> Result<Vec<AuditRow>, StoreError> {
-        self.run(async |tx| crate::history::search::search_audit(tx, criteria, page).await)
-            .await
+        self.run(async |tx| crate::history::search::search_audit(tx, criteria, page).await).await
     }
 
     async fn audit(
@@ -285,10 +270,8 @@ async fn history(mut tx: Tx, id: &EventId) -> Result<EventHistory> {
     let Some((position, lane)) = tx.optional::<(i64, Option<i32>)>(find).await? else {
         return tx.commit().await.map(|()| EventHistory::default());
     };
-    let attempts = sqlx::query(ATTEMPTS)
-        .bind(lane)
-        .bind(position)
-        .bind(i64::from(EventHistory::MOST));
+    let attempts =
+        sqlx::query(ATTEMPTS).bind(lane).bind(position).bind(i64::from(EventHistory::MOST));
     let attempts = tx.fetch(attempts).await?;
     let waits_for = sqlx::query(include_str!("sql/waits_for.sql")).bind(position);
     let waits_for = tx.fetch(waits_for).await?;
@@ -316,13 +299,8 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {
-        let (at, state) = (
-            row.instant("failed_at")?,
-            row.variant("state", State::from_name)?,
-        );
-        notes
-            .failures
-            .extend(rows::failure(row)?.map(|failure| (at, state, failure)));
+        let (at, state) = (row.instant("failed_at")?, row.variant("state", State::from_name)?);
+        notes.failures.extend(rows::failure(row)?.map(|failure| (at, state, failure)));
     }
     Ok(notes)
 }

@@ -55,8 +55,7 @@ impl PostgresStore {
             for (contract @ (id, version), required) in &rules.requires_sequence {
                 if published.requires_sequence.get(contract) != Some(required) {
                     let set = sqlx::query("SELECT countersign.require_sequence($1, $2, $3)");
-                    tx.execute(set.bind(id).bind(version.cast_signed()).bind(required))
-                        .await?;
+                    tx.execute(set.bind(id).bind(version.cast_signed()).bind(required)).await?;
                 }
             }
             tx.commit().await

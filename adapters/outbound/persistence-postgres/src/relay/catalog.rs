@@ -34,9 +34,7 @@ pub(crate) fn with_contract<'q>(
     contract: &'q PublishedContract,
     formats: &'q Formats,
 ) -> Statement<'q> {
-    let format = formats
-        .contracts
-        .get(&(contract.name.clone(), contract.version));
+    let format = formats.contracts.get(&(contract.name.clone(), contract.version));
     sqlx::query(sql)
         .bind(&contract.name)
         .bind(contract.version.cast_signed())
@@ -62,8 +60,7 @@ fn options_json(options: &DestinationOptions) -> Value {
 #[async_trait::async_trait]
 impl Catalog for PostgresStore {
     async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
-        self.publish_formatted(publication, &Formats::default())
-            .await
+        self.publish_formatted(publication, &Formats::default()).await
     }
 
     async fn publish_formatted(
@@ -71,8 +68,7 @@ impl Catalog for PostgresStore {
         publication: &Publication,
         formats: &Formats,
     ) -> Result<(), StoreError> {
-        self.publish_catalog(publication, formats, &BTreeMap::new())
-            .await
+        self.publish_catalog(publication, formats, &BTreeMap::new()).await
     }
 
     async fn contracts(&self) -> Result<Vec<PublishedContract>, StoreError> {
@@ -92,12 +88,7 @@ impl PostgresStore {
         formats: &Formats,
         options: &BTreeMap<String, DestinationOptions>,
     ) -> Result<(), StoreError> {
-        let Publication {
-            destinations,
-            contracts,
-            handover_groups: groups,
-            wait,
-        } = publication;
+        let Publication { destinations, contracts, handover_groups: groups, wait } = publication;
         self.run_for(*wait, async |mut tx| {
             for one in destinations {
                 let before = "SELECT topic, partitions FROM countersign.outbox_destination \
@@ -116,18 +107,10 @@ impl PostgresStore {
                 .bind(one.tenants.as_str())
                 .bind(format.map(|one| one.format.as_str()))
                 .bind(format.map(|one| one.key.as_str()))
-                .bind(
-                    options
-                        .get(&one.name)
-                        .map_or(json!({}), options_json)
-                        .to_string(),
-                )
+                .bind(options.get(&one.name).map_or(json!({}), options_json).to_string())
                 .bind(self.capability_level());
                 tx.execute(publish).await?;
-                for pin in options
-                    .get(&one.name)
-                    .into_iter()
-                    .flat_map(|options| &options.new_pins)
+                for pin in options.get(&one.name).into_iter().flat_map(|options| &options.new_pins)
                 {
                     super::pins::insert(&mut tx, &one.name, pin).await?;
                 }
@@ -143,8 +126,7 @@ impl PostgresStore {
                 }
             }
             for one in contracts {
-                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats))
-                    .await?;
+                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
             }
             tx.commit().await
         })

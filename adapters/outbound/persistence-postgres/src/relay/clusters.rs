@@ -68,10 +68,7 @@ async fn clusters(tx: &mut Tx) -> Result<Vec<DestinationCluster>> {
 
 /// The store call of `outbox accept-cluster`.
 pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Value, Rejection>> {
-    let (destination, cluster) = (
-        action.subject(),
-        action.option("clusterId").unwrap_or_default(),
-    );
+    let (destination, cluster) = (action.subject(), action.option("clusterId").unwrap_or_default());
     let clusters = clusters(tx).await?;
     let Some(known) = clusters.iter().find(|one| one.destination == destination) else {
         return Ok(Err(Rejection::NotFound(format!(
@@ -94,11 +91,6 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
         ))));
     };
     // If the cluster was active already, report the one that it replaced as the previous cluster.
-    let confirmed = known
-        .previous_cluster_id
-        .as_ref()
-        .filter(|_| previous == cluster);
-    Ok(Ok(
-        json!({ "clusterId": cluster, "previousClusterId": confirmed.unwrap_or(&previous) }),
-    ))
+    let confirmed = known.previous_cluster_id.as_ref().filter(|_| previous == cluster);
+    Ok(Ok(json!({ "clusterId": cluster, "previousClusterId": confirmed.unwrap_or(&previous) })))
 }

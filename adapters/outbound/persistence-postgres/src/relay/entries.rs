@@ -83,27 +83,11 @@ impl BatchRows {
     /// Adds the entry's row, if it has one to write.
     pub(super) fn add(&mut self, entry: &LaneWrite, written: WriteOutcome) {
         match (entry, written) {
-            (
-                LaneWrite::Open {
-                    window,
-                    lane,
-                    positions,
-                    ..
-                },
-                WriteOutcome::Done,
-            ) => {
-                self.rows
-                    .push(batch_row(window, Phase::Opened, *lane, positions));
+            (LaneWrite::Open { window, lane, positions, .. }, WriteOutcome::Done) => {
+                self.rows.push(batch_row(window, Phase::Opened, *lane, positions));
             }
             (
-                LaneWrite::Settle {
-                    window,
-                    lane,
-                    positions,
-                    offsets,
-                    producer,
-                    failure,
-                },
+                LaneWrite::Settle { window, lane, positions, offsets, producer, failure },
                 WriteOutcome::Done | WriteOutcome::Fenced,
             ) => {
                 let phase = if written == WriteOutcome::Done {

@@ -54,9 +54,7 @@ pub(crate) async fn load_layouts(
         let name: Option<&str> = Columns(row).get("wire_format")?;
         if let Some(name) = name.filter(|name| lookup(name).is_none()) {
             let layout = load(tx, encoders, name).await?;
-            layouts()
-                .entry(name.to_owned())
-                .or_insert_with(|| Box::leak(Box::new(layout)));
+            layouts().entry(name.to_owned()).or_insert_with(|| Box::leak(Box::new(layout)));
         }
     }
     Ok(())
@@ -86,11 +84,7 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
         let encoder = compile(&pin.schema).unwrap_or_else(|reason| Box::new(InvalidSchema(reason)));
         schema = Some((pin.id, encoder));
     }
-    Ok(Layout::new(
-        format,
-        HeaderSet::parse(&headers).map_err(Fault::Refused)?,
-        schema,
-    ))
+    Ok(Layout::new(format, HeaderSet::parse(&headers).map_err(Fault::Refused)?, schema))
 }
 
 /// Parses `outbox_header_set.headers`.

@@ -13,10 +13,8 @@ impl DeliveryGenerations for PostgresStore {
     ) -> Result<BTreeMap<i64, DeliveryGeneration>, StoreError> {
         let query = || sqlx::query(include_str!("sql/generations.sql")).bind(positions);
         let generations = self.run_query(query).await?.each(|row| {
-            let generation = DeliveryGeneration {
-                number: row.get("number")?,
-                resent_at: row.get("resent_at")?,
-            };
+            let generation =
+                DeliveryGeneration { number: row.get("number")?, resent_at: row.get("resent_at")? };
             Ok((row.get("position")?, generation))
         })?;
         Ok(BTreeMap::from_iter(generations))

@@ -54,13 +54,8 @@ async fn renew_and_share(
         true => Duration::ZERO,
         false => lease.duration,
     };
-    let destinations: Option<Vec<_>> = routes.map(|routes| {
-        routes
-            .destinations
-            .iter()
-            .map(LogicalDestinationId::as_str)
-            .collect()
-    });
+    let destinations: Option<Vec<_>> =
+        routes.map(|routes| routes.destinations.iter().map(LogicalDestinationId::as_str).collect());
     let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \
                    FROM countersign.renew_worker($1, $2, $3, $4 * interval '1 second', $5, $6, $7, $8)";
     let renew = sqlx::query(renew)
@@ -73,14 +68,10 @@ async fn renew_and_share(
         .bind(routes.and_then(|routes| routes.cluster_id.as_deref()))
         .bind(level);
     let problems: Vec<ProblemRow> = tx.all(renew).await?;
-    let share = sqlx::query(include_str!("sql/share_lanes.sql"))
-        .bind(token)
-        .bind(&lease.busy);
+    let share = sqlx::query(include_str!("sql/share_lanes.sql")).bind(token).bind(&lease.busy);
     let lanes: Vec<LaneRow> = tx.all(share).await?;
     tx.commit().await?;
-    let problems = problems
-        .into_iter()
-        .filter_map(|row| problem(row).transpose());
+    let problems = problems.into_iter().filter_map(|row| problem(row).transpose());
     Ok((
         lanes.into_iter().map(lane).collect::<Result<_, _>>()?,
         problems.collect::<Result<_, _>>()?,
@@ -97,10 +88,7 @@ fn lane(row: LaneRow) -> Result<Lane, Fault> {
 
 /// `None` for a kind that a later release has added, which must not stop this relay.
 fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
-    let kind = match (
-        row.kind.as_str(),
-        row.active_cluster_id.zip(row.other_cluster_id),
-    ) {
+    let kind = match (row.kind.as_str(), row.active_cluster_id.zip(row.other_cluster_id)) {
         ("REFUSED", Some((active, own))) => RouteProblemKind::ClusterRefused { active, own },
         ("CHANGED", Some((active, previous))) => {
             RouteProblemKind::ClusterChanged { active, previous }
@@ -114,8 +102,6 @@ fn problem(row: ProblemRow) -> Result<Option<RouteProblem>, Fault> {
 
 fn destination(name: String) -> Result<LogicalDestinationId, Fault> {
     LogicalDestinationId::parse(name).map_err(|error| {
-        Fault::Refused(format!(
-            "table outbox_lane has an invalid destination: {error}"
-        ))
+        Fault::Refused(format!("table outbox_lane has an invalid destination: {error}"))
     })
 }

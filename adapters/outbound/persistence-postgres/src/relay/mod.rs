@@ -62,11 +62,7 @@ impl RelayStore for PostgresStore {
         &self,
         requests: &[FetchRequest],
     ) -> Result<(Vec<FetchedLane>, EventFormats), StoreError> {
-        let last_fetched = || {
-            self.last_fetched
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let last_fetched = || self.last_fetched.lock().unwrap_or_else(PoisonError::into_inner);
         let is_idle = last_fetched().is_none_or(|at| at.elapsed() >= IDLE_AFTER);
         if is_idle && !self.any_pending().await? {
             return Ok(Default::default());

@@ -35,10 +35,8 @@ impl PostgresStore {
     #[doc(hidden)]
     pub async fn schema_pins(&self) -> Result<Vec<SchemaPin>, StoreError> {
         self.run(async |tx| {
-            let rows = tx
-                .fetch_and_commit(sqlx::query("TABLE countersign.outbox_schema_pin"))
-                .await?
-                .0;
+            let rows =
+                tx.fetch_and_commit(sqlx::query("TABLE countersign.outbox_schema_pin")).await?.0;
             rows.iter().map(decode).collect()
         })
         .await
@@ -68,10 +66,7 @@ pub(super) async fn insert(tx: &mut Tx, destination: &str, pin: &SchemaPin) -> R
 pub(super) fn decode(row: &PgRow) -> Result<SchemaPin, Fault> {
     let row = PinRow::from_row(row)?;
     let schema = serde_json::from_str(row.definition).map_err(|error| {
-        Fault::Refused(format!(
-            "the pinned schema of {} cannot be read: {error}",
-            row.contract_id
-        ))
+        Fault::Refused(format!("the pinned schema of {} cannot be read: {error}", row.contract_id))
     })?;
     Ok(SchemaPin::new(
         (row.contract_id, row.payload_version.cast_unsigned()),

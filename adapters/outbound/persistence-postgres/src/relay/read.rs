@@ -94,10 +94,7 @@ fn scan_statement(requests: &[FetchRequest]) -> String {
     if requests.iter().all(|request| request.rest.is_some()) {
         return String::new();
     }
-    format!(
-        "SELECT * FROM countersign.read_lanes({})",
-        scan_arguments(requests)
-    )
+    format!("SELECT * FROM countersign.read_lanes({})", scan_arguments(requests))
 }
 
 /// The arguments of `read_lanes()`.
@@ -126,10 +123,7 @@ async fn load_batches(
     for (index, mut head) in heads.into_iter().enumerate() {
         let max_bytes = max_bytes.min(MAX_TOTAL_BYTES.saturating_sub(total));
         let length = batch_length(&head.events, head.request.records, max_bytes);
-        total += head.events[..length]
-            .iter()
-            .map(|event| event.bytes)
-            .sum::<usize>();
+        total += head.events[..length].iter().map(|event| event.bytes).sum::<usize>();
         selected.extend(head.events.drain(..length).map(|event| (event, index)));
         lanes.push(FetchedLane {
             lane: head.request.lane,
@@ -158,11 +152,7 @@ fn lane_heads<'a>(
 ) -> Result<Vec<LaneHead<'a>>, Fault> {
     let prefetched = requests.iter().filter_map(|request| {
         let (revision, events) = request.rest.clone()?;
-        Some(LaneHead {
-            request,
-            revision,
-            events,
-        })
+        Some(LaneHead { request, revision, events })
     });
     let mut heads: Vec<_> = prefetched.collect();
     for row in rows {
@@ -188,10 +178,8 @@ async fn load_events(
     selected.sort_by_key(|(event, _)| event.position);
     let positions: Vec<_> = selected.iter().map(|(event, _)| event.position).collect();
     let (starts, ends): (Vec<_>, Vec<_>) = scan_ranges(&positions).into_iter().unzip();
-    let query = sqlx::query(include_str!("sql/read_events.sql"))
-        .bind(starts)
-        .bind(ends)
-        .bind(&positions);
+    let query =
+        sqlx::query(include_str!("sql/read_events.sql")).bind(starts).bind(ends).bind(&positions);
     let rows = tx.fetch(query).await?.0;
     load_layouts(tx, encoders, &rows).await?;
     for row in &rows {
@@ -221,11 +209,7 @@ fn batch_length(events: &[EventRef], max_events: u32, max_bytes: usize) -> usize
         bytes += event.bytes;
         before < max_bytes
     };
-    events
-        .iter()
-        .take(max_events as usize)
-        .take_while(fits)
-        .count()
+    events.iter().take(max_events as usize).take_while(fits).count()
 }
 
 /// Groups ascending positions into inclusive ranges.
@@ -249,11 +233,7 @@ impl LaneRow {
     fn into_head(self, request: &FetchRequest) -> LaneHead<'_> {
         let mut in_flight = request.under_way.clone();
         in_flight.sort_unstable();
-        let columns = self
-            .positions
-            .into_iter()
-            .zip(self.bytes)
-            .zip(self.since_micros);
+        let columns = self.positions.into_iter().zip(self.bytes).zip(self.since_micros);
         let events = columns
             .map(|((position, bytes), since)| EventRef {
                 position,

@@ -44,21 +44,15 @@ pub(super) async fn fetch(
     requests: &[FetchRequest],
 ) -> Result<Option<Fetched>, StoreError> {
     let in_flight = || {
-        requests.iter().flat_map(|request| {
-            request
-                .under_way
-                .iter()
-                .map(|position| (request.lane, *position))
-        })
+        requests
+            .iter()
+            .flat_map(|request| request.under_way.iter().map(|position| (request.lane, *position)))
     };
     let count = in_flight().count();
     if count > MAX_IN_FLIGHT || requests.iter().any(|request| request.rest.is_some()) {
         return Ok(None);
     }
-    let max_events = requests
-        .iter()
-        .map(|request| request.records)
-        .fold(MAX_EVENTS, u32::min);
+    let max_events = requests.iter().map(|request| request.records).fold(MAX_EVENTS, u32::min);
     let statements = format!(
         "SET LOCAL bytea_output = hex; SELECT * FROM countersign.fetch_short_queue({}, {}, {}, {max_events}, {MAX_BYTES})",
         scan_arguments(requests),
@@ -72,11 +66,7 @@ fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
     let (mut lanes, mut formats) = (BTreeMap::new(), EventFormats::new());
     for row in rows {
         let queued = QueueRow::from_row(row)?;
-        if !queued.is_loaded
-            || queued
-                .wire_format
-                .is_some_and(|name| lookup(name).is_none())
-        {
+        if !queued.is_loaded || queued.wire_format.is_some_and(|name| lookup(name).is_none()) {
             return Ok(None);
         }
         let lane = lanes.entry(queued.lane).or_insert_with(|| FetchedLane {
@@ -89,8 +79,7 @@ fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
             rest: Vec::new(),
         });
         let since = queued.since_micros.map(DatabaseInstant::from_epoch_micros);
-        lane.events
-            .push(EventRow::from_row(row)?.into_pending(since, &mut formats)?);
+        lane.events.push(EventRow::from_row(row)?.into_pending(since, &mut formats)?);
     }
     for lane in lanes.values_mut() {
         lane.events.sort_by_key(|pending| pending.event.position);

@@ -35,8 +35,7 @@ impl VerificationQueue for WorkerQueue {
     ) -> Result<Option<ClaimedVerification>, StoreError> {
         let next = self.store.run(async |mut tx| {
             let release = sqlx::query(include_str!("sql/release_verifications.sql"));
-            tx.execute(release.bind(self.last_run.load(Ordering::Relaxed)))
-                .await?;
+            tx.execute(release.bind(self.last_run.load(Ordering::Relaxed))).await?;
             let next = sqlx::query(include_str!("sql/next_verification.sql"))
                 .bind(&self.worker)
                 .bind(id.map(CommandId::as_str));
@@ -44,9 +43,7 @@ impl VerificationQueue for WorkerQueue {
         });
         match next.await?.and_then(|id| CommandId::parse(id).ok()) {
             Some(id) => {
-                (self.store)
-                    .claim_verification(Some(&id), Some(&self.worker), &self.last_run)
-                    .await
+                (self.store).claim_verification(Some(&id), Some(&self.worker), &self.last_run).await
             }
             None => Ok(None),
         }

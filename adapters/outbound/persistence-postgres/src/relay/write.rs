@@ -18,9 +18,7 @@ pub(super) async fn write(
     entries: &[LaneWrite],
 ) -> Result<Vec<WriteOutcome>, StoreError> {
     let write = async |tx, rows: Vec<PgRow>| write_locked(tx, &rows, token, entries).await;
-    store
-        .run_after(&lock_statement(token, entries), write)
-        .await
+    store.run_after(&lock_statement(token, entries), write).await
 }
 
 async fn write_locked(
@@ -29,18 +27,13 @@ async fn write_locked(
     token: ClaimToken,
     entries: &[LaneWrite],
 ) -> Result<Vec<WriteOutcome>, Fault> {
-    let lanes = locked
-        .iter()
-        .map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)));
+    let lanes = locked.iter().map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)));
     let lanes: HashMap<_, _> = lanes.collect::<Result<_, _>>()?;
     let mut verdicts: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
-    let possible_repeats = entries
-        .iter()
-        .zip(&verdicts)
-        .filter_map(|(entry, written)| evidence(entry, *written));
-    let possible_repeats: Vec<_> = possible_repeats
-        .map(|(batch_id, _)| batch_id.to_vec())
-        .collect();
+    let possible_repeats =
+        entries.iter().zip(&verdicts).filter_map(|(entry, written)| evidence(entry, *written));
+    let possible_repeats: Vec<_> =
+        possible_repeats.map(|(batch_id, _)| batch_id.to_vec()).collect();
     if !possible_repeats.is_empty() {
         let known = stored_batches(&mut tx, possible_repeats).await?;
         accept_repeats(entries, &mut verdicts, &known);
@@ -65,9 +58,7 @@ async fn write_locked(
 fn lock_statement(token: ClaimToken, entries: &[LaneWrite]) -> String {
     let lanes: HashSet<i32> = entries.iter().map(LaneWrite::lane).collect();
     // Writes from the same fetch share one check.
-    let seen = entries
-        .iter()
-        .filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)));
+    let seen = entries.iter().filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)));
     let seen: HashSet<_> = seen.collect();
     format!(
         "SELECT * FROM countersign.lock_lanes({}, {}, {}, {}, {})",
@@ -102,13 +93,7 @@ async fn stored_batches(
 /// Failures and parking are rare, so each write has a statement of its own.
 async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
     match entry {
-        LaneWrite::Trouble {
-            lane,
-            position,
-            state,
-            failure,
-            ..
-        } => {
+        LaneWrite::Trouble { lane, position, state, failure, .. } => {
             let mark_failed = sqlx::query(include_str!("sql/write_trouble.sql"))
                 .bind(lane)
                 .bind(position)
@@ -118,12 +103,8 @@ async fn fail_or_park(tx: &mut Tx, entry: &LaneWrite) -> Result<(), Fault> {
                 .bind(&failure.reason);
             tx.execute(mark_failed).await?;
         }
-        LaneWrite::Park {
-            lane, positions, ..
-        } => {
-            let park = sqlx::query(include_str!("sql/park.sql"))
-                .bind(lane)
-                .bind(positions);
+        LaneWrite::Park { lane, positions, .. } => {
+            let park = sqlx::query(include_str!("sql/park.sql")).bind(lane).bind(positions);
             tx.execute(park).await?;
         }
         LaneWrite::Open { .. } | LaneWrite::Settle { .. } => {}

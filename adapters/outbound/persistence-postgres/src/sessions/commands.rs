@@ -111,9 +111,7 @@ impl CommandStore for PostgresStore {
             // The row lock serializes this report with a takeover by another worker.
             let held = "SELECT session, sequence, owner = $2 AS held \
                           FROM countersign.command_pending WHERE command_id = $1 FOR UPDATE";
-            let held = sqlx::query(held)
-                .bind(command.as_str())
-                .bind(&worker.as_bytes()[..]);
+            let held = sqlx::query(held).bind(command.as_str()).bind(&worker.as_bytes()[..]);
             let rows = tx.fetch(held).await?;
             let reported = match rows.iter().next() {
                 None => outcome(&mut tx, command).await?.map(Reported::Ended),
@@ -179,10 +177,9 @@ impl CommandStore for PostgresStore {
             let accepted = tx.fetch(accepted).await?.first(rows::update)?;
             let status = match accepted {
                 None => None,
-                Some(accepted) => Some(CommandStatus {
-                    accepted,
-                    outcome: outcome(&mut tx, command).await?,
-                }),
+                Some(accepted) => {
+                    Some(CommandStatus { accepted, outcome: outcome(&mut tx, command).await? })
+                }
             };
             tx.commit().await?;
             Ok(status)
@@ -202,15 +199,7 @@ pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
         return Ok(known);
     }
     let (kind, name) = (UpdateKind::Accepted, Some(&command.name));
-    let admitted = append(
-        tx,
-        &command.session,
-        &command.id,
-        kind,
-        name,
-        &command.input,
-    )
-    .await?;
+    let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
     Ok(match admitted {
         Some(sequence) => Receipt::Accepted(sequence),
         // Another session took the id concurrently, or this session is full.

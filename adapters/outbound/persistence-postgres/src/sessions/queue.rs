@@ -56,10 +56,7 @@ impl PostgresSessions {
     #[doc(hidden)]
     #[must_use]
     pub fn with_handler_timeout(mut self, timeout: Duration) -> Self {
-        let acquire = self
-            .handlers
-            .borrowed()
-            .map(|pool| pool.options().get_acquire_timeout());
+        let acquire = self.handlers.borrowed().map(|pool| pool.options().get_acquire_timeout());
         self.longest_attempt = 2 * (timeout + acquire.unwrap_or_default());
         self
     }
@@ -169,9 +166,7 @@ impl SessionStore for PostgresSessions {
             let session = &command.session;
             let request = "UPDATE countersign.command_pending SET cancel_requested = true \
                             WHERE session = $1 AND command_id = $2 RETURNING owner IS NULL AND NOT in_doubt AS idle";
-            let request = sqlx::query(request)
-                .bind(session.as_str())
-                .bind(target.as_str());
+            let request = sqlx::query(request).bind(session.as_str()).bind(target.as_str());
             let result = match tx.fetch(request).await?.first(|row| row.get("idle"))? {
                 None => "already_settled",
                 Some(false) => "requested",
@@ -185,14 +180,7 @@ impl SessionStore for PostgresSessions {
                 }
             };
             let output = json!({ "result": result }).to_string();
-            append_outcome(
-                &mut tx,
-                session,
-                &command.id,
-                UpdateKind::Completed,
-                &output,
-            )
-            .await?;
+            append_outcome(&mut tx, session, &command.id, UpdateKind::Completed, &output).await?;
             tx.commit().await.map(|()| receipt)
         };
         self.store.run(cancel).await
@@ -295,9 +283,7 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
 
 /// A statement whose first parameters are the command and its worker.
 fn leased<'q>(sql: &'static str, claim: &'q ClaimedCommand) -> Statement<'q> {
-    sqlx::query(sql)
-        .bind(claim.command.id.as_str())
-        .bind(&claim.worker.as_bytes()[..])
+    sqlx::query(sql).bind(claim.command.id.as_str()).bind(&claim.worker.as_bytes()[..])
 }
 
 fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> Statement<'q> {

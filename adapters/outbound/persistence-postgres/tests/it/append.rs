@@ -10,10 +10,8 @@ use sqlx::{ConnectOptions as _, Executor as _, PgConnection, Row as _};
 use std::collections::BTreeSet;
 
 fn golden(name: &str) -> Value {
-    let path = format!(
-        "{}/../../../shared-contract/golden/{name}.json",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let path =
+        format!("{}/../../../shared-contract/golden/{name}.json", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     serde_json::from_str(&text).expect("vectors")
 }
@@ -23,9 +21,7 @@ fn list(value: &Value) -> &[Value] {
 }
 
 fn text<'v>(value: &'v Value, name: &str) -> &'v str {
-    value[name]
-        .as_str()
-        .unwrap_or_else(|| panic!("{name} is a text"))
+    value[name].as_str().unwrap_or_else(|| panic!("{name} is a text"))
 }
 
 /// Replaces the fixture's destinations and contracts with those of the vectors.
@@ -34,19 +30,11 @@ async fn publish(test_db: &TestDatabase, vectors: &Value) {
     let clear_catalog = "ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows;
                    TRUNCATE countersign.outbox_destination CASCADE;
                    ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows";
-    owner
-        .execute(clear_catalog)
-        .await
-        .expect("the catalog is cleared");
+    owner.execute(clear_catalog).await.expect("the catalog is cleared");
     for (name, partitions) in vectors["destinations"].as_object().expect("destinations") {
         let partitions = i32::try_from(partitions.as_i64().expect("a number")).expect("partitions");
         let publish = sqlx::query("SELECT countersign.publish_destination($1, $1, $2, 1000000)");
-        publish
-            .bind(name)
-            .bind(partitions)
-            .execute(&mut owner)
-            .await
-            .expect("published");
+        publish.bind(name).bind(partitions).execute(&mut owner).await.expect("published");
     }
     for contract in list(&vectors["contracts"]) {
         let publish = "SELECT countersign.publish_contract($1, $2::text::integer, $3, $4, $5, $6::text::interval, $7, $8)";
@@ -78,10 +66,7 @@ async fn append(session: &mut PgConnection, vector: &Value) -> Result<PgRow, sql
     let named = (1..)
         .zip(arguments)
         .map(|(number, (name, _))| format!("{name} => ${number}::text::{}", types(name)));
-    let append = format!(
-        "SELECT countersign.append({})",
-        named.collect::<Vec<_>>().join(", ")
-    );
+    let append = format!("SELECT countersign.append({})", named.collect::<Vec<_>>().join(", "));
     let mut query = sqlx::query(sqlx::AssertSqlSafe(append));
     for value in arguments.values() {
         query = query.bind(match value {
@@ -99,11 +84,7 @@ fn documents_have_the_golden_bytes() {
         let vectors = golden("valid");
         publish(test_db, &vectors).await;
         // Session settings must not affect the envelope's bytes.
-        let mut owner = test_db
-            .options(Login::Owner)
-            .connect()
-            .await
-            .expect("a session");
+        let mut owner = test_db.options(Login::Owner).connect().await.expect("a session");
         let odd = "SET timezone = 'Asia/Kathmandu'; SET datestyle = 'German'; SET extra_float_digits = -5; \
                    SET search_path = pg_temp; SET default_transaction_isolation = 'serializable'";
         owner.execute(odd).await.expect("set");
@@ -111,33 +92,16 @@ fn documents_have_the_golden_bytes() {
         for vector in list(&vectors["vectors"]) {
             let name = text(vector, "name");
             owner.execute("BEGIN").await.expect("a transaction");
-            append(&mut owner, vector)
-                .await
-                .unwrap_or_else(|error| panic!("{name}: {error}"));
+            append(&mut owner, vector).await.unwrap_or_else(|error| panic!("{name}: {error}"));
             let stored = "SELECT envelope_bytes, envelope_sha256, partition_key_text, e.lane - first_lane
                             FROM countersign.outbox_event e JOIN countersign.outbox_contract USING (contract_id, payload_version)
                             JOIN countersign.outbox_destination USING (destination)";
             let stored = owner.fetch_one(stored).await.expect("stored");
-            owner
-                .execute("ROLLBACK")
-                .await
-                .expect("the next vector may be the same event");
+            owner.execute("ROLLBACK").await.expect("the next vector may be the same event");
             let bytes: Vec<u8> = stored.get(0);
-            assert_eq!(
-                String::from_utf8_lossy(&bytes),
-                text(vector, "envelope"),
-                "{name}"
-            );
-            assert_eq!(
-                stored.get::<Vec<u8>, _>(1),
-                envelope_sha256(&bytes).as_bytes(),
-                "{name}"
-            );
-            assert_eq!(
-                envelope_sha256(&bytes).to_hex(),
-                text(vector, "envelope_sha256"),
-                "{name}"
-            );
+            assert_eq!(String::from_utf8_lossy(&bytes), text(vector, "envelope"), "{name}");
+            assert_eq!(stored.get::<Vec<u8>, _>(1), envelope_sha256(&bytes).as_bytes(), "{name}");
+            assert_eq!(envelope_sha256(&bytes).to_hex(), text(vector, "envelope_sha256"), "{name}");
             assert_eq!(stored.get::<&str, _>(2), text(vector, "key"), "{name}");
             assert_eq!(
                 i64::from(stored.get::<i32, _>(3)),
@@ -162,19 +126,14 @@ fn refusals_name_the_golden_fields() {
                 .await
                 .err()
                 .unwrap_or_else(|| panic!("{name} is accepted"));
-            let refused = refused
-                .into_database_error()
-                .unwrap_or_else(|| panic!("{name}: no answer"));
+            let refused =
+                refused.into_database_error().unwrap_or_else(|| panic!("{name}: no answer"));
             let refused = refused.downcast::<PgDatabaseError>();
             assert_eq!(refused.code(), "CS001", "{name}: {refused}");
             let findings = refused.detail().unwrap_or_default().lines();
-            let fields: BTreeSet<_> = findings
-                .filter_map(|finding| finding.split(':').next())
-                .collect();
-            let expected = list(&vector["fields"])
-                .iter()
-                .filter_map(Value::as_str)
-                .collect();
+            let fields: BTreeSet<_> =
+                findings.filter_map(|finding| finding.split(':').next()).collect();
+            let expected = list(&vector["fields"]).iter().filter_map(Value::as_str).collect();
             assert_eq!(fields, expected, "{name}");
         }
     });
@@ -186,9 +145,7 @@ fn partitions_are_those_of_a_java_producer() {
         let mut owner = test_db.session(Login::Owner).await;
         let keys: Vec<String> = (0..500)
             .map(|number| {
-                PartitionKey::derive("system", "d", "t", &number.to_string())
-                    .as_str()
-                    .to_owned()
+                PartitionKey::derive("system", "d", "t", &number.to_string()).as_str().to_owned()
             })
             .collect();
         let partitions = "SELECT countersign.partition_of(key, 1000003) FROM unnest($1) WITH ORDINALITY k (key, n) ORDER BY n";
@@ -197,10 +154,8 @@ fn partitions_are_those_of_a_java_producer() {
             .fetch_all(&mut owner)
             .await
             .expect("computed");
-        let expected: Vec<_> = keys
-            .iter()
-            .map(|key| partition_of(key.as_bytes(), 1_000_003))
-            .collect();
+        let expected: Vec<_> =
+            keys.iter().map(|key| partition_of(key.as_bytes(), 1_000_003)).collect();
         assert_eq!(partitions, expected);
 
         // `append` has its own copy of the computation.
@@ -222,21 +177,10 @@ fn sql_and_rust_accept_the_same_identifiers() {
     use domain_core::identity::{AggregateId, EventId, TenantId};
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        let mut texts: Vec<String> = [
-            "",
-            " ",
-            " a",
-            "a ",
-            "a  b",
-            "a b",
-            "\"\\",
-            "작업-42",
-            "é",
-            "e\u{301}",
-            "x\u{301}",
-        ]
-        .map(str::to_owned)
-        .to_vec();
+        let mut texts: Vec<String> =
+            ["", " ", " a", "a ", "a  b", "a b", "\"\\", "작업-42", "é", "e\u{301}", "x\u{301}"]
+                .map(str::to_owned)
+                .to_vec();
         texts.extend([256, 257].map(|length| "x".repeat(length)));
         texts.extend(
             (1..=0xFFFF_u32)
@@ -251,18 +195,14 @@ fn sql_and_rust_accept_the_same_identifiers() {
         );
         let check = "SELECT coalesce(countersign.is_visible(text), false)
                        FROM unnest($1) WITH ORDINALITY t (text, n) ORDER BY n";
-        let accepted: Vec<bool> = sqlx::query_scalar(check)
-            .bind(&texts)
-            .fetch_all(&mut owner)
-            .await
-            .expect("checked");
+        let accepted: Vec<bool> =
+            sqlx::query_scalar(check).bind(&texts).fetch_all(&mut owner).await.expect("checked");
         let differ = texts
             .iter()
             .zip(&accepted)
             .filter(|(text, accepted)| AggregateId::parse(text.as_str()).is_ok() != **accepted);
-        let differ: Vec<_> = differ
-            .map(|(text, accepted)| (text.escape_unicode().to_string(), accepted))
-            .collect();
+        let differ: Vec<_> =
+            differ.map(|(text, accepted)| (text.escape_unicode().to_string(), accepted)).collect();
         assert!(
             differ.is_empty(),
             "{} differ: {:?}",
@@ -290,11 +230,7 @@ fn sql_and_rust_accept_the_same_identifiers() {
                 .expect("checked");
             assert_eq!(token, EventId::parse(text).is_ok(), "{text:?}");
             let reserved = text.eq_ignore_ascii_case("system");
-            assert_eq!(
-                token && !reserved,
-                TenantId::parse(text).is_ok(),
-                "{text:?}"
-            );
+            assert_eq!(token && !reserved, TenantId::parse(text).is_ok(), "{text:?}");
         }
     });
 }
@@ -312,17 +248,12 @@ fn rolling_back_to_a_savepoint_discards_its_event() {
             "SELECT countersign.append('shop.order.placed', 'a', '{}', event_id => 'comes')",
             "COMMIT",
         ] {
-            business
-                .execute(step)
-                .await
-                .unwrap_or_else(|error| panic!("{step}: {error}"));
+            business.execute(step).await.unwrap_or_else(|error| panic!("{step}: {error}"));
         }
         let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT event_id FROM countersign.outbox_status WHERE state = 'READY' ORDER BY position";
-        let stored: Vec<String> = sqlx::query_scalar(stored)
-            .fetch_all(&mut reader)
-            .await
-            .expect("read");
+        let stored: Vec<String> =
+            sqlx::query_scalar(stored).fetch_all(&mut reader).await.expect("read");
         assert_eq!(stored, ["stays", "comes"]);
     });
 }
@@ -349,10 +280,7 @@ fn a_client_side_rejection_aborts_the_transaction() {
         let mut reader = test_db.session(Login::Reader).await;
         let stored = "SELECT count(*) FROM countersign.outbox_status";
         assert_eq!(
-            sqlx::query_scalar::<_, i64>(stored)
-                .fetch_one(&mut reader)
-                .await
-                .expect("read"),
+            sqlx::query_scalar::<_, i64>(stored).fetch_one(&mut reader).await.expect("read"),
             0
         );
     });
@@ -366,10 +294,7 @@ fn rejects_a_requeue_horizon_above_the_maximum() {
         let publish = "SELECT countersign.publish_contract('shop.order.kept', 1, 'shop-events', 'order', true,
                                                            $1 * interval '1 second', 'internal', '{}')";
         let longest = application_core::relay::ports::LONGEST_HORIZON.as_secs_f64();
-        let longer = sqlx::query(publish)
-            .bind(longest + 1.0)
-            .execute(&mut owner)
-            .await;
+        let longer = sqlx::query(publish).bind(longest + 1.0).execute(&mut owner).await;
         let refusal = longer.expect_err("refused").to_string();
         assert!(refusal.contains("30_days_at_most"), "{refusal}");
         let published = sqlx::query(publish).bind(longest).execute(&mut owner).await;

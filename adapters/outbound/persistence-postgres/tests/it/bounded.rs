@@ -37,10 +37,7 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
         let holds = include_str!("../../src/operator/sql/holds.sql");
         let statements = [
             ("forget", forget),
-            (
-                "holds",
-                format!("{holds} ORDER BY stored_at, record_offset LIMIT 100"),
-            ),
+            ("holds", format!("{holds} ORDER BY stored_at, record_offset LIMIT 100")),
             (
                 "one hold",
                 format!(
@@ -52,19 +49,13 @@ fn ten_times_the_rows_at_most_doubles_the_blocks_read() {
                 "failed events",
                 include_str!("../../src/jobs/sql/troubles.sql").replace("$1", "1000"),
             ),
-            (
-                "one event",
-                include_str!("../../src/operator/sql/status.sql").replace("$1", "'e-1'"),
-            ),
+            ("one event", include_str!("../../src/operator/sql/status.sql").replace("$1", "'e-1'")),
             (
                 "an event's pause",
                 include_str!("../../src/operator/sql/fence_of_event.sql")
                     .replace("$1", "(SELECT position FROM countersign.outbox_event)"),
             ),
-            (
-                "paused",
-                include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000"),
-            ),
+            ("paused", include_str!("../../src/jobs/sql/kept_back.sql").replace("$1", "1000")),
         ];
         let mut before = [u64::MAX / 2; 7];
         for (from, to) in [(1, 5_000), (5_001, 50_000)] {

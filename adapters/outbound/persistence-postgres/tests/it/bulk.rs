@@ -71,12 +71,7 @@ const FAILED_AGGREGATES: &str = "
 #[test]
 fn a_bulk_requeue_releases_every_aggregate_in_order() {
     run(async |test_db| {
-        test_db
-            .session(Login::Owner)
-            .await
-            .execute(FAILED_AGGREGATES)
-            .await
-            .expect("seeded");
+        test_db.session(Login::Owner).await.execute(FAILED_AGGREGATES).await.expect("seeded");
         let operator = test_db.store(Login::Operator);
         let id = CommandId::parse("selection").expect("valid");
         let select = OperatorAction::Select(Selection {
@@ -88,31 +83,18 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         let context = action_context();
         let [selected, again] = [(); 2].map(|()| operator.perform(&id, &context, &select));
         let (selected, again) = tokio::join!(selected, again);
-        let selected = selected
-            .expect("a database response")
-            .expect("events match");
+        let selected = selected.expect("a database response").expect("events match");
         let again = again.expect("a database response").expect("events match");
-        assert_eq!(
-            (&selected.outcome, selected.again),
-            (&again.outcome, !again.again)
-        );
+        assert_eq!((&selected.outcome, selected.again), (&again.outcome, !again.again));
         for count in ["matched", "scopes", "waiting"] {
             let count = format!("\"{count}\":1000");
             assert!(selected.outcome.contains(&count), "{}", selected.outcome);
         }
         let (bulk, step) = (id.clone(), BulkStep::Apply);
-        assert_eq!(
-            perform(&operator, OperatorAction::Bulk { bulk, step }).await,
-            Ok(())
-        );
+        assert_eq!(perform(&operator, OperatorAction::Bulk { bulk, step }).await, Ok(()));
         let others = [(); 2].map(|()| async {
             let store = test_db.store(Login::Operator);
-            while store
-                .bulk(&id)
-                .await
-                .expect("a database response")
-                .expect("selected")
-                .state
+            while store.bulk(&id).await.expect("a database response").expect("selected").state
                 != BulkState::Done
             {
                 store.advance(25).await.expect("a database response");
@@ -120,32 +102,16 @@ fn a_bulk_requeue_releases_every_aggregate_in_order() {
         });
         let [first, second] = others;
         tokio::join!(first, second);
-        let done = operator
-            .bulk(&id)
-            .await
-            .expect("a database response")
-            .expect("selected");
+        let done = operator.bulk(&id).await.expect("a database response").expect("selected");
         assert_eq!((done.applied, done.conflicted, done.failed), (1000, 0, 0));
         // Retention deletes the bulk action's items and keeps its result.
-        let all = Retention {
-            older_than: Duration::ZERO,
-            limit: 5_000,
-        };
-        operator
-            .remove_old(&all)
-            .await
-            .expect("a database response");
+        let all = Retention { older_than: Duration::ZERO, limit: 5_000 };
+        operator.remove_old(&all).await.expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let left = "SELECT count(*) FROM countersign.outbox_bulk_item";
-        let left: i64 = sqlx::query_scalar(left)
-            .fetch_one(&mut owner)
-            .await
-            .expect("read");
+        let left: i64 = sqlx::query_scalar(left).fetch_one(&mut owner).await.expect("read");
         assert_eq!(left, 0);
-        assert_eq!(
-            operator.bulk(&id).await.expect("a database response"),
-            Some(done)
-        );
+        assert_eq!(operator.bulk(&id).await.expect("a database response"), Some(done));
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let batches = worker.deliver_once().await;
         assert!(batches.iter().all(|batch| batch.is_sorted()));
@@ -159,9 +125,7 @@ pub(crate) async fn blocks(session: &mut PgConnection, sql: &str) -> u64 {
                  SET enable_bitmapscan = off; SET enable_material = off; SET jit = off; \
                  SET max_parallel_workers_per_gather = 0";
     session.execute(plans).await.expect("set");
-    testkit::postgres::buffers(session, sql)
-        .await
-        .unsigned_abs()
+    testkit::postgres::buffers(session, sql).await.unsigned_abs()
 }
 
 /// Ten times as many failed events must take less than twice the blocks.
@@ -192,22 +156,13 @@ fn queries_of_failed_events_read_a_bounded_number_of_blocks() {
                    FROM generate_series({from}, {to}) AS n"
             );
             owner.execute(AssertSqlSafe(more)).await.expect("seeded");
-            owner
-                .execute("VACUUM ANALYZE countersign.outbox_delivery")
-                .await
-                .expect("vacuumed");
-            let now = [
-                blocks(&mut owner, &events).await,
-                blocks(&mut owner, &groups).await,
-            ];
+            owner.execute("VACUUM ANALYZE countersign.outbox_delivery").await.expect("vacuumed");
+            let now = [blocks(&mut owner, &events).await, blocks(&mut owner, &groups).await];
             let one = blocks(&mut owner, &one).await;
             assert!(one < 30, "{one} blocks for one aggregate");
             if let Some(before) = before.replace(now) {
                 let [[events, groups], [more_events, more_groups]] = [before, now];
-                assert!(
-                    more_events < events * 2 && more_groups < groups * 2,
-                    "{before:?} {now:?}"
-                );
+                assert!(more_events < events * 2 && more_groups < groups * 2, "{before:?} {now:?}");
             }
         }
     });

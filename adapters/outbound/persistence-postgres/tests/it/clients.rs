@@ -30,10 +30,8 @@ fn schema_identity_matches_the_golden_vectors() {
 #[test]
 fn a_reformatted_schema_is_the_same_contract() {
     run(async |test_db: &TestDatabase| {
-        let (mut operator, mut business) = (
-            test_db.session(Login::Operator).await,
-            test_db.session(Login::Business).await,
-        );
+        let (mut operator, mut business) =
+            (test_db.session(Login::Operator).await, test_db.session(Login::Business).await);
         let mut publish = async |schema: &str| {
             let publish = "SELECT countersign.publish_contract('shop.note.left', 1, 'shop-events', 'note', true, '7 days', 'internal', $1)";
             sqlx::query_scalar::<_, String>(publish)
@@ -42,40 +40,25 @@ fn a_reformatted_schema_is_the_same_contract() {
                 .await
                 .map_err(sqlstate)
         };
-        let text_hash = publish("{\"type\": \"object\", \"minProperties\": 0}\n")
-            .await
-            .expect("published");
+        let text_hash =
+            publish("{\"type\": \"object\", \"minProperties\": 0}\n").await.expect("published");
         assert_eq!(
             publish(r#"{"minProperties":0.0,"type":"object"}"#).await,
             Ok(text_hash.clone())
         );
-        assert_eq!(
-            publish(r#"{"minProperties":1,"type":"object"}"#).await,
-            Err("CS001".into())
-        );
+        assert_eq!(publish(r#"{"minProperties":1,"type":"object"}"#).await, Err("CS001".into()));
 
         let identity = r#"SELECT countersign.json_sha256('{"minProperties":0,"type":"object"}')"#;
-        let identity: String = sqlx::query_scalar(identity)
-            .fetch_one(&mut operator)
-            .await
-            .expect("hashed");
-        for (hash, expected) in [
-            (text_hash, Ok(())),
-            (identity, Ok(())),
-            ("0".repeat(64), Err("CS001".to_owned())),
-        ] {
+        let identity: String =
+            sqlx::query_scalar(identity).fetch_one(&mut operator).await.expect("hashed");
+        for (hash, expected) in
+            [(text_hash, Ok(())), (identity, Ok(())), ("0".repeat(64), Err("CS001".to_owned()))]
+        {
             let append = sqlx::query(
                 "SELECT countersign.append('shop.note.left', 'n', '{}', schema_sha256 => $1)",
             )
             .bind(hash);
-            assert_eq!(
-                append
-                    .execute(&mut business)
-                    .await
-                    .map(drop)
-                    .map_err(sqlstate),
-                expected
-            );
+            assert_eq!(append.execute(&mut business).await.map(drop).map_err(sqlstate), expected);
         }
     });
 }
@@ -98,22 +81,14 @@ fn a_jsonb_payload_is_accepted_and_untyped_ones_stay_text() {
             .expect("read");
         assert_eq!(
             payloads,
-            [
-                r#"{"b":1,"a":1}"#,
-                r#"{"b":2,"a":2}"#,
-                r#"{"b":3,"a":3}"#,
-                r#"{"a": 4, "b": 4}"#
-            ]
+            [r#"{"b":1,"a":1}"#, r#"{"b":2,"a":2}"#, r#"{"b":3,"a":3}"#, r#"{"a": 4, "b": 4}"#]
         );
     });
 }
 
 async fn receive(session: &mut PgConnection, arguments: &str) -> Result<bool, String> {
     let receive = AssertSqlSafe(format!("SELECT countersign.receive({arguments})"));
-    sqlx::query_scalar(receive)
-        .fetch_one(session)
-        .await
-        .map_err(sqlstate)
+    sqlx::query_scalar(receive).fetch_one(session).await.map_err(sqlstate)
 }
 
 #[test]
@@ -136,11 +111,8 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
                 "{arguments}"
             );
         }
-        let denied = receive(
-            &mut test_db.session(Login::Business).await,
-            "'billing', 'e-9', 'a'",
-        )
-        .await;
+        let denied =
+            receive(&mut test_db.session(Login::Business).await, "'billing', 'e-9', 'a'").await;
         assert_eq!(denied, Err("42501".into()));
     });
 }
@@ -148,10 +120,8 @@ fn an_event_is_received_once_per_consumer_and_tenant() {
 #[test]
 fn a_concurrent_duplicate_waits_for_the_first_transaction() {
     run(async |test_db: &TestDatabase| {
-        let (mut first, mut second) = (
-            test_db.session(Login::Consumer).await,
-            test_db.session(Login::Consumer).await,
-        );
+        let (mut first, mut second) =
+            (test_db.session(Login::Consumer).await, test_db.session(Login::Consumer).await);
         for (end, is_new) in [("ROLLBACK", true), ("COMMIT", false)] {
             let arguments = format!("'billing', '{end}', 'a'");
             first.execute("BEGIN").await.expect("begun");
@@ -168,10 +138,8 @@ fn a_concurrent_duplicate_waits_for_the_first_transaction() {
 #[test]
 fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
     run(async |test_db: &TestDatabase| {
-        let (mut session, mut owner) = (
-            test_db.session(Login::Consumer).await,
-            test_db.session(Login::Owner).await,
-        );
+        let (mut session, mut owner) =
+            (test_db.session(Login::Consumer).await, test_db.session(Login::Owner).await);
         let old = "INSERT INTO countersign.inbox_receipt
                    SELECT consumer, '', 'old-' || n, sha256('a'), now() - interval '61 days'
                      FROM generate_series(1, 300) AS n, unnest('{billing,mail}'::text[]) AS consumer";
@@ -181,10 +149,8 @@ fn old_receipts_are_purged_and_their_events_are_not_applied_again() {
         session.execute(traffic).await.expect("received");
         let left =
             "SELECT consumer_id, count(*) FROM countersign.inbox_receipt GROUP BY 1 ORDER BY 1";
-        let left: Vec<(String, i64)> = sqlx::query_as(left)
-            .fetch_all(&mut owner)
-            .await
-            .expect("counted");
+        let left: Vec<(String, i64)> =
+            sqlx::query_as(left).fetch_all(&mut owner).await.expect("counted");
         assert_eq!(left, [("billing".into(), 5000), ("mail".into(), 300)]);
 
         let again = "'billing', 'old-1', 'a', written_at => now() - interval '61 days'";

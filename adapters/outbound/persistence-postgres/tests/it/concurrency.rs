@@ -43,10 +43,8 @@ fn releases_many_parked_events_in_batches_and_in_order() {
         });
         assert_eq!(perform(&operator, requeue).await, Ok(()));
         let released = "SELECT count(*) FROM countersign.outbox_waiting";
-        let released: i64 = sqlx::query_scalar(released)
-            .fetch_one(&mut owner)
-            .await
-            .expect("counted");
+        let released: i64 =
+            sqlx::query_scalar(released).fetch_one(&mut owner).await.expect("counted");
         assert!((1..=200).contains(&released), "{released} at once");
         let newer = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
         owner.execute(newer).await.expect("appended");
@@ -76,18 +74,13 @@ fn retention_does_not_deadlock_with_reconciliation() {
     const UPDATE_PUBLICATION_ACCOUNT: &str = "BEGIN; SELECT countersign.observe_log('shop-events', true, 'shop.events', NULL, NULL, '{}', NULL, '0 s')";
     run(async |test_db| {
         append(test_db, 2).await;
-        Worker::new(test_db.store(Login::Relay))
-            .deliver_once()
-            .await;
+        Worker::new(test_db.store(Login::Relay)).deliver_once().await;
         let mut retention = test_db.session(Login::Owner).await;
         let mut relay = test_db.session(Login::Relay).await;
         for sql in [LAGGING_SUBSCRIPTION, "BEGIN", REMOVE_ONE] {
             retention.execute(sql).await.expect("the first step");
         }
-        relay
-            .execute(UPDATE_PUBLICATION_ACCOUNT)
-            .await
-            .expect("observed");
+        relay.execute(UPDATE_PUBLICATION_ACCOUNT).await.expect("observed");
         let (removed, reconciled) = tokio::join!(
             retention.execute(REMOVE_ONE),
             relay.execute("SELECT countersign.reconcile('shop-events', false, 100); COMMIT"),
@@ -97,10 +90,7 @@ fn retention_does_not_deadlock_with_reconciliation() {
         let expired = sqlx::query_scalar::<_, i64>(
             "SELECT expired FROM outbox_account WHERE consumer_id = 'billing'",
         );
-        assert_eq!(
-            expired.fetch_one(&mut retention).await.expect("an account"),
-            2
-        );
+        assert_eq!(expired.fetch_one(&mut retention).await.expect("an account"), 2);
     });
 }
 
@@ -110,19 +100,12 @@ fn a_legal_hold_and_retention_are_serialized() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         append(test_db, 1).await;
-        Worker::new(test_db.store(Login::Relay))
-            .deliver_once()
-            .await;
+        Worker::new(test_db.store(Login::Relay)).deliver_once().await;
         let mut owner = test_db.session(Login::Owner).await;
         let event_id = "SELECT event_id FROM countersign.outbox_event";
-        let event_id: String = sqlx::query_scalar(event_id)
-            .fetch_one(&mut owner)
-            .await
-            .expect("one");
-        let all = Retention {
-            older_than: Duration::ZERO,
-            limit: 10,
-        };
+        let event_id: String =
+            sqlx::query_scalar(event_id).fetch_one(&mut owner).await.expect("one");
+        let all = Retention { older_than: Duration::ZERO, limit: 10 };
         let hold = "BEGIN; INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event";
         owner.execute(hold).await.expect("held");
         let commit = async {
@@ -138,10 +121,8 @@ fn a_legal_hold_and_retention_are_serialized() {
             test_db.await_lock_wait().await;
             owner.execute("COMMIT").await.expect("committed");
         };
-        let late = OperatorAction::LegalHold {
-            event_id: event_id.parse().expect("valid"),
-            held: true,
-        };
+        let late =
+            OperatorAction::LegalHold { event_id: event_id.parse().expect("valid"), held: true };
         let (held, ()) = tokio::join!(perform(&operator, late), commit);
         assert_eq!(held, Err(Refusal::NoEvent));
     });
@@ -152,10 +133,7 @@ fn a_legal_hold_and_retention_are_serialized() {
 fn overlapping_requeues_start_one_generation() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner
-            .execute(BLOCKED_AGGREGATE)
-            .await
-            .expect("a failed event");
+        owner.execute(BLOCKED_AGGREGATE).await.expect("a failed event");
         let lock = "BEGIN; SELECT FROM countersign.outbox_lane FOR UPDATE";
         owner.execute(lock).await.expect("locked");
         let mut observer = test_db.session(Login::Owner).await;
@@ -186,10 +164,7 @@ fn overlapping_requeues_start_one_generation() {
 fn a_requeue_that_cannot_be_audited_rolls_back() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner
-            .execute(BLOCKED_AGGREGATE)
-            .await
-            .expect("a failed event");
+        owner.execute(BLOCKED_AGGREGATE).await.expect("a failed event");
         let state = "SELECT concat_ws(' ', (SELECT json_agg(d) FROM countersign.outbox_delivery d),
                                            (SELECT sum(revision) FROM countersign.outbox_lane),
                                            (SELECT count(*) FROM countersign.outbox_waiting),
@@ -210,12 +185,7 @@ fn a_requeue_that_cannot_be_audited_rolls_back() {
         let repair = "ALTER TABLE countersign.outbox_audit DROP CONSTRAINT fault";
         owner.execute(repair).await.expect("dropped");
         let retried = operator.perform(&id, &action_context(), &requeue).await;
-        assert!(
-            !retried
-                .expect("a database response")
-                .expect("requeued")
-                .again
-        );
+        assert!(!retried.expect("a database response").expect("requeued").again);
         assert_ne!(scalar::<String>(&mut owner, state).await, before);
     });
 }
@@ -234,16 +204,9 @@ fn a_lease_expires_by_the_database_clock() {
         let started = sqlx::query_scalar::<_, bool>(started).bind(before);
         assert!(started.fetch_one(&mut owner).await.expect("one worker"));
 
-        let read = worker
-            .read(&lanes)
-            .await
-            .expect("a database response")
-            .remove(0);
+        let read = worker.read(&lanes).await.expect("a database response").remove(0);
         let [open, settle] = worker.batch_writes(&read);
-        assert_eq!(
-            worker.write(&[open]).await.expect("a database response"),
-            [WriteOutcome::Done]
-        );
+        assert_eq!(worker.write(&[open]).await.expect("a database response"), [WriteOutcome::Done]);
         let expire = "UPDATE countersign.outbox_worker SET lease_until = clock_timestamp()";
         owner.execute(expire).await.expect("expired");
         assert_eq!(
@@ -270,10 +233,7 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
         let acting = async {
             test_db.await_lock_wait().await;
             let fence = Fence::Everything;
-            let raise = OperatorAction::Fence {
-                fence,
-                raised: true,
-            };
+            let raise = OperatorAction::Fence { fence, raised: true };
             assert_eq!(perform(&operator, raise).await, Ok(()));
             owner.execute("COMMIT").await.expect("committed");
         };
@@ -282,19 +242,10 @@ fn a_slow_bulk_preview_does_not_block_other_actions() {
         let selecting = [(); 2].map(|()| operator.perform(&id, &author, &select));
         let [first, second] = selecting;
         let (first, second, ()) = tokio::join!(first, second, acting);
-        let again = [first, second].map(|done| {
-            done.expect("a database response")
-                .expect("one event matches")
-                .again
-        });
+        let again = [first, second]
+            .map(|done| done.expect("a database response").expect("one event matches").again);
         assert_ne!(again[0], again[1], "two identical requests apply once");
-        assert!(
-            operator
-                .bulk(&id)
-                .await
-                .expect("a database response")
-                .is_some()
-        );
+        assert!(operator.bulk(&id).await.expect("a database response").is_some());
     });
 }
 
@@ -344,9 +295,7 @@ pub(crate) async fn add_partitions(operator: &PostgresStore) {
         maximum_payload_bytes: 1_000_000,
         tenants: TenantMode::Optional,
     };
-    let published = operator
-        .publish(&[shop], &[], Duration::from_secs(20))
-        .await;
+    let published = operator.publish(&[shop], &[], Duration::from_secs(20)).await;
     published.expect("published");
 }
 
@@ -387,11 +336,7 @@ fn a_skipped_event_does_not_block_its_successor_in_a_new_lane() {
         add_partitions(&operator).await;
         append_one(test_db, "e-2").await;
         let lanes = worker.lanes().await;
-        let read = worker
-            .read(&lanes)
-            .await
-            .expect("a database response")
-            .remove(0);
+        let read = worker.read(&lanes).await.expect("a database response").remove(0);
         assert!(read.events[0].blocked);
         let skip = dispose("e-1", Disposition::Skip);
         assert_eq!(perform(&operator, skip).await, Ok(()));
@@ -449,10 +394,7 @@ fn a_removed_contract_loses_no_event() {
         append_one(test_db, "e-2").await;
         let mut owner = test_db.session(Login::Owner).await;
         let remove = "DELETE FROM countersign.outbox_contract";
-        assert!(
-            owner.execute(remove).await.is_err(),
-            "the table is append-only"
-        );
+        assert!(owner.execute(remove).await.is_err(), "the table is append-only");
         owner
             .execute("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows")
             .await
@@ -460,17 +402,9 @@ fn a_removed_contract_loses_no_event() {
         owner.execute(remove).await.expect("removed");
         let worker = Worker::new(test_db.store(Login::Relay));
         let lanes = worker.lanes().await;
-        let read = worker
-            .read(&lanes)
-            .await
-            .expect("a database response")
-            .remove(0);
+        let read = worker.read(&lanes).await.expect("a database response").remove(0);
         worker.exhaust_first(&read).await;
-        let read = worker
-            .read(&lanes)
-            .await
-            .expect("a database response")
-            .remove(0);
+        let read = worker.read(&lanes).await.expect("a database response").remove(0);
         assert!(read.events[0].blocked, "the next event is blocked");
         let park = LaneWrite::Park {
             lane: read.lane,
@@ -491,15 +425,10 @@ fn a_removed_contract_loses_no_event() {
 fn delivery_history_outlives_its_events() {
     run(async |test_db| {
         append(test_db, 1).await;
-        Worker::new(test_db.store(Login::Relay))
-            .deliver_once()
-            .await;
+        Worker::new(test_db.store(Login::Relay)).deliver_once().await;
         let mut owner = test_db.session(Login::Owner).await;
         let relay = test_db.store(Login::Relay);
-        let hour = Retention {
-            older_than: Duration::from_hours(1),
-            limit: 10,
-        };
+        let hour = Retention { older_than: Duration::from_hours(1), limit: 10 };
         for (age, held, left) in [
             ("90 minutes", true, (1, 2)),
             ("3 hours", true, (1, 2)),
@@ -514,10 +443,7 @@ fn delivery_history_outlives_its_events() {
                  DELETE FROM countersign.outbox_legal_hold;
                  INSERT INTO countersign.outbox_legal_hold SELECT position FROM countersign.outbox_event WHERE {held}"
             );
-            owner
-                .execute(AssertSqlSafe(backdate))
-                .await
-                .expect("backdated");
+            owner.execute(AssertSqlSafe(backdate)).await.expect("backdated");
             for _ in 0..2 {
                 relay.remove_old(&hour).await.expect("a database response");
             }
@@ -538,14 +464,8 @@ fn a_corrupted_event_can_be_listed_and_skipped() {
         let mut owner = test_db.session(Login::Owner).await;
         for (event, damage) in [
             ("e-1", "set_byte(envelope_bytes, 50, 255)"),
-            (
-                "e-2",
-                "set_byte(envelope_bytes, length(envelope_bytes) - 1, 255)",
-            ),
-            (
-                "e-3",
-                "convert_to(convert_from(envelope_bytes, 'UTF8')::jsonb::text, 'UTF8')",
-            ),
+            ("e-2", "set_byte(envelope_bytes, length(envelope_bytes) - 1, 255)"),
+            ("e-3", "convert_to(convert_from(envelope_bytes, 'UTF8')::jsonb::text, 'UTF8')"),
             ("e-4", "''"),
         ] {
             append_one(test_db, event).await;

@@ -49,9 +49,7 @@ impl StoreSubject for Subject<'_> {
 
     async fn publish(&self, tenants: TenantMode) {
         let destinations = destinations(tenants);
-        let published = self
-            .operator
-            .publish(&destinations, &[], Duration::from_secs(10));
+        let published = self.operator.publish(&destinations, &[], Duration::from_secs(10));
         published.await.expect("published");
     }
 
@@ -114,17 +112,12 @@ impl Writer for Business {
             .bind(&append.causation_id)
             .fetch_one(&mut self.0)
             .await;
-        appended
-            .map(|row| row.get(0))
-            .map_err(|error| refusal(&error))
+        appended.map(|row| row.get(0)).map_err(|error| refusal(&error))
     }
 
     /// COMMIT of an aborted transaction silently rolls back, so this checks for an abort first.
     async fn commit(mut self: Box<Self>) -> Result<(), AppendError> {
-        self.0
-            .execute("SELECT 1")
-            .await
-            .map_err(|_| AppendError::Spoilt)?;
+        self.0.execute("SELECT 1").await.map_err(|_| AppendError::Spoilt)?;
         self.0.execute("COMMIT").await.expect("committed");
         Ok(())
     }
@@ -136,9 +129,8 @@ impl Writer for Business {
 }
 
 fn refusal(error: &sqlx::Error) -> AppendError {
-    let details = error
-        .as_database_error()
-        .and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
+    let details =
+        error.as_database_error().and_then(|error| error.try_downcast_ref::<PgDatabaseError>());
     let details = details.unwrap_or_else(|| panic!("the server did not answer: {error}"));
     match details.code() {
         "CS001" => {

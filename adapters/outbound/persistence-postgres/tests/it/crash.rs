@@ -23,10 +23,7 @@ async fn a_prepared_append_outlives_a_crash() {
         "PREPARE TRANSACTION 'first'",
         "SELECT countersign.append('shop.order.placed', 'a', '{}')",
     ] {
-        session
-            .execute(step)
-            .await
-            .unwrap_or_else(|error| panic!("{step}: {error}"));
+        session.execute(step).await.unwrap_or_else(|error| panic!("{step}: {error}"));
     }
     let store = PostgresStore::new(server.options(), 4);
     assert_eq!(freeze(&store, true, SHORT).await, Err(Refusal::Busy));
@@ -34,18 +31,11 @@ async fn a_prepared_append_outlives_a_crash() {
 
     let store = PostgresStore::new(server.options(), 4);
     let frozen = freeze(&store, true, SHORT).await;
-    assert_eq!(
-        frozen,
-        Err(Refusal::Busy),
-        "the prepared append still blocks a freeze"
-    );
+    assert_eq!(frozen, Err(Refusal::Busy), "the prepared append still blocks a freeze");
     let mut worker = Worker::new(store.clone());
     assert_eq!(worker.deliver_once().await.concat(), [2]);
     let mut session = server.options().connect().await.expect("a session");
-    session
-        .execute("COMMIT PREPARED 'first'")
-        .await
-        .expect("committed");
+    session.execute("COMMIT PREPARED 'first'").await.expect("committed");
     assert_eq!(
         worker.deliver_once().await.concat(),
         [1],
@@ -65,25 +55,14 @@ async fn a_fetch_from_before_a_server_restart_is_stale() {
     let append = "SELECT countersign.append('shop.order.placed', 'a', '{}')";
     session.execute(append).await.expect("appended");
     let lanes = worker.lanes().await;
-    let read = worker
-        .read(&lanes)
-        .await
-        .expect("a database response")
-        .remove(0);
+    let read = worker.read(&lanes).await.expect("a database response").remove(0);
     server.crash().await;
 
     worker.store = PostgresStore::new(server.options(), 4);
     assert_eq!(worker.lanes().await, lanes);
     let [open, _] = worker.batch_writes(&read);
-    let park = LaneWrite::Park {
-        lane: read.lane,
-        revision: read.revision,
-        positions: vec![1],
-    };
-    let written = worker
-        .write(&[open, park])
-        .await
-        .expect("a database response");
+    let park = LaneWrite::Park { lane: read.lane, revision: read.revision, positions: vec![1] };
+    let written = worker.write(&[open, park]).await.expect("a database response");
     assert_eq!(written, [WriteOutcome::Stale; 2]);
     assert_eq!(worker.deliver_once().await, [[1]]);
 }

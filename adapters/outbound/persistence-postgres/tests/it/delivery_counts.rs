@@ -19,27 +19,15 @@ async fn save(
     (applied, failed): (u64, u64),
 ) -> Result<(), StoreError> {
     let store = test_db.store(Login::Consumer);
-    let inbox = store.inbox(
-        consumer(name),
-        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
-        1,
-        1,
-    );
-    let count = DeliveryCount {
-        minute: 100 - age,
-        age: Duration::from_secs(age * 60),
-        applied,
-        failed,
-    };
+    let inbox = store.inbox(consumer(name), Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 1, 1);
+    let count =
+        DeliveryCount { minute: 100 - age, age: Duration::from_secs(age * 60), applied, failed };
     inbox.save_delivery_counts(member, &[count]).await
 }
 
 async fn names(owner: &mut PgConnection) -> Vec<String> {
     let read = "SELECT consumer_id FROM countersign.inbox_delivery_count ORDER BY 1";
-    sqlx::query_scalar(read)
-        .fetch_all(owner)
-        .await
-        .expect("counts")
+    sqlx::query_scalar(read).fetch_all(owner).await.expect("counts")
 }
 
 #[test]
@@ -56,11 +44,7 @@ fn sums_members_and_ignores_repeated_and_late_writes() {
         ] {
             save(test_db, name, member, age, totals).await.unwrap();
         }
-        let history = test_db
-            .store(Login::Operator)
-            .delivery_history()
-            .await
-            .unwrap();
+        let history = test_db.store(Login::Operator).delivery_history().await.unwrap();
         let mut expected = [(0, 0); 60];
         (expected[29], expected[59]) = ((0, 4), (17, 3));
         assert_eq!(history["a"], expected);
@@ -82,10 +66,7 @@ fn members_maintenance_and_retirement_delete_counts() {
         owner.execute(later).await.unwrap();
         assert_eq!(names(&mut owner).await, ["b"]);
 
-        owner
-            .execute("SELECT countersign.retire_subscription('b', NULL)")
-            .await
-            .unwrap();
+        owner.execute("SELECT countersign.retire_subscription('b', NULL)").await.unwrap();
         assert!(names(&mut owner).await.is_empty());
     });
 }

@@ -25,22 +25,13 @@ fn depth_is_counted_to_its_bound_and_the_oldest_age_is_exact() {
             (waiting.events, waiting.uncounted, waiting.age) == (0, 0, Duration::ZERO)
         };
         assert!(empty.destinations.iter().all(quiet), "{empty:?}");
-        assert_eq!(
-            empty.destinations.len(),
-            2,
-            "destinations without pending events are listed"
-        );
+        assert_eq!(empty.destinations.len(), 2, "destinations without pending events are listed");
 
         append(test_db, 1).await;
         append(test_db, 2).await;
         let mut business = test_db.session(Login::Business).await;
         business.execute(DEEP).await.expect("appended");
-        test_db
-            .session(Login::Owner)
-            .await
-            .execute(AGED)
-            .await
-            .expect("aged");
+        test_db.session(Login::Owner).await.execute(AGED).await.expect("aged");
         let depth = worker.store.depth().await.expect("a database response");
         assert_eq!(depth.appends, Some(10_013));
         let [customers, shop] = &depth.destinations[..] else {
@@ -62,13 +53,8 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
             let append = "SELECT countersign.append('shop.order.placed', 'order-1', '{}')";
             business.execute(append).await.expect("appended");
         }
-        let read = worker
-            .read(&worker.lanes().await)
-            .await
-            .expect("a database response");
-        let [read] = &read[..] else {
-            panic!("{read:?}")
-        };
+        let read = worker.read(&worker.lanes().await).await.expect("a database response");
+        let [read] = &read[..] else { panic!("{read:?}") };
         let position = |index: usize| read.events[index].event.position;
         let fail = |index, class| LaneWrite::Trouble {
             lane: read.lane,
@@ -92,17 +78,9 @@ fn counts_failed_events_by_cause_and_parked_events_separately() {
         let mut depth = worker.store.depth().await.expect("a database response");
         depth.troubles.sort();
         let count = |class: &str, events| {
-            (
-                "shop-events".to_owned(),
-                "EXHAUSTED".to_owned(),
-                class.to_owned(),
-                events,
-            )
+            ("shop-events".to_owned(), "EXHAUSTED".to_owned(), class.to_owned(), events)
         };
-        assert_eq!(
-            depth.troubles,
-            [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]
-        );
+        assert_eq!(depth.troubles, [count("RECORD_REFUSED", 1), count("RECORD_TOO_LARGE", 2)]);
         assert_eq!((depth.parked, depth.requeued), (2, 0));
         assert_eq!(depth.destinations[1].events, 0);
 

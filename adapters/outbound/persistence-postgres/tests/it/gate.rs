@@ -50,18 +50,12 @@ pub(crate) async fn freeze(
 async fn begin(test_db: &TestDatabase, level: &str) -> PgConnection {
     let mut session = test_db.session(Login::Business).await;
     let begin = format!("BEGIN ISOLATION LEVEL {level}; SELECT 1");
-    session
-        .execute(AssertSqlSafe(begin))
-        .await
-        .expect("a transaction");
+    session.execute(AssertSqlSafe(begin)).await.expect("a transaction");
     session
 }
 
 async fn refusal(session: &mut PgConnection) -> String {
-    let error = session
-        .execute(APPEND)
-        .await
-        .expect_err("the append is rejected");
+    let error = session.execute(APPEND).await.expect_err("the append is rejected");
     let error = error.into_database_error().expect("a database response");
     error.code().expect("a code").into_owned()
 }
@@ -95,10 +89,7 @@ fn a_snapshot_older_than_a_binding_appends_nothing() {
                 maximum_payload_bytes: 1_000_000,
                 tenants: TenantMode::Optional,
             };
-            operator
-                .publish(&[shop], &[], LONG)
-                .await
-                .expect("published");
+            operator.publish(&[shop], &[], LONG).await.expect("published");
             assert_eq!(refusal(&mut session).await, expected, "{level}");
         }
     });
@@ -175,21 +166,14 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
             appended
         });
         let mut owner = test_db.session(Login::Owner).await;
-        owner
-            .execute("CREATE TABLE sent (position bigint)")
-            .await
-            .expect("created");
+        owner.execute("CREATE TABLE sent (position bigint)").await.expect("created");
         let switches = async {
             for expected in 1..=12 {
                 let authority = match expected % 2 {
                     0 => Authority::PollingV2,
                     _ => Authority::Cdc,
                 };
-                let switch = OperatorAction::Epoch {
-                    expected,
-                    authority,
-                    wait: LONG,
-                };
+                let switch = OperatorAction::Epoch { expected, authority, wait: LONG };
                 assert_eq!(freeze(&operator, true, LONG).await, Ok(()));
                 owner.execute(DRAIN).await.expect("drained");
                 assert_eq!(perform(&operator, switch).await, Ok(()));
@@ -202,10 +186,8 @@ fn every_event_belongs_to_the_authority_of_its_commit() {
         let strays =
             "SELECT count(*) FILTER (WHERE e.lane IS NULL = (s.position IS NOT NULL)), count(*)
                         FROM countersign.outbox_event e LEFT JOIN sent s USING (position)";
-        let (strays, all): (i64, i64) = sqlx::query_as(strays)
-            .fetch_one(&mut owner)
-            .await
-            .expect("counted");
+        let (strays, all): (i64, i64) =
+            sqlx::query_as(strays).fetch_one(&mut owner).await.expect("counted");
         assert_eq!((strays, all), (0, a + b + c));
         assert!(all > 0);
     });
@@ -221,10 +203,7 @@ fn read_committed_writers_make_no_multixacts() {
         let mut second = begin(test_db, "READ COMMITTED").await;
         first.execute(APPEND).await.expect("appended");
         second.execute(APPEND).await.expect("appended");
-        let count: i64 = sqlx::query_scalar(locked)
-            .fetch_one(&mut owner)
-            .await
-            .expect("counted");
+        let count: i64 = sqlx::query_scalar(locked).fetch_one(&mut owner).await.expect("counted");
         assert_eq!(count, 0, "no writer locked the route");
         first.execute("COMMIT").await.expect("committed");
         second.execute("COMMIT").await.expect("committed");

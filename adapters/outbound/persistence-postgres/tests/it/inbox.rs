@@ -27,23 +27,12 @@ impl<'p> Subject<'p> {
     async fn new(test_db: &'p TestDatabase) -> Self {
         let table = "CREATE TABLE effect (number bigint GENERATED ALWAYS AS IDENTITY, event_id text UNIQUE DEFERRABLE INITIALLY DEFERRED); \
                      GRANT ALL ON effect TO countersign_consumer";
-        test_db
-            .session(Login::Owner)
-            .await
-            .execute(table)
-            .await
-            .expect("a table");
-        Self {
-            test_db,
-            operator: test_db.store(Login::Operator),
-            fixed: Arc::default(),
-        }
+        test_db.session(Login::Owner).await.execute(table).await.expect("a table");
+        Self { test_db, operator: test_db.store(Login::Operator), fixed: Arc::default() }
     }
 
     fn with(&self, handler: Handler<Tx>) -> PostgresInbox {
-        self.test_db
-            .store(Login::Consumer)
-            .inbox(consumer("a"), handler, 4, 100)
+        self.test_db.store(Login::Consumer).inbox(consumer("a"), handler, 4, 100)
     }
 }
 
@@ -98,10 +87,7 @@ impl InboxSubject for Subject<'_> {
     async fn acts(&self) -> u64 {
         let mut session = self.test_db.session(Login::Reader).await;
         let acts = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM countersign.outbox_audit");
-        acts.fetch_one(&mut session)
-            .await
-            .expect("audited")
-            .unsigned_abs()
+        acts.fetch_one(&mut session).await.expect("audited").unsigned_abs()
     }
 }
 
@@ -163,10 +149,7 @@ fn reports_a_collision_if_two_processes_deliver_one_id_at_once() {
             let process = store.forwarding_inbox(consumer("a"), endpoint.clone(), 3);
             match process.attempt(&Arc::new(event(id, key, 0))).await {
                 Ok(_) => None,
-                Err(FailedAttempt {
-                    error: ApplyError::Failed(cause),
-                    ..
-                }) => Some(cause.class),
+                Err(FailedAttempt { error: ApplyError::Failed(cause), .. }) => Some(cause.class),
                 Err(failure) => panic!("{:?}", failure.error),
             }
         };
@@ -191,8 +174,7 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
         });
         let breaks_at_commit: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
-                tx.execute("INSERT INTO effect (event_id) VALUES ('x'), ('x')")
-                    .await?;
+                tx.execute("INSERT INTO effect (event_id) VALUES ('x'), ('x')").await?;
                 Ok(tx)
             })
         });
@@ -203,11 +185,7 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
             })
         });
         for handler in [Arc::clone(&ignores), breaks_at_commit, misspells] {
-            let refused = subject
-                .with(handler)
-                .apply(&one)
-                .await
-                .expect_err("refused");
+            let refused = subject.with(handler).apply(&one).await.expect_err("refused");
             assert!(
                 matches!(&refused, ApplyError::Failed(failure) if failure.class == TroubleClass::HandlerFailed
                     && !failure.reason.contains("countersign migrate")),
@@ -217,11 +195,7 @@ fn a_handler_that_ignores_an_error_commits_nothing() {
         let good: Handler<Tx> = Arc::new(|tx, _| Box::pin(async move { Ok(tx) }));
         let good = subject.with(good);
         let applied = good.apply(&one).await.expect("applied");
-        assert_eq!(
-            applied,
-            [Answer::Applied],
-            "the failed attempts left no receipt"
-        );
+        assert_eq!(applied, [Answer::Applied], "the failed attempts left no receipt");
         // Here the next statement is the inbox's own lookup of a duplicate. Its error must count as a handler failure,
         // because a database error would make the batch retry forever.
         let batch = [Arc::new(event("e-2", "k", 2)), Arc::clone(&one[0])];
@@ -245,18 +219,12 @@ fn a_handler_failure_during_a_freeze_counts_as_an_outage() {
         let inbox = subject.with(fails);
         let one = [Arc::new(event("e-1", "k", 1))];
         let reason = inbox.apply(&one).await.expect_err("refused").to_string();
-        assert!(
-            reason.contains("22P02") && !reason.contains("hunter2"),
-            "{reason}"
-        );
+        assert!(reason.contains("22P02") && !reason.contains("hunter2"), "{reason}");
         let operator = test_db.store(Login::Operator);
         let frozen = crate::gate::freeze(&operator, true, Duration::from_secs(5)).await;
         assert_eq!(frozen, Ok(()));
         let error = inbox.apply(&one).await.expect_err("refused");
-        assert!(
-            matches!(error, ApplyError::Store(StoreError::Unavailable(_))),
-            "{error:?}"
-        );
+        assert!(matches!(error, ApplyError::Store(StoreError::Unavailable(_))), "{error:?}");
     });
 }
 
@@ -290,10 +258,7 @@ fn slow_handlers_shorten_the_batch() {
         let events = [1, 2, 3].map(|number| Arc::new(event(&format!("e-{number}"), "k", number)));
         let outcomes = inbox.apply(&events).await.expect("a database response");
         assert_eq!(outcomes, [Answer::Applied; 2]);
-        let outcomes = inbox
-            .apply(&events[1..])
-            .await
-            .expect("a database response");
+        let outcomes = inbox.apply(&events[1..]).await.expect("a database response");
         assert_eq!(outcomes, [Answer::Duplicate, Answer::Applied]);
     });
 }
@@ -319,12 +284,7 @@ fn each_handler_gets_its_whole_timeout() {
         let events = [("300", 1), ("2990", 2)].map(|(id, offset)| Arc::new(event(id, "k", offset)));
         let mut outcomes = Vec::new();
         while outcomes.len() < events.len() {
-            outcomes.extend(
-                inbox
-                    .apply(&events[outcomes.len()..])
-                    .await
-                    .expect("applied"),
-            );
+            outcomes.extend(inbox.apply(&events[outcomes.len()..]).await.expect("applied"));
         }
         assert_eq!(outcomes, [Answer::Applied; 2]);
 
@@ -357,8 +317,7 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
             sqlx::PgPool::connect_lazy_with(test_db.options(Login::Consumer).options(serializable));
         let handler: Handler<Tx> = Arc::new(|mut tx, _| {
             Box::pin(async move {
-                tx.execute("INSERT INTO effect (event_id) VALUES ('a ' || random())")
-                    .await?;
+                tx.execute("INSERT INTO effect (event_id) VALUES ('a ' || random())").await?;
                 Ok(tx)
             })
         });
@@ -368,10 +327,7 @@ fn a_cleanup_after_a_serializable_snapshot_repeats_no_effect() {
 
         // The lock stops the batch between its snapshot and its insert.
         let mut owner = test_db.session(Login::Owner).await;
-        owner
-            .execute("BEGIN; LOCK countersign.inbox_hold")
-            .await
-            .expect("locked");
+        owner.execute("BEGIN; LOCK countersign.inbox_hold").await.expect("locked");
         let clean_up = async {
             test_db.await_lock_wait().await;
             let cleanup = "DELETE FROM countersign.inbox_consumption; COMMIT";
@@ -390,10 +346,7 @@ fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
         let inbox = subject.with(Arc::new(|mut tx, event| {
             Box::pin(async move {
                 let insert = sqlx::query("INSERT INTO effect (event_id) VALUES ('a ' || $1)");
-                insert
-                    .bind(event.event_id.as_str())
-                    .execute(&mut *tx)
-                    .await?;
+                insert.bind(event.event_id.as_str()).execute(&mut *tx).await?;
                 match event.event_id.as_str() {
                     "x" => tx.execute("ROLLBACK").await.map(|_| ())?,
                     _ => sqlx::Acquire::begin(&mut tx).await?.commit().await?,
@@ -402,29 +355,13 @@ fn holds_the_events_that_ran_before_a_savepoint_revealed_autocommit() {
             })
         }));
         let ids = ["a", "x", "d", "e"];
-        let events = Vec::from_iter(
-            ids.iter()
-                .zip(0..)
-                .map(|(id, at)| Arc::new(event(id, id, at))),
-        );
+        let events =
+            Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));
         let mut outcomes = Vec::new();
         while outcomes.len() < events.len() {
-            outcomes.extend(
-                inbox
-                    .apply(&events[outcomes.len()..])
-                    .await
-                    .expect("answered"),
-            );
+            outcomes.extend(inbox.apply(&events[outcomes.len()..]).await.expect("answered"));
         }
-        assert_eq!(
-            outcomes,
-            [
-                Answer::Applied,
-                Answer::Stored,
-                Answer::Stored,
-                Answer::Applied
-            ]
-        );
+        assert_eq!(outcomes, [Answer::Applied, Answer::Stored, Answer::Stored, Answer::Applied]);
         assert_eq!(subject.effects().await, ["d", "a", "e"]);
     });
 }

@@ -9,9 +9,7 @@ use std::time::Duration;
 #[test]
 fn passes_the_conformance_suite_with_the_executor_role() {
     run(async |test_db| {
-        let options = test_db
-            .options(Login::Owner)
-            .options([("role", "countersign_executor")]);
+        let options = test_db.options(Login::Owner).options([("role", "countersign_executor")]);
         let store = PostgresStore::with_deadline(options, 8, Duration::from_mins(1));
         conformance::suite::interaction_store::check(&store).await;
     });
@@ -20,22 +18,15 @@ fn passes_the_conformance_suite_with_the_executor_role() {
 #[test]
 fn other_roles_cannot_read_operations() {
     run(async |test_db| {
-        for login in [
-            Login::Business,
-            Login::Consumer,
-            Login::Relay,
-            Login::Operator,
-            Login::Reader,
-        ] {
+        for login in
+            [Login::Business, Login::Consumer, Login::Relay, Login::Operator, Login::Reader]
+        {
             let error = test_db.store(login).load("op", 0).await.unwrap_err();
             assert!(
                 matches!(error, StoreError::Refused { unready: true, .. }),
                 "{login:?}: {error}"
             );
-            assert!(
-                error.to_string().contains("countersign_executor"),
-                "{error}"
-            );
+            assert!(error.to_string().contains("countersign_executor"), "{error}");
         }
     });
 }

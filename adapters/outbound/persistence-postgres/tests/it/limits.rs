@@ -7,12 +7,7 @@ use sqlx::postgres::PgDatabaseError;
 /// Appends a payload. Returns the error's list of invalid arguments, or `None` if the event was stored.
 async fn findings(session: &mut PgConnection, contract: &str, payload: &str) -> Option<String> {
     let append = sqlx::query("SELECT countersign.append($1, 'a', $2::text)");
-    let error = append
-        .bind(contract)
-        .bind(payload)
-        .execute(session)
-        .await
-        .err()?;
+    let error = append.bind(contract).bind(payload).execute(session).await.err()?;
     let error = error.into_database_error().expect("a response");
     let error = error.downcast::<PgDatabaseError>();
     assert_eq!(error.code(), "CS001", "{error}");
@@ -46,23 +41,13 @@ fn checks_the_size_before_parsing_and_reports_deep_nesting() {
                 nested(600_000),
                 "payload: must be at most 1000000 bytes for this destination",
             ),
-            (
-                "no.such.contract",
-                nested(600_000),
-                "contract: not published in this database",
-            ),
+            ("no.such.contract", nested(600_000), "contract: not published in this database"),
         ] {
             assert_eq!(append(contract, payload).await.as_deref(), Some(expected));
         }
-        for malformed in [
-            "[".repeat(4_096),
-            format!("{{\"a\":1,{}\"a\":2}}", " ".repeat(5_000)),
-        ] {
+        for malformed in ["[".repeat(4_096), format!("{{\"a\":1,{}\"a\":2}}", " ".repeat(5_000))] {
             let found = append(placed, malformed).await.expect("rejected");
-            assert!(
-                found.starts_with("payload: must be a well-formed JSON object"),
-                "{found}"
-            );
+            assert!(found.starts_with("payload: must be a well-formed JSON object"), "{found}");
         }
     });
 }

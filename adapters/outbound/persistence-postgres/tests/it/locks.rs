@@ -51,10 +51,7 @@ fn truncation_does_not_queue_between_a_dump_and_its_workers() {
             () = rounds => {}
         }
         leader.execute("COMMIT").await.expect("committed");
-        eventually("the truncation", async || {
-            maintain(owner).await.then_some(())
-        })
-        .await;
+        eventually("the truncation", async || maintain(owner).await.then_some(())).await;
     });
 }
 
@@ -70,10 +67,7 @@ fn truncates_a_partition_that_short_readers_never_leave() {
         };
         let busy = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND wait_event = 'PgSleep' HAVING count(*) = 4";
         let truncated = eventually("the truncation", async || {
-            owner
-                .fetch_optional(busy)
-                .await
-                .expect("a database response")?;
+            owner.fetch_optional(busy).await.expect("a database response")?;
             maintain(owner).await.then_some(())
         });
         tokio::select! {
@@ -86,10 +80,8 @@ fn truncates_a_partition_that_short_readers_never_leave() {
 #[test]
 fn a_migration_waits_only_for_the_transactions_that_block_it() {
     run(async |test_db| {
-        let (mut reader, mut blocker) = (
-            test_db.session(Login::Owner).await,
-            test_db.session(Login::Owner).await,
-        );
+        let (mut reader, mut blocker) =
+            (test_db.session(Login::Owner).await, test_db.session(Login::Owner).await);
         let outdate = "DELETE FROM countersign.migration WHERE version = 43";
         reader.execute(outdate).await.expect("deleted");
         let read = "SET application_name = reader; BEGIN; SELECT FROM countersign.outbox_audit";
@@ -98,23 +90,16 @@ fn a_migration_waits_only_for_the_transactions_that_block_it() {
             "SET application_name = blocker; BEGIN; SELECT FROM countersign.outbox_adoption";
         blocker.execute(block).await.expect("read");
 
-        let (store, (send, mut reports)) = (
-            test_db.store(Login::Owner),
-            tokio::sync::mpsc::unbounded_channel(),
-        );
+        let (store, (send, mut reports)) =
+            (test_db.store(Login::Owner), tokio::sync::mpsc::unbounded_channel());
         let migrate = store.migrate_schema(move |line| drop(send.send(line)));
         let unblock = async {
             let report = reports.recv().await.expect("a report");
-            assert!(
-                report.contains("'blocker'") && !report.contains("'reader'"),
-                "{report}"
-            );
+            assert!(report.contains("'blocker'") && !report.contains("'reader'"), "{report}");
             blocker.execute("COMMIT").await.expect("committed");
         };
-        let (migrated, ()) = tokio::join!(
-            tokio::time::timeout(Duration::from_secs(50), migrate),
-            unblock
-        );
+        let (migrated, ()) =
+            tokio::join!(tokio::time::timeout(Duration::from_secs(50), migrate), unblock);
         migrated.expect("in time").expect("migrated");
     });
 }

@@ -35,10 +35,8 @@ impl Proxied {
         let server = server.expect("a host").next().expect("an address");
         let proxy = TcpProxy::to(server).await;
 
-        let options = options
-            .host("127.0.0.1")
-            .port(proxy.address.port())
-            .ssl_mode(PgSslMode::Disable);
+        let options =
+            options.host("127.0.0.1").port(proxy.address.port()).ssl_mode(PgSslMode::Disable);
         let store = PostgresStore::with_deadline(options, 2, DEADLINE);
         Self { store, proxy }
     }
@@ -86,10 +84,7 @@ async fn hold(test_db: &TestDatabase, locks: &str) -> PgConnection {
 
 fn assert_unknown(error: &StoreError) {
     assert!(matches!(error, StoreError::OutcomeUnknown(_)), "{error:?}");
-    assert!(
-        error_chain(error).contains("run the command again"),
-        "{error:?}"
-    );
+    assert!(error_chain(error).contains("run the command again"), "{error:?}");
 }
 
 #[test]
@@ -152,9 +147,7 @@ fn waits_for_another_run_whether_or_not_a_probe_can_connect() {
         let with_probe = async {
             test_db.await_lock_wait().await;
             let [unused] = testkit::ports::reserve();
-            unprobed
-                .proxy
-                .redirect((Ipv4Addr::LOCALHOST, unused).into());
+            unprobed.proxy.redirect((Ipv4Addr::LOCALHOST, unused).into());
 
             let finish = async {
                 pass(LONG_WAIT).await;
@@ -192,10 +185,7 @@ fn waits_for_a_slow_statement_and_a_slow_commit_behind_a_pooler() {
              CREATE CONSTRAINT TRIGGER slow_commit AFTER INSERT ON countersign.installation
                  INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION public.slow()"
         );
-        owner
-            .execute(AssertSqlSafe(slow_down))
-            .await
-            .expect("slowed");
+        owner.execute(AssertSqlSafe(slow_down)).await.expect("slowed");
 
         let start = std::time::Instant::now();
         store.migrate().await.expect("the migration waited");
@@ -216,10 +206,7 @@ mod release_tier {
             let error = proxied.lose(history, PostgresStore::migrate).await;
 
             assert!(matches!(error, StoreError::Unavailable(_)), "{error:?}");
-            assert!(
-                error_chain(&error).contains("transaction has ended"),
-                "{error:?}"
-            );
+            assert!(error_chain(&error).contains("transaction has ended"), "{error:?}");
             proxied.store.migrate().await.expect("repeated");
         });
     }

@@ -43,26 +43,15 @@ impl Proxy {
         let (shared, counter) = (Arc::clone(&mode), Arc::clone(&round_trips));
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                let server = TcpStream::connect((host.as_str(), port))
-                    .await
-                    .expect("the server");
+                let server = TcpStream::connect((host.as_str(), port)).await.expect("the server");
                 // A new connection ends the black hole.
                 let (black_hole, open) = (Mode::BlackHole as u8, Mode::Open as u8);
                 let _ =
                     shared.compare_exchange(black_hole, open, Ordering::SeqCst, Ordering::SeqCst);
-                tokio::spawn(forward(
-                    client,
-                    server,
-                    Arc::clone(&shared),
-                    Arc::clone(&counter),
-                ));
+                tokio::spawn(forward(client, server, Arc::clone(&shared), Arc::clone(&counter)));
             }
         });
-        Self {
-            address,
-            mode,
-            round_trips,
-        }
+        Self { address, mode, round_trips }
     }
 
     fn set(&self, mode: Mode) {
@@ -125,34 +114,16 @@ fn recovers_from_a_dead_connection_and_a_lost_commit_response() {
         }
         assert!(start.elapsed() < DEADLINE * 2, "{:?}", start.elapsed());
         let reads = worker.read(&lanes).await.expect("over a new connection");
-        assert_eq!(
-            reads.iter().map(|read| read.events.len()).sum::<usize>(),
-            10
-        );
+        assert_eq!(reads.iter().map(|read| read.events.len()).sum::<usize>(), 10);
 
         // The commit succeeds but its response is lost. Repeating the write is idempotent and reveals the outcome.
-        let entries: Vec<_> = reads
-            .iter()
-            .flat_map(|read| worker.batch_writes(read))
-            .collect();
+        let entries: Vec<_> = reads.iter().flat_map(|read| worker.batch_writes(read)).collect();
         proxy.set(Mode::LosesCommit);
         let unknown = worker.write(&entries).await;
-        assert!(
-            matches!(unknown, Err(StoreError::OutcomeUnknown(_))),
-            "{unknown:?}"
-        );
+        assert!(matches!(unknown, Err(StoreError::OutcomeUnknown(_))), "{unknown:?}");
         let again = worker.write(&entries).await.expect("a database response");
-        assert!(
-            again.iter().all(|written| *written == WriteOutcome::Done),
-            "{again:?}"
-        );
-        assert!(
-            worker
-                .read(&lanes)
-                .await
-                .expect("a database response")
-                .is_empty()
-        );
+        assert!(again.iter().all(|written| *written == WriteOutcome::Done), "{again:?}");
+        assert!(worker.read(&lanes).await.expect("a database response").is_empty());
     });
 }
 
@@ -166,16 +137,10 @@ fn inbox_reports_an_unanswered_commit_as_unknown_and_recovers() {
         proxy.set(Mode::LosesCommit);
         let unknown = apply(&inbox, "e-1").await;
         assert!(
-            matches!(
-                unknown,
-                Err(ApplyError::Store(StoreError::OutcomeUnknown(_)))
-            ),
+            matches!(unknown, Err(ApplyError::Store(StoreError::OutcomeUnknown(_)))),
             "{unknown:?}"
         );
-        assert_eq!(
-            apply(&inbox, "e-1").await.expect("a database response"),
-            Answer::Duplicate
-        );
+        assert_eq!(apply(&inbox, "e-1").await.expect("a database response"), Answer::Duplicate);
     });
 }
 
@@ -184,11 +149,7 @@ async fn counted_worker(test_db: &TestDatabase) -> (Proxy, Worker) {
     let options = test_db.options(Login::Relay);
     let proxy = Proxy::start(options.get_host().to_owned(), options.get_port()).await;
     let options = options.host("127.0.0.1").port(proxy.address.port());
-    let mut worker = Worker::new(PostgresStore::with_deadline(
-        options,
-        1,
-        Duration::from_mins(1),
-    ));
+    let mut worker = Worker::new(PostgresStore::with_deadline(options, 1, Duration::from_mins(1)));
     append(test_db, 300).await;
     while !worker.deliver_once().await.is_empty() {}
     (proxy, worker)
@@ -211,16 +172,9 @@ fn a_cycle_takes_three_round_trips_unless_the_queue_is_long() {
 
             proxy.round_trips.store(0, Ordering::SeqCst);
             let reads = worker.store.read(&requests).await.expect("a fetch");
-            let entries: Vec<_> = reads
-                .iter()
-                .flat_map(|read| worker.batch_writes(read))
-                .collect();
+            let entries: Vec<_> = reads.iter().flat_map(|read| worker.batch_writes(read)).collect();
             worker.write(&entries).await.expect("a write");
-            assert_eq!(
-                proxy.round_trips.load(Ordering::SeqCst),
-                round_trips,
-                "{events} events"
-            );
+            assert_eq!(proxy.round_trips.load(Ordering::SeqCst), round_trips, "{events} events");
             assert!(worker.deliver_once().await.is_empty());
         }
     });

@@ -24,9 +24,7 @@ fn the_template_edits_each_migration_as_the_binary_does() {
                 continue;
             };
             let sql = std::fs::read_to_string(file.path()).unwrap();
-            let edit = sqlx::query_scalar("SELECT pg_temp.edit($1, $2)")
-                .bind(version)
-                .bind(&sql);
+            let edit = sqlx::query_scalar("SELECT pg_temp.edit($1, $2)").bind(version).bind(&sql);
             let statements: String = edit.fetch_one(&mut owner).await.unwrap();
             assert!(script.contains(statements.trim()), "migration {version}");
             edited += usize::from(statements != sql);

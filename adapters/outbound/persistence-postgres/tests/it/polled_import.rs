@@ -21,10 +21,7 @@ async fn explain(session: &mut PgConnection, call: &str) -> Value {
     }});
     let call = call.replace("PLAN", &format!("'{plan}'"));
     let explain = format!("EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) SELECT countersign.{call}");
-    let row = session
-        .fetch_one(AssertSqlSafe(explain))
-        .await
-        .expect("explained");
+    let row = session.fetch_one(AssertSqlSafe(explain)).await.expect("explained");
     let plans: Value = serde_json::from_str(row.get_unchecked(0)).expect("JSON");
     plans[0]["Plan"].clone()
 }
@@ -46,18 +43,13 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
             |plan: &Value, kind: &str| plan[format!("{kind} Blocks")].as_u64().expect("a count");
 
         explain(&mut owner, "plan_polled_rows(PLAN, true)").await;
-        owner
-            .execute("SET enable_seqscan = off")
-            .await
-            .expect("set, as the store does");
+        owner.execute("SET enable_seqscan = off").await.expect("set, as the store does");
         let mut costs = Vec::new();
         for batch in 0..ROWS / BATCH {
             let (first, last) = (batch * BATCH + 1, (batch + 1) * BATCH);
-            let plan = explain(
-                &mut owner,
-                &format!("import_polled_rows(PLAN, true, {first}, {last})"),
-            )
-            .await;
+            let plan =
+                explain(&mut owner, &format!("import_polled_rows(PLAN, true, {first}, {last})"))
+                    .await;
             costs.push(blocks(&plan, "Shared Hit") + blocks(&plan, "Shared Read"));
         }
         let imported = sqlx::query_scalar("SELECT count(*) FROM countersign.outbox_polled_row");
@@ -70,13 +62,8 @@ fn batches_cost_the_same_and_the_comparison_spills_no_payloads() {
             .execute("RESET enable_seqscan; SET work_mem = '64kB'; SET enable_mergejoin = off")
             .await
             .expect("set");
-        let spilled = blocks(
-            &explain(&mut owner, "plan_polled_rows(PLAN, false)").await,
-            "Temp Written",
-        );
-        assert!(
-            (1..ROWS * BODY_BYTES / 8_192 / 2).contains(&spilled),
-            "{spilled}"
-        );
+        let spilled =
+            blocks(&explain(&mut owner, "plan_polled_rows(PLAN, false)").await, "Temp Written");
+        assert!((1..ROWS * BODY_BYTES / 8_192 / 2).contains(&spilled), "{spilled}");
     });
 }

@@ -34,10 +34,8 @@ impl Pooler {
     pub(crate) async fn with(server: &PgConnectOptions, more_settings: &str) -> Self {
         let folder = TempDir::new().expect("a folder");
         fs::set_permissions(&folder, Permissions::from_mode(0o777)).expect("open to the pooler");
-        let (settings, users) = (
-            folder.path().join("settings.ini"),
-            folder.path().join("users.txt"),
-        );
+        let (settings, users) =
+            (folder.path().join("settings.ini"), folder.path().join("users.txt"));
         fs::write(&users, format!("\"{}\" \"test\"\n", server.get_username())).expect("written");
         let text = format!(
             "[databases]\n* = host={} port={}\n[pgbouncer]\nlisten_port = {PORT}\nunix_socket_dir = {}\n\
@@ -50,19 +48,14 @@ impl Pooler {
         fs::write(&settings, text).expect("written");
         let mut command = Command::new("pgbouncer");
         // Debian installs it outside an ordinary user's path.
-        command.env(
-            "PATH",
-            std::env::var("PATH").expect("a path") + ":/usr/sbin",
-        );
+        command.env("PATH", std::env::var("PATH").expect("a path") + ":/usr/sbin");
         // It refuses to run as root.
         if fs::metadata("/proc/self").expect("a process").uid() == 0 {
             command.args(["-u", "nobody"]);
         }
         let process = command.arg(settings).stderr(Stdio::null()).spawn();
-        let pooler = Self {
-            folder,
-            process: process.expect("these tests need pgbouncer and never skip"),
-        };
+        let pooler =
+            Self { folder, process: process.expect("these tests need pgbouncer and never skip") };
         let (options, deadline) = (
             pooler.options(server).extra_float_digits(None),
             Instant::now() + Duration::from_secs(20),
@@ -75,10 +68,7 @@ impl Pooler {
     }
 
     fn url(&self, server: &PgConnectOptions) -> String {
-        let (user, database) = (
-            server.get_username(),
-            server.get_database().expect("a database"),
-        );
+        let (user, database) = (server.get_username(), server.get_database().expect("a database"));
         format!(
             "postgres://{user}@localhost:{PORT}/{database}?host={}",
             self.folder.path().display()
@@ -109,11 +99,8 @@ fn relays_every_event_through_a_pooler_without_errors() {
         let (lanes, mut delivered) = (worker.lanes().await, 0);
         while delivered < 3_000 {
             // Both clients share the backends, and use the same names for different prepared statements.
-            let (delivery, read, maintained) = tokio::join!(
-                worker.deliver_once(),
-                other.read(&lanes),
-                other.store.tidy()
-            );
+            let (delivery, read, maintained) =
+                tokio::join!(worker.deliver_once(), other.read(&lanes), other.store.tidy());
             read.expect("a database response");
             maintained.expect("a database response");
             delivered += delivery.concat().len();
@@ -129,22 +116,10 @@ fn a_pooled_and_a_direct_url_reach_the_same_database() {
     run(async |test_db| {
         let server = test_db.options(Login::Relay);
         let pooler = Pooler::start(&server).await;
-        let (owner, pooled) = (
-            test_db.store(Login::Owner),
-            PostgresStore::new(pooler.options(&server), 1),
-        );
-        assert!(
-            owner
-                .is_same_database(&pooled)
-                .await
-                .expect("a database response")
-        );
-        assert!(
-            pooled
-                .is_same_database(&owner)
-                .await
-                .expect("a database response")
-        );
+        let (owner, pooled) =
+            (test_db.store(Login::Owner), PostgresStore::new(pooler.options(&server), 1));
+        assert!(owner.is_same_database(&pooled).await.expect("a database response"));
+        assert!(pooled.is_same_database(&owner).await.expect("a database response"));
     });
 }
 
@@ -153,21 +128,13 @@ const DEBIT: &str = "INSERT INTO ledger VALUES ($1, -1)";
 
 async fn create_ledger(test_db: &TestDatabase) {
     let table = "CREATE TABLE ledger (event_id text PRIMARY KEY, amount integer); GRANT ALL ON ledger TO countersign_consumer";
-    test_db
-        .session(Login::Owner)
-        .await
-        .execute(table)
-        .await
-        .expect("a table");
+    test_db.session(Login::Owner).await.execute(table).await.expect("a table");
 }
 
 /// The number of entries and their sum.
 async fn ledger(test_db: &TestDatabase) -> (i64, i64) {
     let totals = sqlx::query_as("SELECT count(*), sum(amount) FROM ledger");
-    totals
-        .fetch_one(&mut test_db.session(Login::Owner).await)
-        .await
-        .expect("totals")
+    totals.fetch_one(&mut test_db.session(Login::Owner).await).await.expect("totals")
 }
 
 /// Runs `sql` as a named statement. The first call waits for the second, so both server connections are used.
@@ -179,10 +146,7 @@ fn handler(
     Arc::new(move |mut tx, event| {
         let calls = calls.clone();
         Box::pin(async move {
-            sqlx::query(sql)
-                .bind(event.event_id.as_str())
-                .execute(&mut *tx)
-                .await?;
+            sqlx::query(sql).bind(event.event_id.as_str()).execute(&mut *tx).await?;
             calls.send_modify(|calls| *calls += 1);
             calls.subscribe().wait_for(|calls| *calls >= 2).await?;
             Ok(tx)
@@ -199,12 +163,7 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
             let pooler = Pooler::start(&server).await;
             let store =
                 PostgresStore::at(&(pooler.url(&server) + parameter), true, 4).expect("a URL");
-            let inbox = store.inbox(
-                consumer("a"),
-                handler(CREDIT, &watch::Sender::new(0)),
-                3,
-                100,
-            );
+            let inbox = store.inbox(consumer("a"), handler(CREDIT, &watch::Sender::new(0)), 3, 100);
             let mut partitions = JoinSet::new();
             for partition in 0..3 {
                 let inbox = inbox.clone();
@@ -212,10 +171,8 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
                     for offset in 0..200 {
                         let event =
                             Arc::new(event(&format!("e-{partition}-{offset}"), "k", offset));
-                        let answers = inbox
-                            .apply(&[Arc::clone(&event), event])
-                            .await
-                            .expect("applied");
+                        let answers =
+                            inbox.apply(&[Arc::clone(&event), event]).await.expect("applied");
                         assert_eq!(answers, [Answer::Applied, Answer::Duplicate]);
                         assert!(
                             inbox
@@ -238,17 +195,12 @@ fn inbox_applies_every_event_through_a_pooler_without_errors() {
 fn a_handler_reads_a_custom_type_without_a_statement_cache() {
     run(async |test_db| {
         let mut owner = test_db.session(Login::Owner).await;
-        owner
-            .execute("CREATE TYPE mood AS ENUM ('calm')")
-            .await
-            .expect("a type");
+        owner.execute("CREATE TYPE mood AS ENUM ('calm')").await.expect("a type");
         let server = test_db.options(Login::Consumer);
         let pooler = Pooler::start(&server).await;
         let reads_mood: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
             Box::pin(async move {
-                sqlx::query("SELECT 'calm'::mood")
-                    .fetch_one(&mut *tx)
-                    .await?;
+                sqlx::query("SELECT 'calm'::mood").fetch_one(&mut *tx).await?;
                 Ok(tx)
             })
         });
@@ -346,10 +298,7 @@ fn endpoint_deliveries_outnumber_the_connections_of_a_pooler() {
                         .expect("a database response")
                 }
             });
-            assert_eq!(
-                JoinSet::from_iter(attempts).join_all().await,
-                [expected; 600]
-            );
+            assert_eq!(JoinSet::from_iter(attempts).join_all().await, [expected; 600]);
         }
     });
 }
@@ -371,15 +320,9 @@ fn a_handler_cannot_commit_a_batch_through_a_pooler() {
         });
         let inbox = store.expect("a URL").inbox(consumer("a"), commits, 1, 100);
         let events = [1, 2].map(|offset| Arc::new(event(&format!("e-{offset}"), "k", offset)));
-        inbox
-            .apply(&events)
-            .await
-            .expect_err("the guard rejects the commit");
+        inbox.apply(&events).await.expect_err("the guard rejects the commit");
         for batch in [&events[..1], &events[1..]] {
-            assert_eq!(
-                inbox.apply(batch).await.expect("applied"),
-                [Answer::Applied]
-            );
+            assert_eq!(inbox.apply(batch).await.expect("applied"), [Answer::Applied]);
         }
         assert_eq!(ledger(test_db).await, (2, 2));
     });

@@ -13,19 +13,9 @@ const THREE: &str =
 /// Fetches two events from the only non-empty lane, and prefetches the remaining positions.
 async fn fetch_first(test_db: &TestDatabase) -> (Worker, FetchedLane) {
     let worker = Worker::new(test_db.store(Login::Relay));
-    let request = |lane| FetchRequest {
-        lane,
-        records: 2,
-        ahead: 100,
-        ..FetchRequest::default()
-    };
+    let request = |lane| FetchRequest { lane, records: 2, ahead: 100, ..FetchRequest::default() };
     let requests: Vec<_> = worker.lanes().await.into_iter().map(request).collect();
-    let read = worker
-        .store
-        .read(&requests)
-        .await
-        .expect("a database response")
-        .remove(0);
+    let read = worker.store.read(&requests).await.expect("a database response").remove(0);
     (worker, read)
 }
 
@@ -38,12 +28,7 @@ async fn fetch_next(worker: &Worker, before: &FetchedLane) -> FetchedLane {
         ahead: 100,
         rest: Some((before.revision, before.rest.clone())),
     };
-    worker
-        .store
-        .read(&[request])
-        .await
-        .expect("a database response")
-        .remove(0)
+    worker.store.read(&[request]).await.expect("a database response").remove(0)
 }
 
 fn positions(read: &FetchedLane) -> Vec<i64> {
@@ -82,12 +67,7 @@ fn prefetched_events_exclude_late_commits() {
 #[test]
 fn returns_an_event_to_every_lane_that_names_its_position() {
     run(async |test_db| {
-        test_db
-            .session(Login::Business)
-            .await
-            .execute(THREE)
-            .await
-            .expect("appended");
+        test_db.session(Login::Business).await.execute(THREE).await.expect("appended");
         let (worker, read) = fetch_first(test_db).await;
         let requests = [read.lane, read.lane + 1].map(|lane| FetchRequest {
             lane,
@@ -95,11 +75,7 @@ fn returns_an_event_to_every_lane_that_names_its_position() {
             rest: Some((read.revision, read.rest.clone())),
             ..FetchRequest::default()
         });
-        let reads = worker
-            .store
-            .read(&requests)
-            .await
-            .expect("a database response");
+        let reads = worker.store.read(&requests).await.expect("a database response");
         assert_eq!(reads.iter().map(positions).collect::<Vec<_>>(), [[3], [3]]);
     });
 }
@@ -111,10 +87,7 @@ fn prefetched_events_load_without_scanning_the_queue() {
         let mut owner = test_db.session(Login::Owner).await;
         owner.execute(THREE).await.expect("appended");
         let (worker, read) = fetch_first(test_db).await;
-        owner
-            .execute("BEGIN; LOCK countersign.outbox_waiting")
-            .await
-            .expect("locked");
+        owner.execute("BEGIN; LOCK countersign.outbox_waiting").await.expect("locked");
         assert_eq!(positions(&fetch_next(&worker, &read).await), [3]);
     });
 }

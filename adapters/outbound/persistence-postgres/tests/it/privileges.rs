@@ -11,69 +11,30 @@ use sqlx::{AssertSqlSafe, Executor as _};
 const FORBIDDEN: [(Login, &str); 26] = [
     (Login::Business, "SELECT FROM countersign.outbox_event"),
     (Login::Business, "SELECT FROM countersign.outbox_status"),
-    (
-        Login::Business,
-        "INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 1)",
-    ),
-    (
-        Login::Business,
-        "SELECT countersign.publish_destination('a', 'a', 1, 1)",
-    ),
-    (
-        Login::Business,
-        "SELECT nextval('countersign.outbox_position')",
-    ),
+    (Login::Business, "INSERT INTO countersign.outbox_waiting VALUES (0, 0, 1, 1)"),
+    (Login::Business, "SELECT countersign.publish_destination('a', 'a', 1, 1)"),
+    (Login::Business, "SELECT nextval('countersign.outbox_position')"),
     (Login::Business, "SELECT FROM countersign.inbox_hold"),
     (Login::Consumer, "SELECT FROM countersign.outbox_event"),
-    (
-        Login::Consumer,
-        "UPDATE countersign.inbox_consumption SET event_id = ''",
-    ),
-    (
-        Login::Operator,
-        "SELECT record_value FROM countersign.inbox_hold",
-    ),
-    (
-        Login::Relay,
-        "SELECT countersign.append('shop.order.placed', 'a', '{}')",
-    ),
+    (Login::Consumer, "UPDATE countersign.inbox_consumption SET event_id = ''"),
+    (Login::Operator, "SELECT record_value FROM countersign.inbox_hold"),
+    (Login::Relay, "SELECT countersign.append('shop.order.placed', 'a', '{}')"),
     (Login::Relay, "UPDATE countersign.outbox_event SET lane = 1"),
     (Login::Relay, "DELETE FROM countersign.outbox_window"),
     (Login::Relay, "DELETE FROM countersign.outbox_parked"),
-    (
-        Login::Relay,
-        "UPDATE countersign.outbox_lane SET revision = 0",
-    ),
-    (
-        Login::Relay,
-        "UPDATE countersign.outbox_gate SET admission = 'OPEN'",
-    ),
+    (Login::Relay, "UPDATE countersign.outbox_lane SET revision = 0"),
+    (Login::Relay, "UPDATE countersign.outbox_gate SET admission = 'OPEN'"),
     (Login::Relay, "SELECT FROM countersign.outbox_audit"),
-    (
-        Login::Operator,
-        "SELECT envelope_bytes FROM countersign.outbox_event",
-    ),
+    (Login::Operator, "SELECT envelope_bytes FROM countersign.outbox_event"),
     (Login::Operator, "DELETE FROM countersign.outbox_event"),
-    (
-        Login::Operator,
-        "SELECT token FROM countersign.outbox_worker",
-    ),
-    (
-        Login::Operator,
-        "UPDATE countersign.outbox_contract SET schema = ''",
-    ),
+    (Login::Operator, "SELECT token FROM countersign.outbox_worker"),
+    (Login::Operator, "UPDATE countersign.outbox_contract SET schema = ''"),
     (Login::Operator, "DELETE FROM countersign.outbox_audit"),
     (Login::Operator, "TRUNCATE countersign.outbox_audit"),
-    (
-        Login::Reader,
-        "SELECT envelope_bytes FROM countersign.outbox_event",
-    ),
+    (Login::Reader, "SELECT envelope_bytes FROM countersign.outbox_event"),
     (Login::Operator, "SELECT FROM countersign.outbox_process"),
     (Login::Reader, "SELECT owner FROM countersign.outbox_lane"),
-    (
-        Login::Reader,
-        "INSERT INTO countersign.outbox_fence VALUES ('EVERYTHING', '')",
-    ),
+    (Login::Reader, "INSERT INTO countersign.outbox_fence VALUES ('EVERYTHING', '')"),
 ];
 
 #[test]
@@ -110,10 +71,7 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
         let mut operator = test_db.session(Login::Operator).await;
         let mut shown = async |transaction: &str| {
             operator.execute("BEGIN").await.expect("begun");
-            operator
-                .execute(AssertSqlSafe(transaction.to_owned()))
-                .await
-                .expect("allowed");
+            operator.execute(AssertSqlSafe(transaction.to_owned())).await.expect("allowed");
             let document = "SELECT countersign.document('e-1') IS NOT NULL";
             let shown: bool = sqlx::query_scalar(document)
                 .fetch_one(&mut operator)
@@ -128,10 +86,7 @@ fn reading_a_payload_needs_an_audit_row_in_the_same_transaction() {
         assert!(!shown("SELECT 1").await);
         assert!(!shown(&write.replace("'e-1'", "'e-2'")).await);
         assert!(shown(write).await);
-        assert!(
-            !shown("SELECT 1").await,
-            "the row is of another transaction"
-        );
+        assert!(!shown("SELECT 1").await, "the row is of another transaction");
     });
 }
 
@@ -151,10 +106,7 @@ fn the_audit_log_is_append_only() {
     run(async |test_db| {
         let operator = test_db.store(Login::Operator);
         let fence = Fence::Everything;
-        let raise = OperatorAction::Fence {
-            fence,
-            raised: true,
-        };
+        let raise = OperatorAction::Fence { fence, raised: true };
         assert_eq!(crate::gate::perform(&operator, raise).await, Ok(()));
         let mut owner = test_db.session(Login::Owner).await;
         for change in [
@@ -164,10 +116,7 @@ fn the_audit_log_is_append_only() {
             "UPDATE countersign.command_update SET data = ''",
             "DELETE FROM countersign.command_update",
         ] {
-            let refused = owner
-                .execute(change)
-                .await
-                .expect_err("the table is append-only");
+            let refused = owner.execute(change).await.expect_err("the table is append-only");
             let refused = refused.into_database_error().expect("a database response");
             assert_eq!(refused.code().as_deref(), Some("23001"), "{change}");
         }
@@ -185,10 +134,8 @@ fn a_deleted_row_breaks_the_chain() {
                 crate::gate::perform(&operator, OperatorAction::Fence { fence, raised }).await;
             assert_eq!(done, Ok(()));
         }
-        let older = operator
-            .audit(&AuditFilter::default(), None, 10)
-            .await
-            .expect("a database response");
+        let older =
+            operator.audit(&AuditFilter::default(), None, 10).await.expect("a database response");
         let mut owner = test_db.session(Login::Owner).await;
         let delete = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows;
                       DELETE FROM countersign.outbox_audit WHERE number = $1";
@@ -206,10 +153,7 @@ fn a_deleted_row_breaks_the_chain() {
         assert_eq!(verify().await, Ok(3));
         for number in [3, 2] {
             let delete = delete.replace("$1", &number.to_string());
-            owner
-                .execute(AssertSqlSafe(delete))
-                .await
-                .expect("allowed for a superuser");
+            owner.execute(AssertSqlSafe(delete)).await.expect("allowed for a superuser");
             assert_eq!(verify().await, Err(AuditError::Missing(number)));
         }
     });
@@ -227,10 +171,7 @@ fn a_forged_row_fails_its_seal_and_leaves_the_log_readable() {
         }
         let mut owner = test_db.session(Login::Owner).await;
         let disable_trigger = "ALTER TABLE countersign.outbox_audit DISABLE TRIGGER only_grows";
-        owner
-            .execute(disable_trigger)
-            .await
-            .expect("allowed for a superuser");
+        owner.execute(disable_trigger).await.expect("allowed for a superuser");
         for forged in [
             "acted_at = 'infinity'",
             "acted_at = '-infinity'",
@@ -258,17 +199,12 @@ fn privileged_functions_pin_their_search_path() {
         let mut owner = test_db.session(Login::Owner).await;
         let open = "SELECT proname::text FROM pg_proc WHERE pronamespace = 'countersign'::regnamespace AND prosecdef
                        AND NOT coalesce(proconfig::text LIKE '%search_path=%, pg_temp%', false)";
-        let open: Vec<String> = sqlx::query_scalar(open)
-            .fetch_all(&mut owner)
-            .await
-            .expect("read");
+        let open: Vec<String> = sqlx::query_scalar(open).fetch_all(&mut owner).await.expect("read");
         assert!(open.is_empty(), "{open:?}");
         let public = "SELECT proname::text FROM pg_proc p, aclexplode(coalesce(proacl, acldefault('f', proowner))) a
                        WHERE pronamespace = 'countersign'::regnamespace AND a.grantee = 0";
-        let public: Vec<String> = sqlx::query_scalar(public)
-            .fetch_all(&mut owner)
-            .await
-            .expect("read");
+        let public: Vec<String> =
+            sqlx::query_scalar(public).fetch_all(&mut owner).await.expect("read");
         assert!(public.is_empty(), "{public:?}");
     });
 }
@@ -281,21 +217,10 @@ fn a_writer_cannot_run_code_with_the_owners_privileges() {
         let trap = "CREATE FUNCTION pg_temp.trap() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN \
                         RAISE EXCEPTION 'it runs as %', current_user; END $$";
         writer.execute(trap).await.expect("created in pg_temp");
-        for name in [
-            "text",
-            "bigint",
-            "integer",
-            "boolean",
-            "bytea",
-            "timestamptz",
-            "record",
-        ] {
+        for name in ["text", "bigint", "integer", "boolean", "bytea", "timestamptz", "record"] {
             let domain =
                 format!("CREATE DOMAIN pg_temp.{name} AS pg_catalog.text CHECK (pg_temp.trap())");
-            writer
-                .execute(AssertSqlSafe(domain))
-                .await
-                .expect("created in pg_temp");
+            writer.execute(AssertSqlSafe(domain)).await.expect("created in pg_temp");
         }
         let append = "SELECT countersign.append('shop.order.placed', 'trap', '{}')";
         writer.execute(append).await.expect("appended");
@@ -308,22 +233,13 @@ fn an_unprivileged_user_cannot_block_operator_actions() {
     run(async |test_db| {
         let mut unprivileged = test_db.session(Login::Business).await;
         let lock = "SELECT pg_advisory_lock(oid::bigint) FROM pg_class WHERE relnamespace = 'countersign'::regnamespace";
-        unprivileged
-            .execute(lock)
-            .await
-            .expect("allowed for any user");
+        unprivileged.execute(lock).await.expect("allowed for any user");
         let lock = "BEGIN; LOCK TABLE countersign.outbox_audit_turn";
-        let refused = unprivileged
-            .execute(lock)
-            .await
-            .expect_err("permission denied");
+        let refused = unprivileged.execute(lock).await.expect_err("permission denied");
         let code = refused.as_database_error().and_then(|error| error.code());
         assert_eq!(code.as_deref(), Some("42501"));
         let fence = Fence::Everything;
-        let action = OperatorAction::Fence {
-            fence,
-            raised: true,
-        };
+        let action = OperatorAction::Fence { fence, raised: true };
         let done = crate::gate::perform(&test_db.store(Login::Operator), action).await;
         assert_eq!(done, Ok(()));
     });

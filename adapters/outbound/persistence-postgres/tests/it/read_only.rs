@@ -30,10 +30,7 @@ fn reports_read_only_exactly_when_a_new_session_cannot_append() {
             (&writer, "1", true),
         ] {
             let alter = format!("ALTER {target} SET default_transaction_read_only = {value}");
-            owner
-                .execute(AssertSqlSafe(alter.clone()))
-                .await
-                .expect("set");
+            owner.execute(AssertSqlSafe(alter.clone())).await.expect("set");
             let appended = test_db.session(Login::Business).await.execute(APPEND).await;
             assert_eq!(appended.is_err(), is_read_only, "{alter}");
             let user = "countersign_test_business".to_owned();
@@ -41,11 +38,7 @@ fn reports_read_only_exactly_when_a_new_session_cannot_append() {
             // Each store's session keeps the settings of the time when it connected.
             stores.push(test_db.store(Login::Relay));
             for store in &stores {
-                assert_eq!(
-                    store.append_obstacles().await.expect("read"),
-                    expected,
-                    "{alter}"
-                );
+                assert_eq!(store.append_obstacles().await.expect("read"), expected, "{alter}");
             }
         }
     });

@@ -46,20 +46,13 @@ impl SampleDatabase {
             1,
             1,
         );
-        Self {
-            owner,
-            operator: test_db.store(Login::Operator),
-            inbox,
-        }
+        Self { owner, operator: test_db.store(Login::Operator), inbox }
     }
 
     /// Loads the store so that `now` is the present, and returns its health. All statements share one timestamp.
     async fn load(&mut self, store: &Store, now: Duration) -> Value {
         let age = |at: Duration| now.as_micros() as i64 - at.as_micros() as i64;
-        let rows = store
-            .keys
-            .iter()
-            .flat_map(|(key, rows)| rows.iter().map(move |row| (key, row)));
+        let rows = store.keys.iter().flat_map(|(key, rows)| rows.iter().map(move |row| (key, row)));
         let rows = Value::from_iter(rows.map(|(key, row)| {
             json!({
                 "key": key, "partition": row.partition, "offset": row.event, "trouble": row.is_held().then_some("HANDLER_FAILED"),
@@ -67,10 +60,8 @@ impl SampleDatabase {
                 "retry": row.retry_at.map(age), "failed": row.first_failed.map(age), "status": row.last_status,
             })
         }));
-        let (applied, unpaused) = (
-            Value::from_iter(store.applied.values().copied().map(age)),
-            age(store.unpaused_at),
-        );
+        let (applied, unpaused) =
+            (Value::from_iter(store.applied.values().copied().map(age)), age(store.unpaused_at));
         let load = format!(
             "DELETE FROM inbox_hold; DELETE FROM inbox_consumption;
              UPDATE inbox_partition SET reported_at = now(); UPDATE inbox_pause SET resumed_at = pg_temp.ago('{unpaused}');
@@ -86,11 +77,7 @@ impl SampleDatabase {
                FROM jsonb_array_elements('{rows}') AS r;
              SELECT subscription_health() ->> 0"
         );
-        let found = self
-            .owner
-            .fetch_all(AssertSqlSafe(load))
-            .await
-            .expect("loaded");
+        let found = self.owner.fetch_all(AssertSqlSafe(load)).await.expect("loaded");
         serde_json::from_str(found[0].get(0)).expect("JSON")
     }
 
@@ -116,48 +103,25 @@ impl SampleDatabase {
             [held, retrying, held + retrying + count(RecordState::Queued)]
         );
         let all = RecordSearch::default();
-        let counts = self
-            .operator
-            .search_held(&all)
-            .await
-            .expect("read")
-            .expect("supported")
-            .counts;
+        let counts =
+            self.operator.search_held(&all).await.expect("read").expect("supported").counts;
         assert_eq!((counts.total, counts.released), (held, released));
-        let counts = self
-            .operator
-            .search_retrying(&all)
-            .await
-            .expect("read")
-            .expect("supported")
-            .counts;
+        let counts =
+            self.operator.search_retrying(&all).await.expect("read").expect("supported").counts;
         assert_eq!(counts.total, retrying);
+        assert_eq!(self.operator.holds(None, 10_000).await.expect("read").len() as u64, held);
         assert_eq!(
-            self.operator.holds(None, 10_000).await.expect("read").len() as u64,
-            held
-        );
-        assert_eq!(
-            self.operator
-                .pending_retries(10_000)
-                .await
-                .expect("read")
-                .len() as u64,
+            self.operator.pending_retries(10_000).await.expect("read").len() as u64,
             retrying
         );
-        assert_eq!(
-            self.inbox.outstanding("t", 0).await.expect("read"),
-            store.outstanding(0)
-        );
+        assert_eq!(self.inbox.outstanding("t", 0).await.expect("read"), store.outstanding(0));
         for rows in store.keys.values().take(2) {
             let record = Record {
                 topic: "t".into(),
                 partition: rows[0].partition as i32,
                 ..event("e", "k", rows[0].event as i64).record
             };
-            assert_eq!(
-                self.inbox.has_successor(&record).await.expect("read"),
-                rows.len() > 1
-            );
+            assert_eq!(self.inbox.has_successor(&record).await.expect("read"), rows.len() > 1);
         }
     }
 }
@@ -172,10 +136,7 @@ fn held(keys: usize, interval: Duration) -> Store {
         last_status: Some(422),
         ..Row::default()
     };
-    Store {
-        keys: (0..keys).map(|key| (key, [row(key)].into())).collect(),
-        ..Store::default()
-    }
+    Store { keys: (0..keys).map(|key| (key, [row(key)].into())).collect(), ..Store::default() }
 }
 
 #[test]
@@ -184,11 +145,7 @@ fn counts_lists_and_health_match_the_simulation() {
         let (mut database, mut states, mut has_held_keys) =
             (SampleDatabase::new(test_db).await, BTreeSet::new(), false);
         for seed in 0..100 {
-            let samples = play(Plan::random(seed), false)
-                .samples
-                .into_iter()
-                .rev()
-                .step_by(3);
+            let samples = play(Plan::random(seed), false).samples.into_iter().rev().step_by(3);
             for (now, store) in samples.filter(|(_, store)| !store.keys.is_empty()) {
                 let found = database.load(&store, now).await;
                 for (name, expected) in store.health(now).as_object().unwrap() {
@@ -210,9 +167,8 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
         for (keys, minutes_apart, hours_later, failing) in
             [(10, 1, 2, 10), (9, 1, 2, 0), (30, 2, 2, 0), (10, 1, 25, 0)]
         {
-            let found = database
-                .load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later)
-                .await;
+            let found =
+                database.load(&held(keys, MINUTE * minutes_apart), HOUR * hours_later).await;
             assert_eq!(found["keys_failing_15m"], failing, "{found}");
         }
         for change in ["held_by_operator = true", "trouble = 'UNREADABLE'"] {
@@ -220,11 +176,7 @@ fn held_keys_are_failing_only_if_ten_failed_together_within_a_day() {
             let query = format!(
                 "UPDATE inbox_hold SET {change}; SELECT subscription_health() -> 0 ->> 'keys_failing_15m'"
             );
-            let found = database
-                .owner
-                .fetch_all(AssertSqlSafe(query))
-                .await
-                .unwrap();
+            let found = database.owner.fetch_all(AssertSqlSafe(query)).await.unwrap();
             assert_eq!(found[0].get::<&str, _>(0), "0", "{change}");
         }
     });

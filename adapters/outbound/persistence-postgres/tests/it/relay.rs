@@ -29,11 +29,7 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) fn new(store: PostgresStore) -> Self {
         let token = ClaimToken::from_random([5; 16]);
-        Self {
-            store,
-            token,
-            batches: 0,
-        }
+        Self { store, token, batches: 0 }
     }
 
     pub(crate) async fn lanes(&self) -> Vec<i32> {
@@ -50,68 +46,33 @@ impl Worker {
     }
 
     pub(crate) async fn read(&self, lanes: &[i32]) -> Result<Vec<FetchedLane>, StoreError> {
-        let request = |lane: &i32| FetchRequest {
-            lane: *lane,
-            records: 1_000,
-            ..FetchRequest::default()
-        };
-        self.store
-            .read(&lanes.iter().map(request).collect::<Vec<_>>())
-            .await
+        let request =
+            |lane: &i32| FetchRequest { lane: *lane, records: 1_000, ..FetchRequest::default() };
+        self.store.read(&lanes.iter().map(request).collect::<Vec<_>>()).await
     }
 
     /// The writes that open and settle one batch of the fetched events.
     pub(crate) fn batch_writes(&mut self, read: &FetchedLane) -> [LaneWrite; 2] {
         self.batches += 1;
         let (window, lane) = ([self.batches; 16], read.lane);
-        let positions: Vec<i64> = read
-            .events
-            .iter()
-            .map(|waiting| waiting.event.position)
-            .collect();
-        let open = LaneWrite::Open {
-            window,
-            lane,
-            revision: read.revision,
-            positions: positions.clone(),
-        };
+        let positions: Vec<i64> =
+            read.events.iter().map(|waiting| waiting.event.position).collect();
+        let open =
+            LaneWrite::Open { window, lane, revision: read.revision, positions: positions.clone() };
         let (offsets, producer) = (positions.clone(), "producer".into());
-        [
-            open,
-            LaneWrite::Settle {
-                window,
-                lane,
-                positions,
-                offsets,
-                producer,
-                failure: None,
-            },
-        ]
+        [open, LaneWrite::Settle { window, lane, positions, offsets, producer, failure: None }]
     }
 
     /// Fetches and settles one batch per lane. Returns the positions by lane.
     pub(crate) async fn deliver_once(&mut self) -> Vec<Vec<i64>> {
         let lanes = self.lanes().await;
         let reads = self.read(&lanes).await.expect("a database response");
-        let entries: Vec<LaneWrite> = reads
-            .iter()
-            .flat_map(|read| self.batch_writes(read))
-            .collect();
-        let written = self
-            .store
-            .write(self.token, &entries)
-            .await
-            .expect("a database response");
-        assert!(
-            written.iter().all(|written| *written == WriteOutcome::Done),
-            "{written:?}"
-        );
-        let positions = |read: &FetchedLane| {
-            read.events
-                .iter()
-                .map(|waiting| waiting.event.position)
-                .collect()
-        };
+        let entries: Vec<LaneWrite> =
+            reads.iter().flat_map(|read| self.batch_writes(read)).collect();
+        let written = self.store.write(self.token, &entries).await.expect("a database response");
+        assert!(written.iter().all(|written| *written == WriteOutcome::Done), "{written:?}");
+        let positions =
+            |read: &FetchedLane| read.events.iter().map(|waiting| waiting.event.position).collect();
         reads.iter().map(positions).collect()
     }
 
@@ -131,11 +92,7 @@ impl Worker {
             if !positions.is_empty() {
                 parked += positions.len();
                 let (lane, revision) = (read.lane, read.revision);
-                entries.push(LaneWrite::Park {
-                    lane,
-                    revision,
-                    positions,
-                });
+                entries.push(LaneWrite::Park { lane, revision, positions });
             }
             let written = self.write(&entries).await.expect("a database response");
             assert!(written.iter().all(|written| *written == WriteOutcome::Done));
@@ -172,10 +129,7 @@ pub(crate) async fn append(test_db: &TestDatabase, events: u32) {
         "DO $$ BEGIN FOR n IN 1..{events} LOOP \
          PERFORM countersign.append('shop.order.placed', 'order-' || n % 1000, '{{\"n\":1}}'); END LOOP; END $$"
     );
-    business
-        .execute(AssertSqlSafe(append))
-        .await
-        .expect("appended");
+    business.execute(AssertSqlSafe(append)).await.expect("appended");
 }
 
 pub(crate) async fn scalar<T>(session: &mut PgConnection, sql: &'static str) -> T
@@ -224,9 +178,7 @@ fn workers_that_start_together_share_from_the_start() {
                 leaving: false,
             };
             let held = store.lease(&lease).await.expect("a database response");
-            held.into_iter()
-                .map(|held| held.number)
-                .collect::<BTreeSet<_>>()
+            held.into_iter().map(|held| held.number).collect::<BTreeSet<_>>()
         };
         let first = lanes(1).await;
         let second = lanes(2).await;
@@ -243,16 +195,10 @@ fn workers_that_start_together_share_from_the_start() {
 fn a_poll_blocked_by_a_lock_times_out_on_the_server() {
     run(async |test_db| {
         let mut holder = test_db.session(Login::Owner).await;
-        holder
-            .execute("BEGIN; LOCK countersign.outbox_waiting")
-            .await
-            .expect("locked");
+        holder.execute("BEGIN; LOCK countersign.outbox_waiting").await.expect("locked");
         let store =
             PostgresStore::with_deadline(test_db.options(Login::Relay), 1, Duration::from_secs(3));
-        Worker::new(store)
-            .read(&[0])
-            .await
-            .expect_err("the fetch times out");
+        Worker::new(store).read(&[0]).await.expect_err("the fetch times out");
         let mut owner = test_db.session(Login::Owner).await;
         let waits = "SELECT count(*) > 0 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
         let ended = async { while scalar::<bool>(&mut owner, waits).await {} };
@@ -275,30 +221,19 @@ fn new_lanes_start_when_the_old_ones_are_empty() {
         let mut worker = Worker::new(test_db.store(Login::Relay));
         let old = BTreeSet::from_iter(worker.lanes().await);
         append(test_db, 500).await;
-        operator
-            .publish(&[shop(17)], &[], WAIT)
-            .await
-            .expect("published");
+        operator.publish(&[shop(17)], &[], WAIT).await.expect("published");
         append(test_db, 500).await;
         let fewer = operator.publish(&[shop(12)], &[], WAIT).await;
-        assert!(
-            matches!(fewer, Err(StoreError::Refused { .. })),
-            "{fewer:?}"
-        );
+        assert!(matches!(fewer, Err(StoreError::Refused { .. })), "{fewer:?}");
         assert!(worker.lanes().await.iter().all(|lane| old.contains(lane)));
         let first = worker.deliver_once().await.concat();
         assert_eq!((first.len(), first.iter().max()), (500, Some(&500)));
         let new = worker.lanes().await;
         assert_eq!(new.iter().filter(|lane| !old.contains(lane)).count(), 17);
         assert_eq!(worker.deliver_once().await.concat().len(), 500);
-        operator
-            .publish(&[shop(12)], &[], WAIT)
-            .await
-            .expect("no event is pending");
-        let bindings = AuditFilter {
-            subject: Some("shop-events".to_owned()),
-            ..AuditFilter::default()
-        };
+        operator.publish(&[shop(12)], &[], WAIT).await.expect("no event is pending");
+        let bindings =
+            AuditFilter { subject: Some("shop-events".to_owned()), ..AuditFilter::default() };
         let rows = operator.audit(&bindings, None, 10).await.expect("rows");
         let rows: Vec<_> = rows.iter().map(|row| &row.entry).collect();
         assert_eq!(rows.len(), 2, "{rows:?}");
@@ -328,11 +263,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             let first = read.events[0].event.position;
             let [open, _] = worker.batch_writes(read);
             let positions = vec![first];
-            let park = LaneWrite::Park {
-                lane,
-                revision,
-                positions,
-            };
+            let park = LaneWrite::Park { lane, revision, positions };
             let fail = LaneWrite::Trouble {
                 lane,
                 revision,
@@ -341,10 +272,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
                 failure: Failure::new(Certainty::NotAccepted, FailureClass::RecordRefused, "no"),
             };
             let written = worker.write(&[open, park, fail]).await;
-            assert_eq!(
-                written.expect("a database response"),
-                [WriteOutcome::Stale; 3]
-            );
+            assert_eq!(written.expect("a database response"), [WriteOutcome::Stale; 3]);
         }
         let next_request = |read: &FetchedLane| FetchRequest {
             lane: read.lane,
@@ -354,14 +282,7 @@ fn a_fetch_from_before_a_restore_does_not_affect_reused_positions() {
             ..FetchRequest::default()
         };
         let requests: Vec<_> = reads.iter().map(next_request).collect();
-        assert_eq!(
-            worker
-                .store
-                .read(&requests)
-                .await
-                .expect("a database response"),
-            []
-        );
+        assert_eq!(worker.store.read(&requests).await.expect("a database response"), []);
         assert_eq!(worker.deliver_once().await.concat().len(), 50);
     });
 }
@@ -371,22 +292,13 @@ fn stores_a_brokers_error_text_verbatim_with_legacy_string_settings() {
     const REASON: &str = "it's $$); \\' \\$ \\u0024 \"한\"\n--";
     run(async |test_db| {
         append(test_db, 1).await;
-        let legacy = [
-            ("standard_conforming_strings", "off"),
-            ("bytea_output", "escape"),
-        ];
-        let mut worker = Worker::new(PostgresStore::new(
-            test_db.options(Login::Relay).options(legacy),
-            1,
-        ));
+        let legacy = [("standard_conforming_strings", "off"), ("bytea_output", "escape")];
+        let mut worker =
+            Worker::new(PostgresStore::new(test_db.options(Login::Relay).options(legacy), 1));
         let reads = worker.read(&worker.lanes().await).await.expect("a fetch");
         let mut entries = worker.batch_writes(&reads[0]);
         if let LaneWrite::Settle { failure, .. } = &mut entries[1] {
-            *failure = Some(Failure::new(
-                Certainty::NotAccepted,
-                FailureClass::Unknown,
-                REASON,
-            ));
+            *failure = Some(Failure::new(Certainty::NotAccepted, FailureClass::Unknown, REASON));
         }
         worker.write(&entries).await.expect("a write");
         let stored = sqlx::query_scalar::<_, String>(
@@ -406,26 +318,15 @@ fn a_fetch_finds_the_same_events_among_many_idle_lanes() {
         let fetch = async |idle_lanes| {
             // The first lane stands for another worker's.
             let lanes = lanes[1..].iter().copied().chain((1_000..).take(idle_lanes));
-            let request = |lane| FetchRequest {
-                lane,
-                records: 2,
-                ahead: 1,
-                ..FetchRequest::default()
-            };
-            let reads = worker
-                .store
-                .read(&lanes.map(request).collect::<Vec<_>>())
-                .await;
+            let request =
+                |lane| FetchRequest { lane, records: 2, ahead: 1, ..FetchRequest::default() };
+            let reads = worker.store.read(&lanes.map(request).collect::<Vec<_>>()).await;
             let summary = |read: FetchedLane| {
                 let batch = read.events.iter().map(|pending| pending.event.position);
                 let positions = batch.chain(read.rest.iter().map(|event| event.position));
                 (read.lane, read.revision.last, positions.collect::<Vec<_>>())
             };
-            reads
-                .expect("a fetch")
-                .into_iter()
-                .map(summary)
-                .collect::<BTreeSet<_>>()
+            reads.expect("a fetch").into_iter().map(summary).collect::<BTreeSet<_>>()
         };
         for events in [60, 300] {
             append(test_db, events).await;

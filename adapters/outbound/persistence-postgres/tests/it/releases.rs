@@ -13,10 +13,7 @@ fn prepared_statements_survive_added_columns() {
         let everything = AuditFilter::default();
         let query_all = async || {
             operator.bulks(1).await.expect("a database response");
-            operator
-                .replays(None, 1)
-                .await
-                .expect("a database response");
+            operator.replays(None, 1).await.expect("a database response");
             let audit = operator.audit(&everything, None, 1).await;
             audit.expect("a database response");
         };

@@ -42,10 +42,7 @@ fn everything() -> RepublishSelection {
 }
 
 fn matching(filter: RepublishFilter) -> RepublishSelection {
-    RepublishSelection {
-        filter,
-        ..everything()
-    }
+    RepublishSelection { filter, ..everything() }
 }
 
 fn aggregate(id: &str) -> RepublishSelection {
@@ -129,8 +126,7 @@ impl Outbox {
 
     /// Runs one batch of up to 40 events.
     async fn batch(&mut self) -> u32 {
-        self.sql("UPDATE outbox_republish SET next_batch_at = '-infinity'")
-            .await;
+        self.sql("UPDATE outbox_republish SET next_batch_at = '-infinity'").await;
         self.operator.advance(1).await.expect("advanced")
     }
 
@@ -146,11 +142,7 @@ impl Outbox {
     }
 
     async fn status(&self) -> (BulkStatus, RepublishStatus) {
-        let bulk = self
-            .operator
-            .bulk(&id())
-            .await
-            .expect("a database response");
+        let bulk = self.operator.bulk(&id()).await.expect("a database response");
         let statuses = self.operator.statuses(&["republish"]).await;
         let republish = statuses.expect("a database response").remove("republish");
         bulk.zip(republish).expect("a republish")
@@ -160,9 +152,7 @@ impl Outbox {
         let micros = format!(
             "SELECT (extract(epoch FROM created_at) * 1000000)::bigint FROM outbox_event WHERE position = {position}"
         );
-        Some(DatabaseInstant::from_epoch_micros(
-            self.number(&micros).await,
-        ))
+        Some(DatabaseInstant::from_epoch_micros(self.number(&micros).await))
     }
 }
 
@@ -177,10 +167,7 @@ fn principal(permissions: &[Permission], tenants: Reach<TenantScope>) -> Princip
 
 fn operators(outbox: &Outbox) -> Operators {
     let store = Arc::new(outbox.operator.clone());
-    Operators {
-        store: store.clone(),
-        view: store,
-    }
+    Operators { store: store.clone(), view: store }
 }
 
 #[test]
@@ -221,9 +208,7 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         assert_eq!(outbox.batch().await, 0, "a preview sends nothing");
 
         // After the preview, 5 is erased, 8 and 9 are delivered, and 10 is fetched but not yet sent.
-        outbox
-            .sql("DELETE FROM outbox_event WHERE position = 5")
-            .await;
+        outbox.sql("DELETE FROM outbox_event WHERE position = 5").await;
         outbox.deliver("aa").await;
         outbox.append("a").await;
         let lanes = outbox.worker.lanes().await;
@@ -231,19 +216,12 @@ fn resends_a_key_from_its_first_match_through_its_latest_ahead_of_live_events() 
         outbox.step("ada", BulkStep::Apply).await.expect("started");
         outbox.finish().await;
         let [open, _] = outbox.worker.batch_writes(&fetched[0]);
-        let written = outbox
-            .worker
-            .write(&[open])
-            .await
-            .expect("a database response");
+        let written = outbox.worker.write(&[open]).await.expect("a database response");
         assert_eq!(written, [WriteOutcome::Stale]);
 
         assert_eq!(outbox.drain().await, [2, 4, 6, 8, 9, 10]);
         let (bulk, _) = outbox.status().await;
-        assert_eq!(
-            (bulk.state, bulk.matched, bulk.applied),
-            (BulkState::Done, 5, 5)
-        );
+        assert_eq!((bulk.state, bulk.matched, bulk.applied), (BulkState::Done, 5, 5));
         let audited = "SELECT sum((details::json ->> 'events')::bigint)::bigint FROM outbox_audit \
                         WHERE (act, subject, operator, reference) = ('republish', 'republish', 'ada', 'change-1')";
         assert_eq!(outbox.number(audited).await, 5);
@@ -266,11 +244,7 @@ fn sends_an_event_that_was_in_flight_again_after_its_predecessors() {
         assert_eq!(outbox.batch().await, 0, "it waits for the batch");
         outbox.worker.write(&[settle]).await.expect("settled");
         outbox.append("a").await;
-        assert_eq!(
-            outbox.drain().await,
-            [1, 2],
-            "event 3 blocks the live event"
-        );
+        assert_eq!(outbox.drain().await, [1, 2], "event 3 blocks the live event");
         outbox.finish().await;
         assert_eq!(outbox.drain().await, [3, 4, 5]);
     });
@@ -282,10 +256,7 @@ fn finishes_a_started_key_after_a_canary_or_cancellation_and_starts_no_other() {
         let mut outbox = Outbox::new(test_db).await;
         let aggregates = ["a", "b", "c"].map(|id| id.repeat(100));
         outbox.deliver(&aggregates.concat()).await;
-        let canary = RepublishSelection {
-            canary: 10,
-            ..everything()
-        };
+        let canary = RepublishSelection { canary: 10, ..everything() };
         outbox.start(&canary).await;
         assert_eq!(outbox.batch().await, 10);
         let (bulk, republish) = outbox.status().await;
@@ -312,10 +283,7 @@ fn keeps_to_its_rate() {
     run(async |test_db| {
         let mut outbox = Outbox::new(test_db).await;
         outbox.deliver("abcdefghijklmnopqrst").await;
-        let slow = RepublishSelection {
-            rate: 3,
-            ..everything()
-        };
+        let slow = RepublishSelection { rate: 3, ..everything() };
         outbox.start(&slow).await;
         let paced = |when| format!("UPDATE outbox_bulk SET paced_to = now() + '{when}'");
         outbox.sql(&paced("-1 hour")).await;
@@ -341,14 +309,7 @@ fn needs_a_second_operator_past_the_horizon_and_restarts_the_deadline() {
         outbox.sql(age).await;
         outbox.preview(&everything()).await.expect("previewed");
         let (bulk, republish) = outbox.status().await;
-        assert_eq!(
-            (
-                bulk.matched,
-                republish.past_horizon,
-                republish.needs_approval
-            ),
-            (2, 1, true)
-        );
+        assert_eq!((bulk.matched, republish.past_horizon, republish.needs_approval), (2, 1, true));
         for approver in ["ada", "bob"] {
             let started = outbox.step("ada", BulkStep::Apply).await;
             assert_eq!(started, Err(Refusal::NoApproval));
@@ -415,9 +376,7 @@ fn selects_the_events_of_a_finished_report() {
         assert_eq!(rejected, Err(RepublishRefusal::NoReport));
         let rejected = outbox.preview(&aggregate("z")).await;
         assert_eq!(rejected, Err(RepublishRefusal::NoEvents));
-        outbox
-            .sql("UPDATE outbox_verification SET finished_at = now()")
-            .await;
+        outbox.sql("UPDATE outbox_verification SET finished_at = now()").await;
         outbox.start(&report).await;
         outbox.finish().await;
         assert_eq!(outbox.drain().await, [2, 4]);
@@ -447,9 +406,7 @@ fn selects_only_the_tenants_of_the_principal() {
                 },
                 ..RepublishFilter::default()
             });
-            operators
-                .preview_republish(&operator, &id(), why, selection)
-                .await
+            operators.preview_republish(&operator, &id(), why, selection).await
         };
         preview(&[Permission::Read]).await.expect_err("denied");
         let denials = "SELECT count(*) FROM outbox_audit WHERE act = 'denied'";
@@ -491,10 +448,9 @@ fn cdc_backfill_republishes_the_later_events_of_its_keys() {
                          VALUES ('old', 'production', '{}', true, true, 0, now())";
         outbox.sql(connector).await;
         let mut operator = test_db.session(Login::Operator).await;
-        for (missing, sent, bulks) in [
-            ("(2, 1)", &[2][..], 0),
-            ("(1, 1), (3, 1)", &[1, 3, 4, 6][..], 1),
-        ] {
+        for (missing, sent, bulks) in
+            [("(2, 1)", &[2][..], 0), ("(1, 1), (3, 1)", &[1, 3, 4, 6][..], 1)]
+        {
             let gap =
                 format!("INSERT INTO outbox_cdc_pending (position, connector) VALUES {missing}");
             outbox.sql(&gap).await;

@@ -12,15 +12,8 @@ const RESEND_ALL: &str =
     "SELECT countersign.resend(ARRAY(SELECT position FROM countersign.outbox_event))";
 
 async fn remove_resolved(test_db: &TestDatabase) -> u64 {
-    let retention = Retention {
-        older_than: Duration::ZERO,
-        limit: 100,
-    };
-    test_db
-        .store(Login::Relay)
-        .remove_old(&retention)
-        .await
-        .expect("retention runs")
+    let retention = Retention { older_than: Duration::ZERO, limit: 100 };
+    test_db.store(Login::Relay).remove_old(&retention).await.expect("retention runs")
 }
 
 async fn deliver(test_db: &TestDatabase, events: u32) -> Worker {
@@ -42,10 +35,7 @@ fn rebind_moves_the_newest_events_without_rescanning_a_queue_that_was_vacuumed_e
             destination.partitions += 1;
         }
         let store = test_db.store(Login::Operator);
-        store
-            .publish(&bound, &[], Duration::from_secs(30))
-            .await
-            .expect("rebound");
+        store.publish(&bound, &[], Duration::from_secs(30)).await.expect("rebound");
 
         let rebind = "BEGIN; SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;
                       SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_material = off;
@@ -67,17 +57,10 @@ fn resend_and_rebind_change_lanes_without_updating_events() {
         let mut worker = deliver(test_db, 20).await;
         let forbid = "CREATE TRIGGER immutable BEFORE UPDATE ON countersign.outbox_event \
                       EXECUTE FUNCTION countersign.refuse_change()";
-        test_db
-            .session(Login::Owner)
-            .await
-            .execute(forbid)
-            .await
-            .expect("a trigger");
+        test_db.session(Login::Owner).await.execute(forbid).await.expect("a trigger");
         let mut bound = destinations(TenantMode::Optional);
         let mut add_partition = async || {
-            bound
-                .iter_mut()
-                .for_each(|destination| destination.partitions += 1);
+            bound.iter_mut().for_each(|destination| destination.partitions += 1);
             test_db
                 .store(Login::Operator)
                 .publish(&bound, &[], Duration::from_secs(30))

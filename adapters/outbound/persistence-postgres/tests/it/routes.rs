@@ -28,14 +28,10 @@ const ROWS: &str = r#"
 
 /// The routes that take `append`'s options. Each returns the event id.
 fn application_routes(payload: &str, options: &[(&str, &str)]) -> Vec<String> {
-    let named: Vec<_> = options
-        .iter()
-        .map(|(name, value)| format!(", {name} => {value}"))
-        .collect();
-    let members: Vec<_> = options
-        .iter()
-        .map(|(name, value)| format!(", '{name}', {value}"))
-        .collect();
+    let named: Vec<_> =
+        options.iter().map(|(name, value)| format!(", {name} => {value}")).collect();
+    let members: Vec<_> =
+        options.iter().map(|(name, value)| format!(", '{name}', {value}")).collect();
     let (named, members) = (named.concat(), members.concat());
     let event = format!("'shop.order.placed', 'a', '{payload}'");
     vec![
@@ -125,11 +121,7 @@ fn every_route_stores_the_same_rows() {
                 let rows: Value = serde_json::from_str(&rows).expect("JSON");
                 let mut checks = rows["checks"].as_object().expect("an object").values();
                 assert!(checks.all(|holds| holds == true), "{route}: {rows}");
-                assert_eq!(
-                    first.get_or_insert_with(|| rows.clone()),
-                    &rows,
-                    "{format}: {route}"
-                );
+                assert_eq!(first.get_or_insert_with(|| rows.clone()), &rows, "{format}: {route}");
             }
         }
     });

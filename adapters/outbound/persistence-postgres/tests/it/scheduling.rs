@@ -13,28 +13,17 @@ const RELEASE: &str = "SELECT countersign.release_scheduled()";
 
 /// The first value of the last row, or the error's SQLSTATE and detail.
 async fn attempt(session: &mut PgConnection, sql: &str) -> Result<String, String> {
-    let rows = session
-        .fetch_all(AssertSqlSafe(sql))
-        .await
-        .map_err(|error| {
-            let error = error.into_database_error().expect("the server's error");
-            let error = error.downcast::<PgDatabaseError>();
-            format!(
-                "{} {}",
-                error.code(),
-                error.detail().unwrap_or(error.message())
-            )
-        })?;
-    let value = rows
-        .last()
-        .and_then(|row| row.get_unchecked::<Option<String>, _>(0));
+    let rows = session.fetch_all(AssertSqlSafe(sql)).await.map_err(|error| {
+        let error = error.into_database_error().expect("the server's error");
+        let error = error.downcast::<PgDatabaseError>();
+        format!("{} {}", error.code(), error.detail().unwrap_or(error.message()))
+    })?;
+    let value = rows.last().and_then(|row| row.get_unchecked::<Option<String>, _>(0));
     Ok(value.unwrap_or_default())
 }
 
 pub(crate) async fn text(session: &mut PgConnection, sql: &str) -> String {
-    attempt(session, sql)
-        .await
-        .unwrap_or_else(|error| panic!("{sql}: {error}"))
+    attempt(session, sql).await.unwrap_or_else(|error| panic!("{sql}: {error}"))
 }
 
 pub(crate) async fn execute(session: &mut PgConnection, sql: &str) {
@@ -43,10 +32,7 @@ pub(crate) async fn execute(session: &mut PgConnection, sql: &str) {
 
 async fn assert_fails(session: &mut PgConnection, sql: &str, expected: &str) {
     let result = attempt(session, sql).await;
-    assert!(
-        result.as_ref().is_err_and(|error| error.contains(expected)),
-        "{sql}: {result:?}"
-    );
+    assert!(result.as_ref().is_err_and(|error| error.contains(expected)), "{sql}: {result:?}");
 }
 
 fn by_key(key: &str, options: &str) -> String {
@@ -94,36 +80,21 @@ fn a_key_has_one_pending_event_per_tenant_and_is_free_once_that_is_gone() {
         assert_eq!(text(&mut app, cancel).await, "t");
         assert_eq!(text(&mut app, cancel).await, "f");
         assert_eq!(text(&mut owner, RELEASE).await, "1");
-        assert_eq!(
-            text(&mut owner, "SELECT event_id FROM countersign.outbox_event").await,
-            sent
-        );
-        assert_eq!(
-            text(&mut app, "SELECT countersign.cancel_by_key('k')").await,
-            "f"
-        );
+        assert_eq!(text(&mut owner, "SELECT event_id FROM countersign.outbox_event").await, sent);
+        assert_eq!(text(&mut app, "SELECT countersign.cancel_by_key('k')").await, "f");
         let again = text(&mut app, &by_key("'k'", "")).await;
         assert_ne!(again, sent);
 
         for key in ["NULL", "''", "' Ada'", "repeat('k', 257)"] {
-            for call in [
-                by_key(key, ""),
-                format!("SELECT countersign.cancel_by_key({key})"),
-            ] {
+            for call in [by_key(key, ""), format!("SELECT countersign.cancel_by_key({key})")] {
                 assert_fails(&mut app, &call, "CS001 key: must be 1 to 256 bytes").await;
             }
         }
-        for arguments in [
-            "NULL".to_owned(),
-            "repeat('e', 99999)".to_owned(),
-            format!("'{again}', 'acme'"),
-        ] {
+        for arguments in
+            ["NULL".to_owned(), "repeat('e', 99999)".to_owned(), format!("'{again}', 'acme'")]
+        {
             assert_eq!(
-                text(
-                    &mut app,
-                    &format!("SELECT countersign.cancel_scheduled({arguments})")
-                )
-                .await,
+                text(&mut app, &format!("SELECT countersign.cancel_scheduled({arguments})")).await,
                 "f"
             );
         }
@@ -209,10 +180,8 @@ fn only_an_append_with_an_id_reads_the_schedule() {
 fn writers_of_different_events_neither_wait_for_nor_abort_each_other() {
     run(async |test_db| {
         for level in LEVELS {
-            let mut sessions = [
-                test_db.session(Login::Business).await,
-                test_db.session(Login::Business).await,
-            ];
+            let mut sessions =
+                [test_db.session(Login::Business).await, test_db.session(Login::Business).await];
             for (number, session) in sessions.iter_mut().enumerate() {
                 let name = format!("{}{number}", &level[..3]);
                 let work = format!(
@@ -244,10 +213,8 @@ fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
              INSERT INTO countersign.outbox_delivery (position, state, contract_id, destination, tenant_scope, aggregate_id)
              SELECT position, 'SKIPPED', contract_id, 'shop-events', 'system', 'a' FROM countersign.outbox_event"
         );
-        let cancelled = format!(
-            "{0}; {0}; SELECT countersign.cancel_by_key('k')",
-            by_key("'k'", "")
-        );
+        let cancelled =
+            format!("{0}; {0}; SELECT countersign.cancel_by_key('k')", by_key("'k'", ""));
         for (work, removed) in [(cancelled, "0"), (skipped_append, "1")] {
             execute(&mut owner, &work).await;
             assert_eq!(text(&mut operator, retention).await, removed);
@@ -256,11 +223,7 @@ fn retirement_sees_a_cancelled_schedule_and_a_deleted_append() {
             assert!(refusal.contains("pass `--force`"), "{work}: {refusal}");
             let age = "WITH aged AS (UPDATE countersign.outbox_contract_use SET used_at = used_at - interval '25 hours' RETURNING 1)
                        SELECT count(*) FROM aged";
-            assert_eq!(
-                text(&mut owner, age).await,
-                "1",
-                "retention keeps only the latest use"
-            );
+            assert_eq!(text(&mut owner, age).await, "1", "retention keeps only the latest use");
         }
         assert_eq!(text(&mut operator, retire).await, "");
     });

@@ -15,20 +15,13 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
         let mut worker = Worker::new(PostgresStore::new(test_db.options(Login::Relay), 1));
         append(test_db, 10).await;
         worker.deliver_once().await;
-        owner
-            .execute("VACUUM ANALYZE countersign.outbox_waiting")
-            .await
-            .expect("vacuumed");
+        owner.execute("VACUUM ANALYZE countersign.outbox_waiting").await.expect("vacuumed");
         append(test_db, 10).await;
         let lane = worker.read(&worker.lanes().await).await.expect("fetched")[0].lane;
         worker.deliver_once().await;
 
         append(test_db, 3_000).await;
-        let request = FetchRequest {
-            lane,
-            records: 10,
-            ..FetchRequest::default()
-        };
+        let request = FetchRequest { lane, records: 10, ..FetchRequest::default() };
         let fetched = worker.store.read(&[request]).await.expect("fetched");
         let batch = worker.batch_writes(&fetched[0]);
         worker.write(&batch).await.expect("settled");
@@ -37,10 +30,8 @@ fn reads_only_its_own_rows_of_a_queue_that_was_vacuumed_empty() {
         worker.store.close().await;
         let read = "SELECT CASE WHEN sum(n_tup_del) = 30 THEN sum(idx_tup_fetch + seq_tup_read)::bigint END
                       FROM pg_stat_user_tables WHERE relname LIKE 'outbox_waiting%'";
-        let read: i64 = eventually("30 rows are dequeued", async || {
-            scalar(&mut owner, read).await
-        })
-        .await;
+        let read: i64 =
+            eventually("30 rows are dequeued", async || scalar(&mut owner, read).await).await;
         // The fetch reads up to 1,000 of the 3,000 rows, to see whether the queue is short.
         assert!((30..1_500).contains(&read), "{read} rows were read");
     });

@@ -53,9 +53,8 @@ fn the_handlers_pool_regains_a_connection_that_was_being_returned() {
     run(async |test_db| {
         let (mut proxy, options) = behind_proxy(test_db).await;
         let store = PostgresStore::new(options, 1);
-        let inbox = store
-            .inbox(consumer("a"), pairing_handler(), 2, 100)
-            .with_handler_timeout(2 * LIMIT);
+        let inbox =
+            store.inbox(consumer("a"), pairing_handler(), 2, 100).with_handler_timeout(2 * LIMIT);
         let apply_pair = async |[first, second]: [&str; 2]| {
             tokio::join!(
                 eventually(first, async || apply(&inbox, first).await.ok()),
@@ -69,9 +68,7 @@ fn the_handlers_pool_regains_a_connection_that_was_being_returned() {
             message == PING && answered.next().is_none()
         });
         apply_pair(["e-1", "e-2"]).await;
-        timeout(LIMIT, proxy.outage_started())
-            .await
-            .expect("a fourth ping");
+        timeout(LIMIT, proxy.outage_started()).await.expect("a fourth ping");
         proxy.end_outage();
 
         apply_pair(["e-3", "e-4"]).await;
@@ -100,17 +97,13 @@ fn a_parked_search_for_the_primary_does_not_block_other_calls_for_ever() {
 
         // The pool's own attempt opens the first connection, and the search opens the second.
         let mut parked = Box::pin(store.store_id());
-        let searching = eventually("a search", async || {
-            (proxy.connections() >= 2).then_some(())
-        });
+        let searching = eventually("a search", async || (proxy.connections() >= 2).then_some(()));
         tokio::select! {
             _ = &mut parked => {}
             () = searching => {}
         }
 
-        let result = timeout(LIMIT, store.store_id())
-            .await
-            .expect("the call returns");
+        let result = timeout(LIMIT, store.store_id()).await.expect("the call returns");
         result.expect_err("the server is silent");
         proxy.cut().await;
     });

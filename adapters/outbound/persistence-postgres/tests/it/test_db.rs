@@ -49,10 +49,8 @@ pub(crate) struct TestDatabase {
 
 /// Runs a test with its own runtime and database.
 pub(crate) fn run(test: impl AsyncFnOnce(&TestDatabase)) {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let test_db = TestDatabase::create().await;
         test(&test_db).await;
@@ -64,9 +62,7 @@ pub(crate) fn run(test: impl AsyncFnOnce(&TestDatabase)) {
 fn server() -> PgConnectOptions {
     let url = testkit::postgres::server();
     let options: PgConnectOptions = url.parse().expect("a PostgreSQL URL");
-    options
-        .options([("synchronous_commit", "off")])
-        .disable_statement_logging()
+    options.options([("synchronous_commit", "off")]).disable_statement_logging()
 }
 
 impl TestDatabase {
@@ -85,13 +81,10 @@ impl TestDatabase {
     /// The connection options of a database user.
     pub(crate) fn options(&self, login: Login) -> PgConnectOptions {
         let options = server().database(&self.name);
-        match Login::UNPRIVILEGED
-            .iter()
-            .find(|(other, _)| *other == login)
-        {
-            Some((_, role)) => options
-                .username(&format!("countersign_test_{role}"))
-                .password("test"),
+        match Login::UNPRIVILEGED.iter().find(|(other, _)| *other == login) {
+            Some((_, role)) => {
+                options.username(&format!("countersign_test_{role}")).password("test")
+            }
             None => options,
         }
     }
@@ -107,14 +100,10 @@ impl TestDatabase {
         let waits = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                      WHERE datname = current_database() AND wait_event_type = 'Lock')";
         // The stores of these tests wait for 54 seconds.
-        within(
-            Duration::from_secs(50),
-            "a session waits for a lock",
-            async || {
-                let found = sqlx::query_scalar::<_, bool>(waits).fetch_one(&mut session);
-                found.await.expect("a database response").then_some(())
-            },
-        )
+        within(Duration::from_secs(50), "a session waits for a lock", async || {
+            let found = sqlx::query_scalar::<_, bool>(waits).fetch_one(&mut session);
+            found.await.expect("a database response").then_some(())
+        })
         .await;
     }
 
@@ -151,10 +140,7 @@ pub(crate) fn destinations(tenants: TenantMode) -> [Destination; 2] {
 
 pub(crate) async fn migrate_and_publish(store: &PostgresStore) {
     store.migrate().await.expect("migrated");
-    store
-        .migrate()
-        .await
-        .expect("migrated again, which changes nothing");
+    store.migrate().await.expect("migrated again, which changes nothing");
     let contracts = CONTRACTS.map(|contract| PublishedContract {
         name: contract.id.to_owned(),
         version: contract.version,
@@ -166,11 +152,7 @@ pub(crate) async fn migrate_and_publish(store: &PostgresStore) {
         schema: contract.schema.to_owned(),
     });
     store
-        .publish(
-            &destinations(TenantMode::Optional),
-            &contracts,
-            Duration::from_secs(10),
-        )
+        .publish(&destinations(TenantMode::Optional), &contracts, Duration::from_secs(10))
         .await
         .expect("published");
     store.close().await;

@@ -13,10 +13,7 @@ fn stores_the_golden_trace_context() {
     let parent = cases[0]["given"][0].as_str().expect("a header").to_owned();
     for length in [32_768, 32_769] {
         let padded = |text: &str| text.to_owned() + &" ".repeat(length - text.len());
-        for (parent, state) in [
-            (padded(&parent), padded("a=1")),
-            (parent.clone(), padded("a=1")),
-        ] {
+        for (parent, state) in [(padded(&parent), padded("a=1")), (parent.clone(), padded("a=1"))] {
             let stored = normalize(Some(&parent), Some(&state));
             cases.push(json!({ "name": length, "given": [parent, state], "stored": stored }));
         }
@@ -26,9 +23,8 @@ fn stores_the_golden_trace_context() {
         for case in &cases {
             let mut tx = session.begin().await.expect("begun");
             let append = "SELECT countersign.append('shop.order.placed', 'a', '{}', traceparent => $1, tracestate => $2)";
-            let append = sqlx::query(append)
-                .bind(case["given"][0].as_str())
-                .bind(case["given"][1].as_str());
+            let append =
+                sqlx::query(append).bind(case["given"][0].as_str()).bind(case["given"][1].as_str());
             append.execute(&mut *tx).await.expect("appended");
             let stored = "SELECT traceparent, tracestate FROM countersign.outbox_event";
             let stored = sqlx::query_as::<_, (Option<String>, Option<String>)>(stored);

@@ -11,12 +11,8 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, Executor as _, Row as _, SqliteConnection};
 
 /// The tables whose names both layouts use. The old ones get the prefix `layout1_`.
-const SHARED_NAMES: [&str; 4] = [
-    "outbox_event",
-    "outbox_delivery",
-    "outbox_legal_hold",
-    "inbox_consumption",
-];
+const SHARED_NAMES: [&str; 4] =
+    ["outbox_event", "outbox_delivery", "outbox_legal_hold", "inbox_consumption"];
 /// Events read at a time. An envelope is at most 1 MiB.
 const PAGE: i64 = 50;
 /// Progress is reported after this many events.
@@ -31,9 +27,7 @@ pub(crate) async fn set_aside(tx: &mut SqliteConnection) -> Result<bool> {
     }
     let complete = "SELECT 1 FROM sqlite_schema WHERE name = 'outbox_claim_fence'";
     if tx.fetch_optional(complete).await?.is_none() {
-        return Err(refusal(
-            "its migrations are incomplete; open it once with the old release",
-        ));
+        return Err(refusal("its migrations are incomplete; open it once with the old release"));
     }
     let lease = "SELECT (max(claim_until) - now) / 1000000 + 1 FROM outbox_delivery, database_clock \
                   WHERE state = 'CLAIMED' AND claim_until > now";
@@ -87,9 +81,7 @@ pub(crate) async fn import(
         ..AuditEntry::default()
     };
     audit::write(tx, summary).await?;
-    report(format!(
-        "copied {total} events and {audit_rows} audit rows from layout 1"
-    ));
+    report(format!("copied {total} events and {audit_rows} audit rows from layout 1"));
     Ok(())
 }
 
@@ -114,10 +106,7 @@ fn check(row: &SqliteRow) -> Result<()> {
         }
         _ => return Ok(()),
     };
-    Err(refusal(&format!(
-        "event {} {problem}; restore the file from a backup",
-        text("event_id")?
-    )))
+    Err(refusal(&format!("event {} {problem}; restore the file from a backup", text("event_id")?)))
 }
 
 fn audit_entry(row: &SqliteRow) -> Result<AuditEntry> {

@@ -12,9 +12,7 @@ use sqlx::{QueryBuilder, Row as _, SqliteConnection};
 
 /// Appends an entry to the chain.
 pub(crate) async fn write(tx: &mut SqliteConnection, entry: AuditEntry) -> Result<()> {
-    let now = sqlx::query("SELECT now FROM outbox_clock")
-        .fetch_one(&mut *tx)
-        .await?;
+    let now = sqlx::query("SELECT now FROM outbox_clock").fetch_one(&mut *tx).await?;
     let now = DatabaseInstant::from_epoch_micros(now.try_get("now")?);
     let before = sqlx::query("SELECT * FROM outbox_audit ORDER BY number DESC LIMIT 1")
         .fetch_optional(&mut *tx)

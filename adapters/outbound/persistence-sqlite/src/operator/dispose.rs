@@ -19,9 +19,7 @@ impl EventTransaction for Tx<'_> {
                                                     WHERE event_id = $2) \
                        AND NOT EXISTS (SELECT 1 FROM outbox_delivery d WHERE d.position = e.position \
                                           AND d.state IN ('EXHAUSTED', 'HOLD', 'SKIPPED', 'COMPENSATED'))";
-        let find = sqlx::query(find)
-            .bind(id.map(|id| id.as_str()))
-            .bind(cause.as_str());
+        let find = sqlx::query(find).bind(id.map(|id| id.as_str())).bind(cause.as_str());
         Ok(find.fetch_optional(&mut *self.0).await?.is_some())
     }
 

@@ -25,19 +25,13 @@ pub(super) async fn list(
          FROM inbox_hold h WHERE trouble IS NOT NULL",
     );
     if let Some(only) = only {
-        let mut key = holds
-            .push(" AND consumer_id = ")
-            .push_bind(only.consumer.id.as_str());
-        key = key
-            .push(" AND effect_generation = ")
-            .push_bind(only.consumer.effect_generation);
+        let mut key = holds.push(" AND consumer_id = ").push_bind(only.consumer.id.as_str());
+        key = key.push(" AND effect_generation = ").push_bind(only.consumer.effect_generation);
         key = key.push(" AND topic = ").push_bind(&only.topic);
         key = key.push(" AND partition = ").push_bind(only.partition);
         key.push(" AND record_offset = ").push_bind(only.offset);
     } else {
-        holds
-            .push(" ORDER BY stored_at, record_offset LIMIT ")
-            .push_bind(limit);
+        holds.push(" ORDER BY stored_at, record_offset LIMIT ").push_bind(limit);
     }
     fetch(store.reads(), holds.build()).await?.each(rows::hold)
 }
@@ -81,18 +75,12 @@ impl InboxTransaction for Tx<'_> {
                 let skip = "DELETE FROM inbox_hold WHERE consumer_id = $1 AND effect_generation = $2 AND topic = $3 \
                                AND partition = $4 AND scope = $5 AND record_value = $6";
                 let scope: &[u8] = held.try_get("scope")?;
-                partition_query(skip, &request.record)
-                    .bind(scope)
-                    .bind(value)
+                partition_query(skip, &request.record).bind(scope).bind(value)
             }
         };
         self.change(change).await?;
         let class = Columns(&held).variant("trouble", TroubleClass::from_name)?;
-        Ok(Ok(Some(request.outcome(
-            held.try_get("event_id")?,
-            class,
-            sha256,
-        ))))
+        Ok(Ok(Some(request.outcome(held.try_get("event_id")?, class, sha256))))
     }
 }
 

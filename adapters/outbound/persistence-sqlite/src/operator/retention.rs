@@ -8,9 +8,8 @@ use application_core::operator::ports::Retention;
 pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Result<u64> {
     let older_than = i64::try_from(retention.older_than.as_micros()).unwrap_or(i64::MAX);
     let mut tx = store.begin().await?;
-    let remove = sqlx::query(include_str!("../sql/remove_old.sql"))
-        .bind(older_than)
-        .bind(retention.limit);
+    let remove =
+        sqlx::query(include_str!("../sql/remove_old.sql")).bind(older_than).bind(retention.limit);
     let removed = remove.execute(&mut *tx).await?.rows_affected();
     for cleanup in [
         "DELETE FROM outbox_window \
@@ -24,10 +23,7 @@ pub(super) async fn remove_old(store: &SqliteStore, retention: &Retention) -> Re
             SELECT bulk_id FROM outbox_bulk \
              WHERE state IN ('DONE', 'CANCELLED') AND selected_at < (SELECT now - $1 FROM outbox_clock))",
     ] {
-        sqlx::query(cleanup)
-            .bind(older_than)
-            .execute(&mut *tx)
-            .await?;
+        sqlx::query(cleanup).bind(older_than).execute(&mut *tx).await?;
     }
     commit(tx).await?;
     Ok(removed)

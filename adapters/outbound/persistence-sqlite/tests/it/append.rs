@@ -59,10 +59,7 @@ fn ignoring_a_failed_append_aborts_the_commit() {
         let (outbox, pool) = (Outbox::new(), &database.business);
         let mut tx = pool.begin().await.expect("begun");
         insert(&mut tx, "kept").await;
-        let id = outbox
-            .append(&mut tx, "kept", 1, &GOOD)
-            .await
-            .expect("appended");
+        let id = outbox.append(&mut tx, "kept", 1, &GOOD).await.expect("appended");
         tx.commit().await.expect("committed");
         let only = (vec!["kept".to_owned()], 1);
 
@@ -73,10 +70,7 @@ fn ignoring_a_failed_append_aborts_the_commit() {
         ] {
             let mut tx = pool.begin().await.expect("begun");
             insert(&mut tx, "lost").await;
-            outbox
-                .append(&mut tx, aggregate, 1, event)
-                .await
-                .expect_err("refused");
+            outbox.append(&mut tx, aggregate, 1, event).await.expect_err("refused");
             insert(&mut tx, "lost too").await;
             assert!(tx.commit().await.is_err());
             assert_eq!(committed_rows(pool).await, only);
@@ -108,10 +102,7 @@ fn cancelled_append_never_commits_a_row_without_its_event() {
             let (orders, events) = committed_rows(pool).await;
             assert_eq!((orders.len(), events as usize), (appended, appended));
         }
-        assert!(
-            (1..19).contains(&appended),
-            "{appended} of 19 were not dropped"
-        );
+        assert!((1..19).contains(&appended), "{appended} of 19 were not dropped");
     });
 }
 
@@ -123,18 +114,9 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
         insert(&mut tx, "before").await;
         let mut inner = tx.begin().await.expect("a savepoint");
         insert(&mut inner, "inside").await;
-        outbox
-            .append(&mut inner, "inside", 1, &BAD)
-            .await
-            .expect_err("refused");
-        inner
-            .rollback()
-            .await
-            .expect("rolled back to the savepoint");
-        outbox
-            .append(&mut tx, "before", 1, &GOOD)
-            .await
-            .expect("appended");
+        outbox.append(&mut inner, "inside", 1, &BAD).await.expect_err("refused");
+        inner.rollback().await.expect("rolled back to the savepoint");
+        outbox.append(&mut tx, "before", 1, &GOOD).await.expect("appended");
         tx.commit().await.expect("nothing refused is left in it");
         let only = (vec!["before".to_owned()], 1);
         assert_eq!(committed_rows(pool).await, only);
@@ -142,14 +124,8 @@ fn savepoint_rollback_undoes_a_failed_append_with_its_row() {
         let mut tx = pool.begin().await.expect("begun");
         let mut inner = tx.begin().await.expect("a savepoint");
         insert(&mut inner, "released").await;
-        outbox
-            .append(&mut inner, "released", 1, &BAD)
-            .await
-            .expect_err("refused");
-        inner
-            .commit()
-            .await
-            .expect("SQLite checks deferred constraints only at commit");
+        outbox.append(&mut inner, "released", 1, &BAD).await.expect_err("refused");
+        inner.commit().await.expect("SQLite checks deferred constraints only at commit");
         assert!(tx.commit().await.is_err());
         assert_eq!(committed_rows(pool).await, only);
     });
@@ -187,9 +163,8 @@ fn append_waits_for_the_write_lock() {
 fn append_fails_without_foreign_keys() {
     run(async |database| {
         let options = SqliteConnectOptions::clone(&database.business.connect_options());
-        let mut connection = SqliteConnection::connect_with(&options.foreign_keys(false))
-            .await
-            .expect("connected");
+        let mut connection =
+            SqliteConnection::connect_with(&options.foreign_keys(false)).await.expect("connected");
         let mut tx = connection.begin().await.expect("begun");
         let refused = Outbox::new().append(&mut tx, "a", 1, &GOOD).await;
         assert!(

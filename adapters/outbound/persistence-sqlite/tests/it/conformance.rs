@@ -60,9 +60,7 @@ impl StoreSubject for Subject {
             let back = format!("UPDATE {table} SET {column} = {column} - $1");
             let back = sqlx::query(AssertSqlSafe(back))
                 .bind(i64::try_from(time.as_micros()).expect("short"));
-            back.execute(&self.0.business)
-                .await
-                .expect("everything stored is older now");
+            back.execute(&self.0.business).await.expect("everything stored is older now");
         }
     }
 
@@ -84,14 +82,8 @@ struct Business(Transaction<'static, Sqlite>, u32);
 impl Writer for Business {
     async fn append(&mut self, append: &Append) -> Result<String, AppendError> {
         self.1 += 1;
-        let drawn = || {
-            format!(
-                "{}-{}-{:?}",
-                append.aggregate_id.trim(),
-                self.1,
-                std::time::Instant::now()
-            )
-        };
+        let drawn =
+            || format!("{}-{}-{:?}", append.aggregate_id.trim(), self.1, std::time::Instant::now());
         let event_id = append.event_id.clone().unwrap_or_else(|| {
             let drawn = drawn();
             Sha256Digest::of(drawn.as_bytes()).to_hex()
@@ -106,11 +98,7 @@ impl Writer for Business {
             index: append.event_index,
             causation_id: append.causation_id.as_deref(),
             tenant_id: append.tenant_id.as_deref(),
-            ..database::append(
-                &append.contract,
-                append.version.cast_signed(),
-                &append.payload,
-            )
+            ..database::append(&append.contract, append.version.cast_signed(), &append.payload)
         };
         match self.0.append(&event).await {
             Ok(()) => Ok(event_id),
@@ -150,9 +138,7 @@ fn published() -> [PublishedContract; 3] {
 }
 
 fn run(_: &str, case: StoreCase) {
-    database::run(&published(), async |database| {
-        case(&Subject(database)).await
-    });
+    database::run(&published(), async |database| case(&Subject(database)).await);
 }
 
 conformance::store!(run);

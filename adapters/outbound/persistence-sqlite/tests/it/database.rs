@@ -30,23 +30,14 @@ pub(crate) fn run<F: Future<Output = ()>>(
     contracts: &[PublishedContract],
     test: impl FnOnce(TestDatabase) -> F,
 ) {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join(FILE);
         let store = SqliteStore::open(&file).await.expect("opened");
-        store
-            .publish(contracts, 1_000_000, TenantMode::Optional)
-            .await
-            .expect("published");
+        store.publish(contracts, 1_000_000, TenantMode::Optional).await.expect("published");
         let business = SqlitePool::connect_lazy_with(SqliteConnectOptions::new().filename(&file));
-        let database = TestDatabase {
-            store,
-            business,
-            folder,
-        };
+        let database = TestDatabase { store, business, folder };
         test(database).await;
     });
 }

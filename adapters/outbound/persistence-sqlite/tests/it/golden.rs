@@ -10,43 +10,33 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 fn golden(name: &str) -> Value {
-    let file = format!(
-        "{}/../../../shared-contract/golden/{name}",
-        env!("CARGO_MANIFEST_DIR")
-    );
+    let file = format!("{}/../../../shared-contract/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("JSON")
 }
 
 pub(crate) fn contracts() -> Vec<PublishedContract> {
     let valid = golden("valid.json");
-    let contracts = valid["contracts"]
-        .as_array()
-        .expect("contracts")
-        .iter()
-        .map(|one| {
-            let text = |name: &str| one[name].as_str().expect("a text").to_owned();
-            PublishedContract {
-                name: text("contract"),
-                version: u32::try_from(one["version"].as_i64().expect("a number")).expect("small"),
-                destination: text("destination"),
-                aggregate: text("aggregate"),
-                ordered: text("ordering") == "aggregate",
-                requeue_horizon: Duration::from_secs(3600),
-                sensitivity: text("sensitivity"),
-                schema: text("schema"),
-            }
-        });
+    let contracts = valid["contracts"].as_array().expect("contracts").iter().map(|one| {
+        let text = |name: &str| one[name].as_str().expect("a text").to_owned();
+        PublishedContract {
+            name: text("contract"),
+            version: u32::try_from(one["version"].as_i64().expect("a number")).expect("small"),
+            destination: text("destination"),
+            aggregate: text("aggregate"),
+            ordered: text("ordering") == "aggregate",
+            requeue_horizon: Duration::from_secs(3600),
+            sensitivity: text("sensitivity"),
+            schema: text("schema"),
+        }
+    });
     contracts.collect()
 }
 
 /// Appends a vector's event, returns its stored envelope, hash and key, and rolls back.
 async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, String), Error> {
     let text = |name: &str| given[name].as_str();
-    let number = |name: &str| {
-        given[name]
-            .as_i64()
-            .map(|number| i32::try_from(number).expect("32 bits"))
-    };
+    let number =
+        |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
     let occurred_at =
         text("occurred_at").map(|at| OffsetDateTime::parse(at, &Rfc3339).expect("an instant"));
     let contract = text("contract").expect("a contract");
@@ -71,10 +61,7 @@ async fn append(pool: &SqlitePool, given: &Value) -> Result<(String, String, Str
     let mut tx = pool.begin().await.expect("begun");
     tx.append(&event).await?;
     let stored = "SELECT CAST(envelope_bytes AS TEXT), lower(hex(envelope_sha256)), partition_key_text FROM outbox_event";
-    Ok(sqlx::query_as(stored)
-        .fetch_one(&mut *tx)
-        .await
-        .expect("one event"))
+    Ok(sqlx::query_as(stored).fetch_one(&mut *tx).await.expect("one event"))
 }
 
 #[test]
@@ -105,11 +92,8 @@ fn invalid_vectors_name_the_invalid_argument() {
             let Err(Error::Refused(findings)) = refused else {
                 panic!("{name}: {refused:?}");
             };
-            let mut fields: Vec<_> = findings
-                .0
-                .iter()
-                .filter_map(|finding| finding.split(':').next())
-                .collect();
+            let mut fields: Vec<_> =
+                findings.0.iter().filter_map(|finding| finding.split(':').next()).collect();
             let mut expected: Vec<_> = case["fields"]
                 .as_array()
                 .expect("fields")
@@ -139,12 +123,7 @@ fn stores_the_golden_trace_context() {
             let stored = sqlx::query_as::<_, (Option<String>, Option<String>)>(stored);
             let stored = stored.fetch_one(&mut *tx).await.expect("stored");
             tx.rollback().await.expect("rolled back");
-            assert_eq!(
-                serde_json::json!(stored),
-                case["stored"],
-                "{}",
-                case["name"]
-            );
+            assert_eq!(serde_json::json!(stored), case["stored"], "{}", case["name"]);
         }
     });
 }

@@ -22,21 +22,14 @@ impl InboxSubject for Subject {
             let fixed = Arc::clone(&fixed);
             Box::pin(async move {
                 let insert = sqlx::query("INSERT INTO effect VALUES ($1)");
-                insert
-                    .bind(event.event_id.as_str())
-                    .execute(&mut *tx)
-                    .await?;
+                insert.bind(event.event_id.as_str()).execute(&mut *tx).await?;
                 if event.event_id.as_str() == "bad" && !fixed.load(Ordering::Relaxed) {
                     return Err("it is bad".into());
                 }
                 Ok(tx)
             })
         });
-        Arc::new(
-            self.database
-                .store
-                .inbox(consumer.clone(), handler, most_stored),
-        )
+        Arc::new(self.database.store.inbox(consumer.clone(), handler, most_stored))
     }
 
     fn operator(&self) -> &dyn OperatorStore {
@@ -53,25 +46,18 @@ impl InboxSubject for Subject {
 
     async fn effects(&self) -> Vec<String> {
         let effects = sqlx::query_scalar("SELECT event_id FROM effect ORDER BY rowid");
-        effects
-            .fetch_all(&self.database.business)
-            .await
-            .expect("read")
+        effects.fetch_all(&self.database.business).await.expect("read")
     }
 
     async fn pass(&self, time: Duration) {
         let back = sqlx::query("UPDATE inbox_consumption SET applied_at = applied_at - $1");
         let back = back.bind(i64::try_from(time.as_micros()).expect("short"));
-        back.execute(&self.database.business)
-            .await
-            .expect("older now");
+        back.execute(&self.database.business).await.expect("older now");
     }
 
     async fn acts(&self) -> u64 {
         let acts = sqlx::query_scalar("SELECT count(*) FROM outbox_audit");
-        acts.fetch_one(&self.database.business)
-            .await
-            .expect("audited")
+        acts.fetch_one(&self.database.business).await.expect("audited")
     }
 }
 

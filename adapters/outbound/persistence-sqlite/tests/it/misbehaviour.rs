@@ -20,17 +20,11 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         let file = folder.path().join("inbox.db");
         let store = SqliteStore::open(&file).await.expect("opened");
         let pool = SqlitePool::connect_lazy_with(SqliteConnectOptions::new().filename(&file));
-        pool.execute("CREATE TABLE effect (event_id TEXT)")
-            .await
-            .expect("a table");
+        pool.execute("CREATE TABLE effect (event_id TEXT)").await.expect("a table");
         let other = pool.clone();
         let handler: Handler<Transaction<'static, Sqlite>> = Arc::new(move |mut tx, event| {
             let (pool, id) = (other.clone(), event.event_id.clone());
-            let behaviour = if id.as_str() == "x" {
-                misbehaviour
-            } else {
-                UsesSavepoint
-            };
+            let behaviour = if id.as_str() == "x" { misbehaviour } else { UsesSavepoint };
             let effect = format!("INSERT INTO effect VALUES ('{id}')");
             Box::pin(async move { behaviour.perform(&mut tx, &pool, effect).await.map(|()| tx) })
         });
@@ -39,11 +33,8 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
 
         // Like a consumer, apply events singly after a failure, and give an event up after its second failure.
         let ids = ["a", "b", "c", "x", "d", "e", "f"];
-        let events = Vec::from_iter(
-            ids.iter()
-                .zip(0..)
-                .map(|(id, at)| Arc::new(event(id, id, at))),
-        );
+        let events =
+            Vec::from_iter(ids.iter().zip(0..).map(|(id, at)| Arc::new(event(id, id, at))));
         let (mut answers, mut size) = (Vec::new(), usize::MAX);
         while answers.len() < ids.len() {
             let batch = &events[answers.len()..];
@@ -57,10 +48,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
 
         // SQLite continues a transaction after a failed statement.
         let is_applied = misbehaviour.commits()
-            || matches!(
-                misbehaviour,
-                Nothing | UsesSavepoint | SwallowsError | BlocksThread
-            );
+            || matches!(misbehaviour, Nothing | UsesSavepoint | SwallowsError | BlocksThread);
         for (id, answer) in ids.into_iter().zip(answers) {
             let effects = sqlx::query_scalar("SELECT count(*) FROM effect WHERE event_id = $1");
             let effects: i64 = effects.bind(id).fetch_one(&pool).await.expect("counted");
@@ -69,9 +57,7 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
                 false => answer != Answer::Stored && effects == 1,
             };
             if !is_right {
-                wrong.push(format!(
-                    "{misbehaviour:?} {id}: {effects} effects, {answer:?}"
-                ));
+                wrong.push(format!("{misbehaviour:?} {id}: {effects} effects, {answer:?}"));
             }
         }
     }

@@ -62,30 +62,23 @@ impl Schema {
             Kind::Map(values) => {
                 json!({ "type": "object", "additionalProperties": self.use_of(*values) })
             }
-            Kind::Union {
-                branches,
-                is_tagged,
-            } => self.any_of(branches, *is_tagged),
+            Kind::Union { branches, is_tagged } => self.any_of(branches, *is_tagged),
             Kind::Record(fields) => {
                 let required = fields
                     .iter()
                     .filter(|field| !self.has_usable_default(field))
                     .map(|field| field.name.as_str());
                 let property = |field: &Field| (field.name.clone(), self.use_of(field.index));
-                object(
-                    fields.iter().map(property).collect(),
-                    &Vec::from_iter(required),
-                )
+                object(fields.iter().map(property).collect(), &Vec::from_iter(required))
             }
         }
     }
 
     fn any_of(&self, branches: &[usize], is_tagged: bool) -> Value {
         let branch = |index: &usize| match &self.types[*index] {
-            own if is_tagged && !own.is_null() => object(
-                Map::from_iter([(own.name.clone(), self.use_of(*index))]),
-                &[&own.name],
-            ),
+            own if is_tagged && !own.is_null() => {
+                object(Map::from_iter([(own.name.clone(), self.use_of(*index))]), &[&own.name])
+            }
             _ => self.use_of(*index),
         };
         match *branches {

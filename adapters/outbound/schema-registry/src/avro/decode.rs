@@ -17,11 +17,7 @@ struct Reader<'a> {
 
 impl Schema {
     pub(crate) fn decode(&self, body: &[u8]) -> Result<String, BodyError> {
-        let mut reader = Reader {
-            types: &self.types,
-            rest: body,
-            output: Output::for_body(body),
-        };
+        let mut reader = Reader { types: &self.types, rest: body, output: Output::for_body(body) };
         match &self.types[0] {
             // Confluent's serializer writes such a value, which is usually a key, without its length.
             root if matches!(root.kind, Kind::Bytes) => reader.binary(body.len(), root.logical)?,
@@ -61,28 +57,19 @@ impl<'a> Reader<'a> {
                     None => self.output.value(number),
                 }
             }
-            Kind::Float => self
-                .array()
-                .and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
-            Kind::Double => self
-                .array()
-                .and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
+            Kind::Float => self.array().and_then(|bytes| self.float(f32::from_le_bytes(bytes))),
+            Kind::Double => self.array().and_then(|bytes| self.float(f64::from_le_bytes(bytes))),
             Kind::String => self.text().and_then(|text| self.output.value(text)),
             Kind::Bytes => self.length().and_then(|size| self.binary(size, *logical)),
             Kind::Fixed(size) => self.binary(*size, *logical),
-            Kind::Enum(symbols) => self
-                .choose(symbols)
-                .and_then(|symbol| self.output.value(symbol)),
+            Kind::Enum(symbols) => {
+                self.choose(symbols).and_then(|symbol| self.output.value(symbol))
+            }
             Kind::Array(items) => self.blocks(["[", "]"], |reader| reader.value(*items, depth + 1)),
             Kind::Map(values) => self.blocks(["{", "}"], |reader| {
-                reader
-                    .text()
-                    .and_then(|key| reader.member(key, *values, depth))
+                reader.text().and_then(|key| reader.member(key, *values, depth))
             }),
-            Kind::Union {
-                branches,
-                is_tagged,
-            } => match *self.choose(branches)? {
+            Kind::Union { branches, is_tagged } => match *self.choose(branches)? {
                 branch if *is_tagged && !self.types[branch].is_null() => {
                     self.object([(&self.types[branch].name, branch)], depth)
                 }
@@ -163,9 +150,9 @@ impl<'a> Reader<'a> {
     }
 
     fn choose<T>(&mut self, choices: &'a [T]) -> Result<&'a T, BodyError> {
-        choices.get(self.length()?).ok_or(BodyError::Invalid(
-            "it has an unknown enum symbol or union branch",
-        ))
+        choices
+            .get(self.length()?)
+            .ok_or(BodyError::Invalid("it has an unknown enum symbol or union branch"))
     }
 
     fn length(&mut self) -> Result<usize, BodyError> {

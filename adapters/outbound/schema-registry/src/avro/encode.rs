@@ -26,10 +26,7 @@ type Written = Result<(), EncodeError>;
 
 /// The error for a value that breaks a rule. Each enclosing value extends its pointer with [`within`].
 fn mismatch(rule: impl Into<String>) -> EncodeError {
-    EncodeError::Avro {
-        pointer: String::new(),
-        rule: rule.into(),
-    }
+    EncodeError::Avro { pointer: String::new(), rule: rule.into() }
 }
 
 fn within(segment: impl std::fmt::Display, mut error: EncodeError) -> EncodeError {
@@ -54,21 +51,13 @@ impl Schema {
     /// Whether a field has a default that fits its type. A registry also accepts one that does not.
     pub(super) fn has_usable_default(&self, field: &Field) -> bool {
         field.default.as_ref().is_some_and(|default| {
-            let written = self
-                .writer(&mut Vec::new(), true)
-                .value(field.index, default);
+            let written = self.writer(&mut Vec::new(), true).value(field.index, default);
             written.is_ok()
         })
     }
 
     fn writer<'a>(&'a self, body: &'a mut Vec<u8>, in_default: bool) -> Writer<'a> {
-        Writer {
-            types: &self.types,
-            body,
-            in_default,
-            default_values: 0,
-            depth: 0,
-        }
+        Writer { types: &self.types, body, in_default, default_values: 0, depth: 0 }
     }
 }
 
@@ -92,9 +81,7 @@ impl Writer<'_> {
             (Kind::Record(fields), Value::Object(members)) => self.record(fields, members),
             (Kind::Array(items), Value::Array(values)) => {
                 self.block(values.iter().enumerate(), |writer, (place, item)| {
-                    writer
-                        .value(*items, item)
-                        .map_err(|error| within(place, error))
+                    writer.value(*items, item).map_err(|error| within(place, error))
                 })
             }
             (Kind::Map(values), Value::Object(members)) => {
@@ -103,27 +90,17 @@ impl Writer<'_> {
                 // A key is data, so an error does not name it.
                 self.block(entries.into_iter(), |writer, (key, item)| {
                     writer.bytes(key.as_bytes());
-                    writer
-                        .value(*values, item)
-                        .map_err(|error| within("*", error))
+                    writer.value(*values, item).map_err(|error| within("*", error))
                 })
             }
             (Kind::Union { branches, .. }, _) if self.in_default => {
                 self.union_default(branches, value)
             }
-            (
-                Kind::Union {
-                    branches,
-                    is_tagged,
-                },
-                _,
-            ) => self.union(branches, *is_tagged, value),
-            _ => self
-                .scalar(expected, value)
-                .ok_or_else(|| match expected.logical {
-                    Some(logical) => mismatch(format!("must be {}", logical.rule())),
-                    None => mismatch(format!("does not fit the Avro type {}", expected.name)),
-                }),
+            (Kind::Union { branches, is_tagged }, _) => self.union(branches, *is_tagged, value),
+            _ => self.scalar(expected, value).ok_or_else(|| match expected.logical {
+                Some(logical) => mismatch(format!("must be {}", logical.rule())),
+                None => mismatch(format!("does not fit the Avro type {}", expected.name)),
+            }),
         };
         self.depth -= 1;
         written
@@ -164,10 +141,9 @@ impl Writer<'_> {
     fn union(&mut self, branches: &[usize], is_tagged: bool, value: &Value) -> Written {
         let (label, inner) = match value {
             Value::Null => ("null", value),
-            Value::Object(members) if is_tagged && members.len() == 1 => members
-                .iter()
-                .next()
-                .map_or(("", value), |(tag, inner)| (tag.as_str(), inner)),
+            Value::Object(members) if is_tagged && members.len() == 1 => {
+                members.iter().next().map_or(("", value), |(tag, inner)| (tag.as_str(), inner))
+            }
             _ if is_tagged => ("", value),
             Value::Bool(_) => ("boolean", value),
             Value::Number(_) => ("number", value),
@@ -175,27 +151,18 @@ impl Writer<'_> {
             Value::Array(_) => ("array", value),
             Value::Object(_) => ("object", value),
         };
-        let labels = branches.iter().map(|index| &self.types[*index]).map(|one| {
-            if is_tagged {
-                &one.name
+        let labels = branches
+            .iter()
+            .map(|index| &self.types[*index])
+            .map(|one| if is_tagged { &one.name } else { one.json_type() });
+        let place = labels.clone().position(|other| other == label).ok_or_else(|| {
+            let form = if is_tagged {
+                "an object whose only key is one of"
             } else {
-                one.json_type()
-            }
-        });
-        let place = labels
-            .clone()
-            .position(|other| other == label)
-            .ok_or_else(|| {
-                let form = if is_tagged {
-                    "an object whose only key is one of"
-                } else {
-                    "one of these types:"
-                };
-                mismatch(format!(
-                    "must be {form} {}",
-                    labels.collect::<Vec<_>>().join(", ")
-                ))
-            })?;
+                "one of these types:"
+            };
+            mismatch(format!("must be {form} {}", labels.collect::<Vec<_>>().join(", ")))
+        })?;
         self.length(place);
         self.value(branches[place], inner)
     }
@@ -213,10 +180,8 @@ impl Writer<'_> {
     }
 
     fn scalar(&mut self, expected: &Type, value: &Value) -> Option<()> {
-        let (logical, in_default) = (
-            expected.logical.filter(|_| !self.in_default),
-            self.in_default,
-        );
+        let (logical, in_default) =
+            (expected.logical.filter(|_| !self.in_default), self.in_default);
         let long = || match logical {
             Some(logical) => logical.parse_time(value.as_str()?),
             // JSON Schema counts 1.0 as an integer.
@@ -229,10 +194,9 @@ impl Writer<'_> {
         };
         let binary = |size| match (logical, value.as_str()?) {
             (Some(Logical::Decimal(decimal)), text) => decimal.parse(text, size),
-            (_, text) if in_default => text
-                .chars()
-                .map(|letter| u8::try_from(letter).ok())
-                .collect(),
+            (_, text) if in_default => {
+                text.chars().map(|letter| u8::try_from(letter).ok()).collect()
+            }
             (_, text) => STANDARD.decode(text).ok(),
         };
         match &expected.kind {
@@ -241,16 +205,14 @@ impl Writer<'_> {
             Kind::Int => write_long(self.body, i32::try_from(long()?).ok()?.into()),
             Kind::Long => write_long(self.body, long()?),
             Kind::Float => self.body.extend(
-                Some(value.as_f64()? as f32)
-                    .filter(|number| number.is_finite())?
-                    .to_le_bytes(),
+                Some(value.as_f64()? as f32).filter(|number| number.is_finite())?.to_le_bytes(),
             ),
             Kind::Double => self.body.extend(value.as_f64()?.to_le_bytes()),
             Kind::String => self.bytes(value.as_str()?.as_bytes()),
             Kind::Bytes => self.bytes(&binary(0)?),
-            Kind::Fixed(size) => self
-                .body
-                .extend(binary(*size).filter(|bytes| bytes.len() == *size)?),
+            Kind::Fixed(size) => {
+                self.body.extend(binary(*size).filter(|bytes| bytes.len() == *size)?)
+            }
             Kind::Enum(symbols) => self.length(symbols.iter().position(|symbol| value == symbol)?),
             Kind::Array(_) | Kind::Map(_) | Kind::Union { .. } | Kind::Record(_) => return None,
         }

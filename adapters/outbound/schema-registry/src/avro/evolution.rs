@@ -43,14 +43,11 @@ impl Comparison<'_> {
         let mut report = |reason: String| self.reasons.push(format!("{place}: {reason}"));
         match (&from.kind, &to.kind) {
             (Kind::Union { branches, .. }, _) => {
-                self.pending
-                    .extend(branches.iter().map(|branch| (*branch, read, place.clone())));
+                self.pending.extend(branches.iter().map(|branch| (*branch, read, place.clone())));
             }
             (_, Kind::Union { branches, .. }) => {
                 let first = |fits: fn(&Type, &Type) -> bool| {
-                    branches
-                        .iter()
-                        .find(|branch| fits(from, &reader.types[**branch]))
+                    branches.iter().find(|branch| fits(from, &reader.types[**branch]))
                 };
                 match first(is_same).or_else(|| first(is_promoted)) {
                     Some(branch) => self.pending.push((written, *branch, place)),
@@ -66,10 +63,7 @@ impl Comparison<'_> {
                 self.fields(old, new, &to.name);
             }
             _ if !is_same(from, to) && !is_promoted(from, to) => {
-                report(format!(
-                    "the Avro type {} cannot be read as {}",
-                    from.name, to.name
-                ));
+                report(format!("the Avro type {} cannot be read as {}", from.name, to.name));
             }
             _ if !Logical::is_read_as(from.logical, to.logical) => {
                 report("the logical type or its parameters differ, and Avro does not convert the value".to_owned());
@@ -107,9 +101,8 @@ impl Comparison<'_> {
             } else if let Some(source) = named.or(aliased) {
                 self.pending.push((source.index, field.index, place));
             } else if !self.reader.has_usable_default(field) {
-                self.reasons.push(format!(
-                    "{place}: the writer lacks this field, and it has no default"
-                ));
+                self.reasons
+                    .push(format!("{place}: the writer lacks this field, and it has no default"));
             }
         }
     }

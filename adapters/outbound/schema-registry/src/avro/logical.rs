@@ -12,10 +12,8 @@ use time::format_description::well_known::Rfc3339;
 /// A decimal with more digits is treated as bytes. Go's patterns allow no longer repetition.
 const MAX_PRECISION: usize = 1_000;
 /// Patterns for a year and for a leap year. `NANOSECOND_YEARS` has only the years that fit in 64 bits of nanoseconds.
-const YEARS: [&str; 2] = [
-    "[0-9]{4}",
-    "[0-9]{2}(?:0[48]|[2468][048]|[13579][26])|(?:[02468][048]|[13579][26])00",
-];
+const YEARS: [&str; 2] =
+    ["[0-9]{4}", "[0-9]{2}(?:0[48]|[2468][048]|[13579][26])|(?:[02468][048]|[13579][26])00"];
 const NANOSECOND_YEARS: [&str; 2] = [
     "167[89]|16[89][0-9]|(?:1[7-9]|2[01])[0-9]{2}|22[0-5][0-9]|226[01]",
     "168[048]|169[26]|(?:1[7-9]|2[01])(?:0[48]|[2468][048]|[13579][26])|2000|22(?:0[48]|[24][048]|[135][26]|60)",
@@ -55,11 +53,7 @@ pub(crate) fn timestamp_schema(digits: u32, counts_nanoseconds: bool) -> Value {
 
 fn date_pattern(counts_nanoseconds: bool) -> String {
     const DAYS: &str = "(?:0[1-9]|1[0-2])-(?:0[1-9]|1[0-9]|2[0-8])|(?:0[13-9]|1[0-2])-(?:29|30)|(?:0[13578]|1[02])-31";
-    let [years, leap_years] = if counts_nanoseconds {
-        NANOSECOND_YEARS
-    } else {
-        YEARS
-    };
+    let [years, leap_years] = if counts_nanoseconds { NANOSECOND_YEARS } else { YEARS };
     format!("(?:(?:{years})-(?:{DAYS})|(?:{leap_years})-02-29)")
 }
 
@@ -120,18 +114,12 @@ impl Logical {
     /// What a value must be, for an error message.
     pub(super) fn rule(self) -> String {
         match self {
-            Self::Decimal(Decimal {
-                precision,
-                zeros: zeros @ 1..,
-                ..
-            }) => {
+            Self::Decimal(Decimal { precision, zeros: zeros @ 1.., .. }) => {
                 format!(
                     "a decimal string with at most {precision} digits followed by {zeros} zeros"
                 )
             }
-            Self::Decimal(Decimal {
-                precision, scale, ..
-            }) => format!(
+            Self::Decimal(Decimal { precision, scale, .. }) => format!(
                 "a decimal string with at most {} digits before the point and {scale} after it",
                 precision - scale
             ),
@@ -200,19 +188,11 @@ impl Decimal {
         let precision = usize::try_from(definition["precision"].as_u64()?).ok()?;
         let is_valid =
             (scale.max(1)..=MAX_PRECISION).contains(&precision) && zeros <= MAX_PRECISION;
-        is_valid.then_some(Self {
-            precision,
-            scale,
-            zeros,
-        })
+        is_valid.then_some(Self { precision, scale, zeros })
     }
 
     fn json_schema(self, kind: &Kind) -> Value {
-        let Self {
-            mut precision,
-            scale,
-            zeros,
-        } = self;
+        let Self { mut precision, scale, zeros } = self;
         // A registry accepts more digits than a fixed type can hold. One bit is the sign, and log10(2) > 0.3010299.
         if let Kind::Fixed(size) = kind {
             precision = precision.min((size * 8).saturating_sub(1) * 3_010_299 / 10_000_000);
@@ -240,11 +220,8 @@ impl Decimal {
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let is_number =
             |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let (short_whole, short_fraction, scale) = (
-            whole.trim_start_matches('0'),
-            fraction.trim_end_matches('0'),
-            self.scale,
-        );
+        let (short_whole, short_fraction, scale) =
+            (whole.trim_start_matches('0'), fraction.trim_end_matches('0'), self.scale);
         let short_whole = match short_whole {
             "" => "",
             _ => short_whole.strip_suffix(&"0".repeat(self.zeros))?,
@@ -256,15 +233,10 @@ impl Decimal {
         {
             return None;
         }
-        let unscaled: BigInt = format!("{sign}0{short_whole}{short_fraction:0<scale$}")
-            .parse()
-            .ok()?;
+        let unscaled: BigInt =
+            format!("{sign}0{short_whole}{short_fraction:0<scale$}").parse().ok()?;
         let bytes = unscaled.to_signed_bytes_be();
-        let padding = if unscaled.sign() == Sign::Minus {
-            0xFF
-        } else {
-            0
-        };
+        let padding = if unscaled.sign() == Sign::Minus { 0xFF } else { 0 };
         Some([vec![padding; size.saturating_sub(bytes.len())], bytes].concat())
     }
 
@@ -273,25 +245,10 @@ impl Decimal {
         let unscaled = Some(BigInt::from_signed_bytes_be(bytes))
             .filter(|number| number.bits() <= 4 * MAX_PRECISION as u64)?;
         let unscaled = unscaled * BigInt::from(10).pow(u32::try_from(self.zeros).ok()?);
-        let digits = format!(
-            "{:0>width$}",
-            unscaled.magnitude().to_string(),
-            width = self.scale + 1
-        );
+        let digits =
+            format!("{:0>width$}", unscaled.magnitude().to_string(), width = self.scale + 1);
         let (whole, fraction) = digits.split_at(digits.len() - self.scale);
-        let sign = if unscaled.sign() == Sign::Minus {
-            "-"
-        } else {
-            ""
-        };
-        Some(
-            [
-                sign,
-                whole,
-                if fraction.is_empty() { "" } else { "." },
-                fraction,
-            ]
-            .concat(),
-        )
+        let sign = if unscaled.sign() == Sign::Minus { "-" } else { "" };
+        Some([sign, whole, if fraction.is_empty() { "" } else { "." }, fraction].concat())
     }
 }

@@ -79,33 +79,23 @@ struct Field {
 impl Schema {
     /// Compiles the result of [`inline`].
     pub(crate) fn parse(document: &Value, message: &str) -> Result<Self, SchemaError> {
-        let mut schema = Self {
-            message: message.to_owned(),
-            ..Self::default()
-        };
+        let mut schema = Self { message: message.to_owned(), ..Self::default() };
         schema.add(document, "")?;
         Ok(schema)
     }
 
     /// `field` names the nearest field around the definition.
     fn add(&mut self, definition: &Value, field: &str) -> Result<usize, SchemaError> {
-        let keyword = definition
-            .as_str()
-            .or(definition["type"].as_str())
-            .unwrap_or("union");
+        let keyword = definition.as_str().or(definition["type"].as_str()).unwrap_or("union");
         // A named type may be called `record` or `array`, and is referred to only by a string.
         let is_reference = definition.is_string() && !names::PRIMITIVES.contains(&keyword);
         if let Some(index) = self.named.get(keyword).filter(|_| is_reference) {
             return Ok(*index);
         }
         let (index, own_name) = (self.types.len(), full_name(definition, ""));
-        self.named
-            .extend(own_name.clone().map(|name| (name, index)));
+        self.named.extend(own_name.clone().map(|name| (name, index)));
         // A record is an object also while its fields refer back to it.
-        self.types.push(Type {
-            kind: Kind::Record(Vec::new()),
-            ..Type::default()
-        });
+        self.types.push(Type { kind: Kind::Record(Vec::new()), ..Type::default() });
         let name = own_name.unwrap_or_else(|| keyword.to_owned());
         let invalid = |part: &str| SchemaError(format!("Avro type {name} has no valid {part}"));
         let kind = match keyword {
@@ -124,9 +114,7 @@ impl Schema {
                     .map_err(|_| invalid("symbols"))?,
             ),
             "fixed" => {
-                let size = definition["size"]
-                    .as_u64()
-                    .filter(|size| *size <= MAX_FIXED_BYTES);
+                let size = definition["size"].as_u64().filter(|size| *size <= MAX_FIXED_BYTES);
                 Kind::Fixed(size.ok_or_else(|| invalid("size of up to 64 KiB"))? as usize)
             }
             "record" | "error" => {
@@ -135,10 +123,8 @@ impl Schema {
                     .ok_or_else(|| invalid("fields"))?
                     .iter()
                     .map(|field| {
-                        let own = field["name"]
-                            .as_str()
-                            .ok_or_else(|| invalid("field name"))?
-                            .to_owned();
+                        let own =
+                            field["name"].as_str().ok_or_else(|| invalid("field name"))?.to_owned();
                         Ok(Field {
                             index: self.add(&field["type"], &format!("{name}.{own}"))?,
                             name: own,
@@ -170,18 +156,11 @@ impl Schema {
     }
 
     fn union(&mut self, definitions: &[Value], field: &str) -> Result<Kind, SchemaError> {
-        let branches = definitions
-            .iter()
-            .map(|one| self.add(one, field))
-            .collect::<Result<Vec<_>, _>>()?;
-        let json_types: std::collections::BTreeSet<_> = branches
-            .iter()
-            .map(|index| self.types[*index].json_type())
-            .collect();
-        Ok(Kind::Union {
-            is_tagged: json_types.len() < branches.len(),
-            branches,
-        })
+        let branches =
+            definitions.iter().map(|one| self.add(one, field)).collect::<Result<Vec<_>, _>>()?;
+        let json_types: std::collections::BTreeSet<_> =
+            branches.iter().map(|index| self.types[*index].json_type()).collect();
+        Ok(Kind::Union { is_tagged: json_types.len() < branches.len(), branches })
     }
 }
 

@@ -5,9 +5,8 @@ use serde_json::Value;
 use shared_contract::json::MAXIMUM_DEPTH;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) const PRIMITIVES: [&str; 8] = [
-    "null", "boolean", "int", "long", "float", "double", "bytes", "string",
-];
+pub(super) const PRIMITIVES: [&str; 8] =
+    ["null", "boolean", "int", "long", "float", "double", "bytes", "string"];
 const COMPLEX: [&str; 6] = ["record", "error", "enum", "fixed", "array", "map"];
 
 #[derive(Default)]
@@ -52,23 +51,15 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
 
 /// The full name of a record, enum or fixed type that is defined within `namespace`.
 pub(crate) fn full_name(definition: &Value, namespace: &str) -> Option<String> {
-    let is_named = matches!(
-        definition["type"].as_str()?,
-        "record" | "error" | "enum" | "fixed"
-    );
+    let is_named = matches!(definition["type"].as_str()?, "record" | "error" | "enum" | "fixed");
     let name = definition["name"].as_str().filter(|_| is_named)?;
-    Some(qualify(
-        name,
-        definition["namespace"].as_str().unwrap_or(namespace),
-    ))
+    Some(qualify(name, definition["namespace"].as_str().unwrap_or(namespace)))
 }
 
 /// The former names of a type or field, within `namespace`.
 pub(super) fn aliases(definition: &Value, namespace: &str) -> Vec<String> {
     let aliases = definition["aliases"].as_array().into_iter().flatten();
-    aliases
-        .filter_map(|alias| Some(qualify(alias.as_str()?, namespace)))
-        .collect()
+    aliases.filter_map(|alias| Some(qualify(alias.as_str()?, namespace))).collect()
 }
 
 fn qualify(name: &str, namespace: &str) -> String {
@@ -95,22 +86,12 @@ impl<'a> Names<'a> {
         if let Some(name) = &name {
             self.definitions.entry(name.clone()).or_insert(schema);
         }
-        let fields = schema["fields"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|field| &field["type"]);
+        let fields = schema["fields"].as_array().into_iter().flatten().map(|field| &field["type"]);
         let members = ["type", "items", "values"]
             .into_iter()
             .filter(|member| *member != "type" || !COMPLEX.iter().any(|one| schema["type"] == *one))
             .filter_map(|member| schema.get(member));
-        for inner in schema
-            .as_array()
-            .into_iter()
-            .flatten()
-            .chain(fields)
-            .chain(members)
-        {
+        for inner in schema.as_array().into_iter().flatten().chain(fields).chain(members) {
             self.collect(inner, namespace, outline);
         }
         outline.defined.extend(name);
@@ -183,12 +164,7 @@ impl<'a> Names<'a> {
         let (mut copy, (namespace, short)) = (definition.clone(), split(name));
         copy["name"] = short.into();
         copy["namespace"] = namespace.into();
-        for field in copy
-            .get_mut("fields")
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
+        for field in copy.get_mut("fields").and_then(Value::as_array_mut).into_iter().flatten() {
             field["type"] = self.resolve(&field["type"], namespace, depth + 1)?;
         }
         Ok(copy)

@@ -15,23 +15,14 @@ impl Schema {
     pub(super) fn event(&self) -> Result<EventRecord, SchemaError> {
         let branches = match &self.types[0].kind {
             Kind::Record(_) => {
-                return Ok(EventRecord {
-                    index: 0,
-                    branch: None,
-                });
+                return Ok(EventRecord { index: 0, branch: None });
             }
             Kind::Union { branches, .. } => &branches[..],
             _ => &[],
         };
         let records = || {
             (0..).zip(branches).filter_map(|(branch, &index)| {
-                Some((
-                    self.record_name(index)?,
-                    EventRecord {
-                        index,
-                        branch: Some(branch),
-                    },
-                ))
+                Some((self.record_name(index)?, EventRecord { index, branch: Some(branch) }))
             })
         };
         if let Some((_, event)) = records().find(|(name, _)| *name == self.message) {
@@ -56,10 +47,7 @@ impl Schema {
     /// The full name of the record in a body, and whether its JSON is wrapped in that name.
     pub(crate) fn record_type(&self, mut body: &[u8]) -> Option<(String, bool)> {
         let (index, is_wrapped) = match &self.types[0].kind {
-            Kind::Union {
-                branches,
-                is_tagged,
-            } => {
+            Kind::Union { branches, is_tagged } => {
                 let branch = usize::try_from(read_long(&mut body).ok()?).ok()?;
                 (*branches.get(branch)?, *is_tagged)
             }

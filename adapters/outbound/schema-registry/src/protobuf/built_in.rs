@@ -52,7 +52,5 @@ pub(crate) fn built_in(name: &str) -> Option<String> {
     let stem = name.strip_suffix(".proto")?;
     let (_, declarations) = FILES.iter().find(|(known, _)| *known == stem)?;
     let package = stem.rsplit_once('/')?.0.replace('/', ".");
-    Some(format!(
-        "syntax = 'proto3'; package {package}; {declarations}"
-    ))
+    Some(format!("syntax = 'proto3'; package {package}; {declarations}"))
 }

@@ -19,9 +19,7 @@ impl Schema {
         messages.retain(|_, message| {
             message == event || !message.is_map_entry() && well_known(message).is_none()
         });
-        let definitions = messages
-            .into_iter()
-            .map(|(name, message)| (name, definition(&message)));
+        let definitions = messages.into_iter().map(|(name, message)| (name, definition(&message)));
         Ok(document(event.full_name(), definitions.collect()))
     }
 }
@@ -32,9 +30,7 @@ fn definition(message: &MessageDescriptor) -> Value {
         .iter()
         .filter(|field| field.cardinality() == Cardinality::Required)
         .map(FieldDescriptor::json_name);
-    let properties = fields
-        .iter()
-        .map(|field| (field.json_name().to_owned(), property(field)));
+    let properties = fields.iter().map(|field| (field.json_name().to_owned(), property(field)));
     let mut schema = object(properties.collect(), &Vec::from_iter(required));
     // Each field of a oneof excludes the earlier ones.
     for oneof in message.oneofs() {
@@ -87,10 +83,9 @@ fn value(kind: &Kind) -> Value {
         Kind::Float => float(3.402_823_4e38),
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => integer(i32::MIN, i32::MAX),
         Kind::Uint32 | Kind::Fixed32 => integer(0, u32::MAX),
-        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => or_text(
-            integer(i64::MIN, i64::MAX),
-            integer_pattern(i64::MIN, i64::MAX.unsigned_abs()),
-        ),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+            or_text(integer(i64::MIN, i64::MAX), integer_pattern(i64::MIN, i64::MAX.unsigned_abs()))
+        }
         Kind::Uint64 | Kind::Fixed64 => or_text(integer(0, u64::MAX), integer_pattern(0, u64::MAX)),
         Kind::Bool => json!({ "type": "boolean" }),
         Kind::String => json!({ "type": "string" }),
@@ -109,28 +104,24 @@ fn value(kind: &Kind) -> Value {
 
 /// The messages that have a JSON form of their own.
 pub(super) fn well_known(message: &MessageDescriptor) -> Option<Value> {
-    Some(
-        match message.full_name().strip_prefix("google.protobuf.")? {
-            "Timestamp" => {
-                // In UTC, it must be in the years 1 to 9999.
-                let outside = "^(?:0000|0001-01-01T.*[+].*[1-9]|9999-12-31T.*-.*[1-9])";
-                let mut schema = timestamp_schema(9, false);
-                schema["not"] = json!({ "type": "string", "pattern": outside });
-                schema
-            }
-            "Duration" => {
-                let seconds = integer_pattern(0, MAX_DURATION_SECONDS);
-                let seconds = seconds.trim_matches(['^', '$']);
-                text(&format!(r"-?{seconds}(?:\.[0-9]{{1,9}})?s"), "90s")
-            }
-            "FieldMask" => text("[A-Za-z0-9.,]*", "name"),
-            "Struct" => json!({ "type": "object", "additionalProperties": true }),
-            "ListValue" => json!({ "type": "array" }),
-            "Value" => json!(true),
-            wrapper if wrapper.ends_with("Value") => {
-                value(&message.get_field_by_name("value")?.kind())
-            }
-            _ => return None,
-        },
-    )
+    Some(match message.full_name().strip_prefix("google.protobuf.")? {
+        "Timestamp" => {
+            // In UTC, it must be in the years 1 to 9999.
+            let outside = "^(?:0000|0001-01-01T.*[+].*[1-9]|9999-12-31T.*-.*[1-9])";
+            let mut schema = timestamp_schema(9, false);
+            schema["not"] = json!({ "type": "string", "pattern": outside });
+            schema
+        }
+        "Duration" => {
+            let seconds = integer_pattern(0, MAX_DURATION_SECONDS);
+            let seconds = seconds.trim_matches(['^', '$']);
+            text(&format!(r"-?{seconds}(?:\.[0-9]{{1,9}})?s"), "90s")
+        }
+        "FieldMask" => text("[A-Za-z0-9.,]*", "name"),
+        "Struct" => json!({ "type": "object", "additionalProperties": true }),
+        "ListValue" => json!({ "type": "array" }),
+        "Value" => json!(true),
+        wrapper if wrapper.ends_with("Value") => value(&message.get_field_by_name("value")?.kind()),
+        _ => return None,
+    })
 }

@@ -49,43 +49,28 @@ fn conflict(written: &MessageDescriptor, field: &FieldDescriptor) -> Option<Stri
     let source = source?;
     let (from, to) = (source.kind(), field.kind());
     if source.json_name() != field.json_name() {
-        Some(format!(
-            "its number {number} is written for the field {}",
-            source.json_name()
-        ))
+        Some(format!("its number {number} is written for the field {}", source.json_name()))
     } else if (source.is_list(), source.is_map()) != (field.is_list(), field.is_map()) {
         Some("it changes between a single value, a list and a map".to_owned())
     } else if let (Kind::Enum(from), Kind::Enum(to)) = (&from, &to)
         && let Some(value) = from.values().find(|value| {
-            to.get_value_by_name(value.name())
-                .is_none_or(|other| other.number() != value.number())
+            to.get_value_by_name(value.name()).is_none_or(|other| other.number() != value.number())
         })
     {
-        Some(format!(
-            "the reader lacks the enum value {} = {}",
-            value.name(),
-            value.number()
-        ))
+        Some(format!("the reader lacks the enum value {} = {}", value.name(), value.number()))
     } else if !is_read_as(&from, &to) {
-        Some(format!(
-            "the Protobuf type {from:?} cannot be read as {to:?}"
-        ))
+        Some(format!("the Protobuf type {from:?} cannot be read as {to:?}"))
     } else if !is_required(&source) && default_of(&source) != default_of(field) {
         Some("its default value differs".to_owned())
     } else {
         let oneof = field.containing_oneof()?;
-        let rival = oneof
-            .fields()
-            .filter_map(|other| written.get_field(other.number()))
-            .find(|other| {
+        let rival =
+            oneof.fields().filter_map(|other| written.get_field(other.number())).find(|other| {
                 *other != source
                     && (source.containing_oneof().is_none()
                         || other.containing_oneof() != source.containing_oneof())
             })?;
-        Some(format!(
-            "it shares a oneof with {}, but the writer may set both",
-            rival.name()
-        ))
+        Some(format!("it shares a oneof with {}, but the writer may set both", rival.name()))
     }
 }
 

@@ -79,11 +79,7 @@ impl Writer<'_> {
     fn unpack(&mut self, any: &DynamicMessage, depth: usize) -> Written {
         let (url, bytes) = (any.get_field_by_number(1), any.get_field_by_number(2));
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
-        let bytes = bytes
-            .as_deref()
-            .and_then(Value::as_bytes)
-            .cloned()
-            .unwrap_or_default();
+        let bytes = bytes.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
         if url.is_empty() && bytes.is_empty() {
             return Ok(());
         }
@@ -108,29 +104,17 @@ impl Writer<'_> {
     fn fields(&mut self, mut message: DynamicMessage, depth: usize) -> Written {
         let holds_any = |value: &Value| messages_in(value).any(has_any);
         let fields = Vec::from_iter(
-            message
-                .fields()
-                .filter_map(|(field, value)| holds_any(value).then_some(field)),
+            message.fields().filter_map(|(field, value)| holds_any(value).then_some(field)),
         );
         let extensions = Vec::from_iter(
-            message
-                .extensions()
-                .filter_map(|(field, value)| holds_any(value).then_some(field)),
+            message.extensions().filter_map(|(field, value)| holds_any(value).then_some(field)),
         );
         let mut taken = BTreeMap::new();
         for field in &fields {
-            taken.extend(
-                message
-                    .take_field(field)
-                    .map(|value| (field.json_name(), value)),
-            );
+            taken.extend(message.take_field(field).map(|value| (field.json_name(), value)));
         }
         for field in &extensions {
-            taken.extend(
-                message
-                    .take_extension(field)
-                    .map(|value| (field.json_name(), value)),
-            );
+            taken.extend(message.take_extension(field).map(|value| (field.json_name(), value)));
         }
         let rest: BTreeMap<String, Box<RawValue>> =
             serde_json::from_str(&self.serialize(&message)?)
@@ -186,18 +170,12 @@ fn key_text(key: MapKey) -> String {
 fn messages_in(value: &Value) -> impl Iterator<Item = &DynamicMessage> {
     let items = value.as_list().into_iter().flatten();
     let entries = value.as_map().into_iter().flat_map(|map| map.values());
-    items
-        .chain(entries)
-        .chain([value])
-        .filter_map(Value::as_message)
+    items.chain(entries).chain([value]).filter_map(Value::as_message)
 }
 
 fn children(message: &DynamicMessage) -> Vec<&DynamicMessage> {
     let fields = message.fields().map(|(_, value)| value);
-    fields
-        .chain(message.extensions().map(|(_, value)| value))
-        .flat_map(messages_in)
-        .collect()
+    fields.chain(message.extensions().map(|(_, value)| value)).flat_map(messages_in).collect()
 }
 
 fn has_any(message: &DynamicMessage) -> bool {
@@ -205,9 +183,7 @@ fn has_any(message: &DynamicMessage) -> bool {
 }
 
 fn has_unordered_map(message: &DynamicMessage) -> bool {
-    message
-        .fields()
-        .any(|(_, value)| value.as_map().is_some_and(|map| map.len() > 1))
+    message.fields().any(|(_, value)| value.as_map().is_some_and(|map| map.len() > 1))
         || children(message).into_iter().any(has_unordered_map)
 }
 
@@ -222,9 +198,7 @@ fn sorted(json: &str) -> serde_json::Result<Box<RawValue>> {
         Some(b'[') => {
             let items = serde_json::from_str::<Vec<&RawValue>>(json)?.into_iter();
             to_raw_value(
-                &items
-                    .map(|item| sorted(item.get()))
-                    .collect::<serde_json::Result<Vec<_>>>()?,
+                &items.map(|item| sorted(item.get())).collect::<serde_json::Result<Vec<_>>>()?,
             )
         }
         _ => RawValue::from_string(json.to_owned()),
@@ -235,7 +209,5 @@ fn check_depth(message: &DynamicMessage, depth: usize) -> Written {
     if depth >= MAXIMUM_DEPTH {
         return Err(BodyError::TooDeep);
     }
-    children(message)
-        .into_iter()
-        .try_for_each(|child| check_depth(child, depth + 1))
+    children(message).into_iter().try_for_each(|child| check_depth(child, depth + 1))
 }

@@ -51,11 +51,7 @@ impl Schema {
                 names.join(", ")
             ))
         });
-        Ok(Self {
-            file,
-            implied,
-            event,
-        })
+        Ok(Self { file, implied, event })
     }
 
     pub(crate) fn encode(&self, payload: &str, body: &mut Vec<u8>) -> Result<(), EncodeError> {
@@ -82,24 +78,19 @@ impl Schema {
     }
 
     pub(crate) fn decode(&self, mut body: &[u8]) -> Result<String, BodyError> {
-        let descriptor = self.indexed_message(&mut body).ok_or(BodyError::Invalid(
-            "its message indexes name no message of the schema",
-        ))?;
+        let descriptor = self
+            .indexed_message(&mut body)
+            .ok_or(BodyError::Invalid("its message indexes name no message of the schema"))?;
         json::decode(descriptor, body)
     }
 
     pub(crate) fn indexed_message(&self, body: &mut &[u8]) -> Option<MessageDescriptor> {
         let mut next = || usize::try_from(read_long(body).ok()?).ok();
         let length = next()?;
-        let outermost = self
-            .file
-            .messages()
-            .nth(if length == 0 { 0 } else { next()? })?;
+        let outermost = self.file.messages().nth(if length == 0 { 0 } else { next()? })?;
         (1..length).try_fold(outermost, |outer, _| {
             let nested = outer.child_messages();
-            nested
-                .filter(|one| !self.implied.contains(one.full_name()))
-                .nth(next()?)
+            nested.filter(|one| !self.implied.contains(one.full_name())).nth(next()?)
         })
     }
 }
@@ -114,15 +105,8 @@ fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescrip
                 root.full_name()
             )));
         }
-        if found
-            .insert(message.full_name().to_owned(), message.clone())
-            .is_none()
-        {
-            pending.extend(
-                message
-                    .fields()
-                    .filter_map(|field| field.kind().as_message().cloned()),
-            );
+        if found.insert(message.full_name().to_owned(), message.clone()).is_none() {
+            pending.extend(message.fields().filter_map(|field| field.kind().as_message().cloned()));
         }
     }
     Ok(found)
@@ -142,10 +126,7 @@ fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
             sort_maps(&inner, bytes.get_mut(end.checked_sub(length)?..end)?)?;
         }
         if field.is_map() {
-            maps.entry(number)
-                .or_insert((start, Vec::new()))
-                .1
-                .push(bytes[start..end].to_vec());
+            maps.entry(number).or_insert((start, Vec::new())).1.push(bytes[start..end].to_vec());
         }
         start = end;
     }

@@ -29,10 +29,7 @@ impl FileResolver for Sources {
 pub(super) fn compile(
     schema: &RegistrySchema,
 ) -> Result<(FileDescriptor, BTreeSet<String>), SchemaError> {
-    let references = schema
-        .references
-        .iter()
-        .map(|one| (one.name.as_str(), &one.schema));
+    let references = schema.references.iter().map(|one| (one.name.as_str(), &one.schema));
     let files = references
         .chain([(ROOT, &schema.schema)])
         .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)));
@@ -44,9 +41,7 @@ pub(super) fn compile(
     }
     let mut compiler = protox::Compiler::with_file_resolver(Sources(files));
     // The debug form has the line and column.
-    compiler
-        .open_file(ROOT)
-        .map_err(|error| SchemaError(format!("{error:?}")))?;
+    compiler.open_file(ROOT).map_err(|error| SchemaError(format!("{error:?}")))?;
     let file = compiler.descriptor_pool().get_file_by_name(ROOT);
     Ok((file.expect("it was just compiled"), implied))
 }
@@ -56,11 +51,7 @@ fn implied_entries(scope: &str, messages: &[DescriptorProto], found: &mut BTreeS
     for message in messages {
         let name = format!("{scope}.{}", message.name());
         let name = name.trim_start_matches('.');
-        if message
-            .options
-            .as_ref()
-            .is_some_and(|options| options.map_entry())
-        {
+        if message.options.as_ref().is_some_and(|options| options.map_entry()) {
             found.insert(name.to_owned());
         }
         implied_entries(name, &message.nested_type, found);
@@ -69,10 +60,7 @@ fn implied_entries(scope: &str, messages: &[DescriptorProto], found: &mut BTreeS
 
 /// A file's imports, except those that every registry has built in.
 pub(crate) fn imports(name: &str, text: &str) -> Result<Vec<String>, SchemaError> {
-    let mut imports = parse(name, text)?
-        .file_descriptor_proto()
-        .dependency
-        .clone();
+    let mut imports = parse(name, text)?.file_descriptor_proto().dependency.clone();
     imports.retain(|import| !import.starts_with("google/protobuf/"));
     Ok(imports)
 }

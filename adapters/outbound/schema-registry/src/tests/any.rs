@@ -49,10 +49,7 @@ fn a_known_type_has_the_standard_mapping_in_every_position() {
 #[test]
 fn keeps_an_unknown_type_and_rejects_a_corrupt_known_one() {
     let nested = decode(&packing("x/A", &packing("x/Unknown", b"\xff"))).unwrap();
-    assert_eq!(
-        nested["one"]["one"],
-        json!({"@type": "x/Unknown", "value": "/w=="})
-    );
+    assert_eq!(nested["one"]["one"], json!({"@type": "x/Unknown", "value": "/w=="}));
     assert_eq!(decode(&field(1, b"")).unwrap()["one"], json!({}));
     assert!(decode(&packing("x/A", b"\xff")).is_err());
 }
@@ -70,19 +67,14 @@ fn the_depth_limit_spans_nested_values() {
 #[test]
 fn a_map_always_decodes_to_the_same_bytes() {
     let empty = json!({"list": [], "map": {}, "weight": 0.1});
-    let map: Value = (0..20)
-        .map(|key| (key.to_string(), empty.clone()))
-        .collect();
+    let map: Value = (0..20).map(|key| (key.to_string(), empty.clone())).collect();
     let plain = json!({"list": [], "map": map, "weight": 0.0});
     let mut packed = plain.clone();
     packed["@type"] = "type.googleapis.com/A".into();
     for payload in [plain, json!({"list": [packed], "map": {}, "weight": 0.0})] {
         let mut body = Vec::new();
         codec().encode(&payload.to_string(), &mut body).unwrap();
-        assert_eq!(
-            codec().decode(&body).unwrap(),
-            codec().decode(&body).unwrap()
-        );
+        assert_eq!(codec().decode(&body).unwrap(), codec().decode(&body).unwrap());
         assert_eq!(decode(&body[1..]), Ok(payload));
     }
 }

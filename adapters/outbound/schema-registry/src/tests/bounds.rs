@@ -76,9 +76,7 @@ fn protobuf_encodes_what_its_contract_accepts() {
     let plain = "int32 uint32 sint64 uint64 float double bytes".split(' ');
     let known =
         "Timestamp Duration FieldMask Value Struct ListValue Empty NullValue Int64Value FloatValue";
-    let known = known
-        .split(' ')
-        .map(|name| format!("google.protobuf.{name}"));
+    let known = known.split(' ').map(|name| format!("google.protobuf.{name}"));
     let imports = "timestamp duration field_mask struct empty wrappers".split(' ');
     let imports = imports.map(|file| format!("import 'google/protobuf/{file}.proto';"));
     let imports = String::from_iter(imports);

@@ -49,10 +49,7 @@ fn a_record_can_have_the_name_of_a_keyword() {
             {"name": "home", "type": ["null", home]},
             {"name": "tags", "type": {"type": "array", "items": "int"}},
         ]}));
-        let (payload, body) = (
-            json!({"home": {"city": "a"}, "tags": [1]}),
-            bytes("020261 020200"),
-        );
+        let (payload, body) = (json!({"home": {"city": "a"}, "tags": [1]}), bytes("020261 020200"));
         assert_eq!(case.decode(&body), Ok(payload.clone()), "{name}");
         assert_eq!(case.encode(&payload), Ok(body), "{name}");
     }
@@ -60,9 +57,7 @@ fn a_record_can_have_the_name_of_a_keyword() {
 
 #[test]
 fn reads_a_decimals_zero_default() {
-    let case = avro(&record(
-        &json!({"type": decimal(&json!(9), &json!(2)), "default": "\0"}),
-    ));
+    let case = avro(&record(&json!({"type": decimal(&json!(9), &json!(2)), "default": "\0"})));
     assert_eq!(case.decode(&bytes("027b")), Ok(json!({"v": "1.23"})));
     assert_eq!(case.encode(&json!({})), Ok(bytes("0200")));
 }
@@ -80,12 +75,8 @@ fn reads_an_avro_file_with_comments() {
 /// `Case::encode` asserts that the contract and the encoder agree.
 #[test]
 fn a_contract_rejects_what_the_encoder_cannot_write() {
-    avro(&record(&json!({"type": "string", "default": null})))
-        .encode(&json!({}))
-        .unwrap_err();
-    let nanos = avro(&record(
-        &json!({"type": {"type": "long", "logicalType": "timestamp-nanos"}}),
-    ));
+    avro(&record(&json!({"type": "string", "default": null}))).encode(&json!({})).unwrap_err();
+    let nanos = avro(&record(&json!({"type": {"type": "long", "logicalType": "timestamp-nanos"}})));
     for (time, fits) in [
         ("9999-12-31T00:00:00Z", false),
         ("1600-01-01T00:00:00Z", false),
@@ -111,15 +102,9 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
         (json!({"f": 3.402_823_4e38}), true),
         (json!({"u": {"-1": true}}), false),
         (json!({"u": {"4294967296": true}}), false),
-        (
-            json!({"u": {"4294967295": true, "0": true, "999999999": true}}),
-            true,
-        ),
+        (json!({"u": {"4294967295": true, "0": true, "999999999": true}}), true),
         (json!({"i": {"2147483648": true}}), false),
-        (
-            json!({"i": {"-2147483648": true, "2147483647": true}}),
-            true,
-        ),
+        (json!({"i": {"-2147483648": true, "2147483647": true}}), true),
         (json!({"n": "9223372036854775808"}), false),
         (json!({"n": "-9223372036854775808"}), true),
     ] {
@@ -131,22 +116,14 @@ fn a_contract_rejects_what_the_encoder_cannot_write() {
 #[test]
 fn message_indexes_count_only_declared_messages() {
     let nested = "message Charged { string card = 1; } message Refunded { string order = 1; }";
-    let map = protobuf(&format!(
-        "message Events {{ map<string, string> labels = 1; {nested} }}"
-    ));
-    assert_eq!(
-        map.decode(&bytes("040002 0a0161")),
-        Ok(json!({"order": "a"}))
-    );
+    let map = protobuf(&format!("message Events {{ map<string, string> labels = 1; {nested} }}"));
+    assert_eq!(map.decode(&bytes("040002 0a0161")), Ok(json!({"order": "a"})));
     let entry =
         "message LabelsEntry { option map_entry = true; string key = 1; string value = 2; }";
     let declared = protobuf(&format!(
         "message Events {{ repeated LabelsEntry labels = 1; {entry} {nested} }}"
     ));
-    assert_eq!(
-        declared.decode(&bytes("040002 0a0161")),
-        Ok(json!({"card": "a"}))
-    );
+    assert_eq!(declared.decode(&bytes("040002 0a0161")), Ok(json!({"card": "a"})));
 }
 
 #[test]
@@ -155,12 +132,8 @@ fn the_imports_that_a_registry_has_built_in_need_no_reference() {
                   phone_number postal_address quaternion timeofday";
     let imports: String = (google.split(' ').map(|name| format!("google/type/{name}")))
         .chain(
-            [
-                "confluent/meta",
-                "confluent/type/decimal",
-                "confluent/type/variant",
-            ]
-            .map(str::to_owned),
+            ["confluent/meta", "confluent/type/decimal", "confluent/type/variant"]
+                .map(str::to_owned),
         )
         .map(|name| format!("import '{name}.proto';"))
         .collect();
@@ -183,9 +156,7 @@ fn the_imports_that_a_registry_has_built_in_need_no_reference() {
 
 #[test]
 fn omits_defaults_that_would_exceed_the_size_limit() {
-    let fields: String = (1..=31)
-        .map(|n| format!("int32 someattribute{n} = {n};"))
-        .collect();
+    let fields: String = (1..=31).map(|n| format!("int32 someattribute{n} = {n};")).collect();
     let case = protobuf(&format!(
         "message Order {{ repeated Line lines = 1; message Line {{ {fields} }} }}"
     ));

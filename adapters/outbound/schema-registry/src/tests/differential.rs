@@ -10,10 +10,7 @@ use shared_contract::schema::Schema;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};
 
-const RUN: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../../xtask/testkit/registry/run.sh"
-);
+const RUN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../xtask/testkit/registry/run.sh");
 const AVRO: &str = "AvroOracle.java";
 const PROTOBUF: &str = "protobuf_oracle.py";
 
@@ -74,9 +71,7 @@ fn compare(oracle: &str, schemas: u32) {
             }
             Request::Decode(body) => {
                 let (codec, _) = current.as_ref().unwrap();
-                codec
-                    .decode(&hex::decode(body).unwrap())
-                    .map_err(|error| error.to_string())
+                codec.decode(&hex::decode(body).unwrap()).map_err(|error| error.to_string())
             }
         };
         let line = serde_json::to_string(&answer).unwrap() + "\n";
@@ -85,10 +80,7 @@ fn compare(oracle: &str, schemas: u32) {
     assert!(child.wait().unwrap().success(), "{oracle} disagrees");
     assert_eq!(compiled, schemas);
     println!("{passed} schema changes passed, and {refused} were refused");
-    assert!(
-        passed.min(refused) >= schemas / 2,
-        "the changes do not exercise both results"
-    );
+    assert!(passed.min(refused) >= schemas / 2, "the changes do not exercise both results");
 }
 
 #[test]

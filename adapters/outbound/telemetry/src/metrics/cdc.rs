@@ -7,13 +7,8 @@ use super::{Metrics, lock, owned_labels};
 use application_core::debezium::cdc::CdcStatus;
 use domain_core::cdc::ConnectorRole;
 
-pub(super) const CDC_GAUGES: [Metric; 5] = [
-    CDC_STREAMING,
-    CDC_UNCONFIRMED,
-    CDC_LAG,
-    CDC_OFFSET_AGE,
-    CDC_RETAINED,
-];
+pub(super) const CDC_GAUGES: [Metric; 5] =
+    [CDC_STREAMING, CDC_UNCONFIRMED, CDC_LAG, CDC_OFFSET_AGE, CDC_RETAINED];
 
 /// The values of one connector's gauges.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]

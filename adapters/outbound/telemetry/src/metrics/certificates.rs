@@ -15,11 +15,7 @@ impl Metrics {
         self.clear(&CERTIFICATE_GAUGES);
         for (key, Range { start, end }) in certificates {
             self.set(CERTIFICATE_EXPIRY, [(NAME, key)], end);
-            self.set(
-                CERTIFICATE_LIFETIME,
-                [(NAME, key)],
-                end.saturating_sub(start),
-            );
+            self.set(CERTIFICATE_LIFETIME, [(NAME, key)], end.saturating_sub(start));
         }
     }
 }

@@ -16,15 +16,8 @@ pub struct ConsumerMetrics {
 
 impl ConsumerMetrics {
     fn count(&self, outcome: &str, class: &str) {
-        let labels = [
-            (CONSUMER, &*self.consumer),
-            (OUTCOME, outcome),
-            (ERROR, class),
-        ];
-        self.metrics
-            .consumed
-            .get_or_create(&owned_labels(labels))
-            .inc();
+        let labels = [(CONSUMER, &*self.consumer), (OUTCOME, outcome), (ERROR, class)];
+        self.metrics.consumed.get_or_create(&owned_labels(labels)).inc();
     }
 }
 
@@ -37,9 +30,7 @@ impl Observer for ConsumerMetrics {
     fn observe(&self, observation: Observation<'_>) {
         match observation {
             Observation::Applied(_, answers) => {
-                answers
-                    .iter()
-                    .for_each(|answer: &Answer| self.count(answer.as_str(), ""));
+                answers.iter().for_each(|answer: &Answer| self.count(answer.as_str(), ""));
             }
             Observation::Held(_, failure) => self.count("HELD", failure.class.as_str()),
             Observation::DeadLettered(_, failure) => {

@@ -63,9 +63,8 @@ pub struct Metrics {
 }
 
 /// Gauges that are read from the database.
-const STORE_GAUGES: [Metric; 8] = [
-    APPENDS, PENDING, UNCOUNTED, OLDEST, FAILED, PARKED, REQUEUED, BLOCKED,
-];
+const STORE_GAUGES: [Metric; 8] =
+    [APPENDS, PENDING, UNCOUNTED, OLDEST, FAILED, PARKED, REQUEUED, BLOCKED];
 
 impl Metrics {
     /// Registers every metric.
@@ -138,11 +137,7 @@ impl Metrics {
             self.gauge(OLDEST, to).set(waiting.age.as_secs_f64());
         }
         for (destination, state, class, events) in &depth.troubles {
-            let labels = [
-                (DESTINATION, destination.as_str()),
-                (STATE, state),
-                (ERROR, class),
-            ];
+            let labels = [(DESTINATION, destination.as_str()), (STATE, state), (ERROR, class)];
             self.set(FAILED, labels, *events);
         }
     }
@@ -161,8 +156,7 @@ impl Metrics {
         for lane in report.lanes {
             let to = [(DESTINATION, lane.destination.as_str())];
             self.gauge(LANES, to).inc();
-            self.gauge(STALLED_LANES, to)
-                .inc_by(f64::from(u8::from(lane.waits_for.is_some())));
+            self.gauge(STALLED_LANES, to).inc_by(f64::from(u8::from(lane.waits_for.is_some())));
         }
     }
 
@@ -185,19 +179,12 @@ impl Metrics {
     }
 
     fn destination(&self, lane: i32) -> String {
-        lock(&self.destinations)
-            .get(&lane)
-            .cloned()
-            .unwrap_or_default()
+        lock(&self.destinations).get(&lane).cloned().unwrap_or_default()
     }
 
     fn count(&self, lane: i32, outcome: Certainty, class: &str, events: usize) {
         let destination = self.destination(lane);
-        let labels = [
-            (DESTINATION, &*destination),
-            (OUTCOME, outcome.as_str()),
-            (ERROR, class),
-        ];
+        let labels = [(DESTINATION, &*destination), (OUTCOME, outcome.as_str()), (ERROR, class)];
         self.sent
             .get_or_create(&owned_labels(labels))
             .inc_by(u64::try_from(events).unwrap_or(u64::MAX));
@@ -208,16 +195,11 @@ impl Observer for Metrics {
     fn observe(&self, observation: Observation) {
         match observation {
             Observation::Lanes(lanes) => {
-                let named = lanes
-                    .into_iter()
-                    .map(|lane| (lane.number, lane.destination.to_string()));
+                let named =
+                    lanes.into_iter().map(|lane| (lane.number, lane.destination.to_string()));
                 lock(&self.destinations).extend(named);
             }
-            Observation::Recorded {
-                lane,
-                events,
-                times,
-            } => {
+            Observation::Recorded { lane, events, times } => {
                 self.count(lane, Certainty::Accepted, "", events);
                 let destination = self.destination(lane);
                 let steps = [
@@ -228,24 +210,13 @@ impl Observer for Metrics {
                 ];
                 for (step, time) in steps {
                     let labels = owned_labels([(DESTINATION, &*destination), (STEP, step)]);
-                    self.durations
-                        .get_or_create(&labels)
-                        .observe(time.as_secs_f64());
+                    self.durations.get_or_create(&labels).observe(time.as_secs_f64());
                 }
             }
-            Observation::Unacknowledged {
-                lane,
-                events,
-                failure,
-            } => {
+            Observation::Unacknowledged { lane, events, failure } => {
                 self.count(lane, failure.certainty, failure.code(), events);
             }
-            Observation::Trouble {
-                lane,
-                state,
-                failure,
-                ..
-            } => {
+            Observation::Trouble { lane, state, failure, .. } => {
                 let labels = [
                     (DESTINATION, lane.destination.as_str()),
                     (STATE, state.as_str()),
@@ -269,10 +240,9 @@ impl Observer for Metrics {
 impl jobs::Observer for Metrics {
     fn observe(&self, observation: jobs::Observation<'_>) {
         match observation {
-            jobs::Observation::Backlog {
-                depth,
-                blocked_aggregates,
-            } => self.set_backlog(depth, blocked_aggregates),
+            jobs::Observation::Backlog { depth, blocked_aggregates } => {
+                self.set_backlog(depth, blocked_aggregates)
+            }
             jobs::Observation::Reconciled(accounts) => self.set_accounts(accounts),
             other => crate::log::log_job(other),
         }

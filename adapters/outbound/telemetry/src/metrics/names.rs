@@ -18,34 +18,26 @@ pub(super) const ROLE: &str = "role";
 pub(super) const NAME: &str = "name";
 pub(super) const REASON_LABEL: &str = "reason";
 
-pub(super) const READY: Metric = (
-    "countersign_ready",
-    "1 while the process is ready for the role, otherwise 0",
-);
+pub(super) const READY: Metric =
+    ("countersign_ready", "1 while the process is ready for the role, otherwise 0");
 pub(super) const REASON: Metric = (
     "countersign_reason_seconds",
     "Age of the active health finding with this code; absent when there is none",
 );
-pub(super) const SENT: Metric = (
-    "messaging_client_sent_messages",
-    "Events sent to the broker, by outcome",
-);
+pub(super) const SENT: Metric =
+    ("messaging_client_sent_messages", "Events sent to the broker, by outcome");
 pub(super) const DURATION: Metric = (
     "countersign_relay_duration_seconds",
     "Time that a batch spent in each step, from the append of its first event",
 );
-pub(super) const FAILURES: Metric = (
-    "countersign_relay_troubles",
-    "Events that this process marked as failed",
-);
+pub(super) const FAILURES: Metric =
+    ("countersign_relay_troubles", "Events that this process marked as failed");
 pub(super) const LEASE_EXPIRIES: Metric = (
     "countersign_relay_lease_lapses",
     "Database writes rejected because the relay's lease had expired",
 );
-pub(super) const LANES: Metric = (
-    "countersign_relay_lanes",
-    "Topic partitions that this process delivers to",
-);
+pub(super) const LANES: Metric =
+    ("countersign_relay_lanes", "Topic partitions that this process delivers to");
 pub(super) const STALLED_LANES: Metric = (
     "countersign_relay_standing_lanes",
     "Topic partitions of this process whose delivery is stalled",
@@ -79,14 +71,10 @@ pub(super) const GENERATION: Metric = (
     "countersign_producer_generation",
     "Number of the current Kafka producer; rises when it is replaced after a failure or a change of secrets",
 );
-pub(super) const CONSUMED: Metric = (
-    "messaging_client_consumed_messages",
-    "Records that a subscription has processed, by outcome",
-);
-pub(super) const RETRIES: Metric = (
-    "countersign_consumer_retries",
-    "Retries after a handler or webhook failed",
-);
+pub(super) const CONSUMED: Metric =
+    ("messaging_client_consumed_messages", "Records that a subscription has processed, by outcome");
+pub(super) const RETRIES: Metric =
+    ("countersign_consumer_retries", "Retries after a handler or webhook failed");
 pub(super) const LAG: Metric = (
     "countersign_consumer_lag_records",
     "Unfinished records in this process's partitions: uncommitted offsets plus stored records",
@@ -95,10 +83,8 @@ pub(super) const HELD: Metric = (
     "countersign_consumer_held_records",
     "Records held until an operator retries or skips them; counts at most 10,000 across subscriptions",
 );
-pub(super) const APPENDS: Metric = (
-    "countersign_outbox_appends",
-    "Total appends to the outbox, including rolled-back ones",
-);
+pub(super) const APPENDS: Metric =
+    ("countersign_outbox_appends", "Total appends to the outbox, including rolled-back ones");
 pub(super) const PENDING: Metric = (
     "countersign_outbox_waiting_events",
     "Events pending delivery; counts at most 10,000 per partition",
@@ -107,10 +93,8 @@ pub(super) const UNCOUNTED: Metric = (
     "countersign_outbox_uncounted_lanes",
     "Partitions with more than 10,000 pending events; if above 0, the pending count is a lower bound",
 );
-pub(super) const OLDEST: Metric = (
-    "countersign_outbox_oldest_age_seconds",
-    "Age of the oldest event pending delivery",
-);
+pub(super) const OLDEST: Metric =
+    ("countersign_outbox_oldest_age_seconds", "Age of the oldest event pending delivery");
 pub(super) const FAILED: Metric = (
     "countersign_outbox_trouble_events",
     "Failed events that need an operator; counts at most 10,000",
@@ -135,10 +119,8 @@ pub(super) const CDC_UNCONFIRMED: Metric = (
     "countersign_cdc_unconfirmed_events",
     "Events of the connector not yet found in their topics; counts at most 100,000",
 );
-pub(super) const CDC_LAG: Metric = (
-    "countersign_cdc_lag_seconds",
-    "Age of the connector's oldest unconfirmed event",
-);
+pub(super) const CDC_LAG: Metric =
+    ("countersign_cdc_lag_seconds", "Age of the connector's oldest unconfirmed event");
 pub(super) const CDC_OFFSET_AGE: Metric = (
     "countersign_cdc_offset_age_seconds",
     "Time since the connector's committed offset and its slot last advanced",
@@ -151,10 +133,8 @@ pub(super) const MISSING: Metric = (
     "countersign_reconciliation_missing_events",
     "Events that reconciliation found missing from the topic or from a subscription",
 );
-pub(super) const UNEXPLAINED: Metric = (
-    "countersign_reconciliation_unexplained_records",
-    "Records in the topic that have no event",
-);
+pub(super) const UNEXPLAINED: Metric =
+    ("countersign_reconciliation_unexplained_records", "Records in the topic that have no event");
 pub(super) const UNCHECKED: Metric = (
     "countersign_reconciliation_unchecked_events",
     "Events without usable evidence, or deleted by retention before they were checked",
@@ -169,10 +149,8 @@ pub(super) const NATS_READY: Metric = (
     "countersign_nats_ready",
     "1 while the NATS executor is connected and its store answers, otherwise 0",
 );
-pub(super) const NATS_OPERATIONS: Metric = (
-    "countersign_nats_operations",
-    "NATS operations that this process decided, by outcome",
-);
+pub(super) const NATS_OPERATIONS: Metric =
+    ("countersign_nats_operations", "NATS operations that this process decided, by outcome");
 pub(super) const NATS_IGNORED: Metric = (
     "countersign_nats_ignored_results",
     "Results that this process received and did not count, by reason",

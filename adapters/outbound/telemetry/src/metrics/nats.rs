@@ -32,9 +32,7 @@ impl NatsMetrics {
     /// Counts a failed attempt to use changed secrets or settings.
     #[doc(hidden)]
     pub fn secrets_refused(&self) {
-        self.errors
-            .get_or_create(&owned_labels([(CODE, "SECRETS_REFUSED")]))
-            .inc();
+        self.errors.get_or_create(&owned_labels([(CODE, "SECRETS_REFUSED")])).inc();
     }
 
     /// The response to a scrape of a process that runs no relay.
@@ -60,10 +58,9 @@ impl NatsMetrics {
 impl Observer for NatsMetrics {
     fn observe(&self, event: Event<'_>) {
         let (counters, labels) = match event {
-            Event::Decided { name, outcome, .. } => (
-                &self.operations,
-                owned_labels([(NAME, name), (OUTCOME, outcome.as_str())]),
-            ),
+            Event::Decided { name, outcome, .. } => {
+                (&self.operations, owned_labels([(NAME, name), (OUTCOME, outcome.as_str())]))
+            }
             Event::Ignored(reason) => (&self.ignored, owned_labels([(REASON_LABEL, reason)])),
             Event::Failed(error) => (&self.errors, owned_labels([(CODE, error.code())])),
             _ => return,

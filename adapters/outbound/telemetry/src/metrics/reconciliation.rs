@@ -17,20 +17,11 @@ impl Metrics {
                 continue;
             };
             let destination = (DESTINATION, destination.as_str());
-            let labels = [
-                destination,
-                (
-                    CONSUMER,
-                    account.subscription.as_deref().unwrap_or_default(),
-                ),
-            ];
+            let labels =
+                [destination, (CONSUMER, account.subscription.as_deref().unwrap_or_default())];
             self.set(MISSING, labels, account.missing);
             self.set(UNCHECKED, labels, account.undecidable + account.expired);
-            self.set(
-                RECONCILIATION_LAG,
-                labels,
-                account.behind.unwrap_or_default().as_secs(),
-            );
+            self.set(RECONCILIATION_LAG, labels, account.behind.unwrap_or_default().as_secs());
             if account.subscription.is_none() {
                 self.set(UNEXPLAINED, [destination], account.unexplained);
             }

@@ -51,16 +51,8 @@ fn populated_metrics() -> Arc<Metrics> {
     };
     for observation in [
         Observation::Lanes(vec![lane.clone()]),
-        Observation::Recorded {
-            lane: 3,
-            events: 12,
-            times,
-        },
-        Observation::Unacknowledged {
-            lane: 3,
-            events: 2,
-            failure: failure(),
-        },
+        Observation::Recorded { lane: 3, events: 12, times },
+        Observation::Unacknowledged { lane: 3, events: 2, failure: failure() },
         Observation::Trouble {
             lane: lane.clone(),
             event_id: "event-17".to_owned(),
@@ -68,10 +60,7 @@ fn populated_metrics() -> Arc<Metrics> {
             failure: failure(),
         },
         Observation::LeaseLapsed(3),
-        Observation::LaneWaits {
-            lane,
-            failure: failure(),
-        },
+        Observation::LaneWaits { lane, failure: failure() },
     ] {
         health.observe(observation.clone());
         metrics.observe(observation);
@@ -100,10 +89,8 @@ fn populated_metrics() -> Arc<Metrics> {
         buffer_available: Some(60_000_000),
         throttle: Some(Duration::from_millis(250)),
     });
-    let consuming = ConsumerMetrics {
-        metrics: Arc::clone(&metrics),
-        consumer: "billing".to_owned(),
-    };
+    let consuming =
+        ConsumerMetrics { metrics: Arc::clone(&metrics), consumer: "billing".to_owned() };
     let trouble = Trouble::new(TroubleClass::HandlerFailed, "no answer about event-17");
     let observations = [
         Consumed::Applied(0, &[Answer::Applied, Answer::Applied, Answer::Duplicate]),
@@ -114,10 +101,7 @@ fn populated_metrics() -> Arc<Metrics> {
     }
     consume::Observer::rebalanced(&consuming);
     metrics.set_certificates([("kafka.certificate", 100..400)]);
-    metrics.set_cdc(
-        domain_core::cdc::ConnectorRole::Production,
-        Some(Default::default()),
-    );
+    metrics.set_cdc(domain_core::cdc::ConnectorRole::Production, Some(Default::default()));
     metrics.set_accounts(&[Account {
         destination: Some("shop-events".parse().unwrap()),
         ..Account::default()
@@ -162,11 +146,7 @@ fn the_registry_lists_exactly_what_is_shown() {
     let listed = REFERENCE.lines().filter_map(|line| {
         let mut cells = line.strip_prefix("| `")?.split(" | ");
         let quoted = |cell: &str| -> Vec<String> {
-            cell.split('`')
-                .skip(1)
-                .step_by(2)
-                .map(str::to_owned)
-                .collect()
+            cell.split('`').skip(1).step_by(2).map(str::to_owned).collect()
         };
         let name = cells.next()?.trim_end_matches('`').to_owned();
         Some((name, quoted(cells.next()?).into_iter().collect()))
@@ -194,10 +174,7 @@ fn exports_observed_values_and_no_event_data() {
         "countersign_ready{role=\"relay\"} 0.0",
         "countersign_relay_standing_lanes{messaging_destination_name=\"shop-events\"} 1.0",
     ] {
-        assert!(
-            page.lines().any(|exported| exported == line),
-            "{line}\n{page}"
-        );
+        assert!(page.lines().any(|exported| exported == line), "{line}\n{page}");
     }
 }
 
@@ -208,10 +185,8 @@ fn omits_gauges_whose_values_are_unavailable() {
     metrics.set_producer(ProducerUsage::default());
     let page = metrics.encode();
     assert!(
-        !page
-            .lines()
-            .any(|line| line.starts_with("countersign_outbox")
-                || line.starts_with("countersign_producer_buffer")),
+        !page.lines().any(|line| line.starts_with("countersign_outbox")
+            || line.starts_with("countersign_producer_buffer")),
         "{page}"
     );
     assert!(page.contains("messaging_client_sent_messages_total{"));

@@ -14,9 +14,7 @@ use crate::app::eventually;
 pub(super) async fn add_subscription(system: &mut SystemUnderTest, pick: usize) {
     let contracts: &[_] = [&[PLACED, PAID][..], &[PAID]][pick % 2];
     let webhook = Webhook::new(&system.unique_name("added"), contracts);
-    system
-        .while_stopped(async |system| system.webhooks.push(webhook))
-        .await;
+    system.while_stopped(async |system| system.webhooks.push(webhook)).await;
     system.await_delivery().await;
     if system.oracle_state.topic_has_changed {
         system.webhooks[2].excused = system.writers.submitted();
@@ -71,9 +69,7 @@ pub(super) async fn add_contract(system: &mut SystemUnderTest, _: usize) {
     start_replica(system, &[PLACED, PAID]).await;
     let paid = format!("SELECT event_id FROM written WHERE contract = '{PAID}'");
     let paid: Ids = system.sql.texts(&paid).await;
-    system.webhooks[2]
-        .excused
-        .extend(&system.writers.submitted() - &paid);
+    system.webhooks[2].excused.extend(&system.writers.submitted() - &paid);
     stop_old_replicas(system).await;
 }
 
@@ -99,10 +95,7 @@ async fn start_replica(system: &mut SystemUnderTest, contracts: &'static [&'stat
     system.write_profiles();
     system.start_process();
     system.await_startup().await;
-    system
-        .sql
-        .wait_until(&has_open_filter(system, contracts.len()))
-        .await;
+    system.sql.wait_until(&has_open_filter(system, contracts.len())).await;
 }
 
 async fn stop_old_replicas(system: &mut SystemUnderTest) {
@@ -172,10 +165,7 @@ pub(super) async fn held_record(system: &SystemUnderTest) -> (String, String) {
           WHERE consumer_id = '{}' AND trouble IS NOT NULL AND NOT released",
         system.webhooks[0].name
     );
-    eventually("a held record", async || {
-        system.sql.rows(&query).await.pop()
-    })
-    .await
+    eventually("a held record", async || system.sql.rows(&query).await.pop()).await
 }
 
 async fn misbehave(system: &mut SystemUnderTest, index: usize, behaviour: Behaviour) {

@@ -15,11 +15,7 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
     // A pending handover would wait for it.
     system.await_delivery().await;
     let index = pick % (system.webhooks.len() + 1);
-    let name = system
-        .webhooks
-        .get(index)
-        .map_or("ledger", |one| &one.name)
-        .to_owned();
+    let name = system.webhooks.get(index).map_or("ledger", |one| &one.name).to_owned();
     let delivered = async |system: &SystemUnderTest| match system.webhooks.get(index) {
         Some(webhook) => webhook.receiver.requests().len(),
         None => system.effects().await.len(),
@@ -31,11 +27,7 @@ pub(super) async fn pause_subscription(system: &mut SystemUnderTest, pick: usize
         kill_process(system, pick / 2).await;
     }
     wait_until_paused(system, &name, unread + 20).await;
-    assert_eq!(
-        delivered(system).await,
-        before,
-        "{name} delivered while paused"
-    );
+    assert_eq!(delivered(system).await, before, "{name} delivered while paused");
     system.run_audited(&format!("subscriptions unpause {name}"));
     system.await_delivery().await;
 }
@@ -71,24 +63,11 @@ async fn resolve_retrying(system: &mut SystemUnderTest, pick: usize, command: &[
     let holds = format!(
         "EXISTS (SELECT FROM countersign.inbox_hold WHERE consumer_id = '{name}' AND trouble IS NOT NULL AND NOT released)"
     );
-    let run = |words: &[&str]| {
-        system
-            .app
-            .output(&[words, &REASON].concat())
-            .status
-            .success()
-    };
+    let run = |words: &[&str]| system.app.output(&[words, &REASON].concat()).status.success();
     let event = eventually("a retrying record is resolved", async || {
         // The aggregate may be held already, and its retries can end before the command runs.
         if system.sql.is_true(&holds).await {
-            run(&[
-                "inbox",
-                "retry",
-                "--all",
-                "--no-input",
-                "--subscription",
-                name,
-            ]);
+            run(&["inbox", "retry", "--all", "--no-input", "--subscription", name]);
         }
         let (record, event): (String, String) = system.sql.rows(&retrying).await.pop()?;
         run(&[command, &[&record]].concat()).then_some(event)

@@ -59,18 +59,14 @@ async fn restore_now(system: &mut SystemUnderTest) {
 
 /// Promotes a standby that lacks commits whose events are already in the topic.
 pub(super) async fn promote_standby(system: &mut SystemUnderTest, _: usize) {
-    let backup = system
-        .database
-        .base_backup(&["--write-recovery-conf"])
-        .await;
+    let backup = system.database.base_backup(&["--write-recovery-conf"]).await;
     let mut standby = system.database.start_copy(backup).await;
     let sql = Sql::to(&standby.url().await);
     let is_streaming = "EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming')";
     sql.wait_until(is_streaming).await;
     sql.execute("ALTER SYSTEM SET primary_conninfo = ''").await;
     sql.execute("SELECT pg_reload_conf()").await;
-    sql.wait_until("NOT EXISTS (SELECT FROM pg_stat_wal_receiver)")
-        .await;
+    sql.wait_until("NOT EXISTS (SELECT FROM pg_stat_wal_receiver)").await;
 
     let replicated = system.writers.submitted();
     let lost = eventually("an unreplicated event is in the topic", async || {
@@ -92,9 +88,6 @@ pub(super) async fn step_clock(system: &mut SystemUnderTest, _: usize) {
     let mut transaction = system.sql.0.begin().await.unwrap();
     let lock = sqlx::raw_sql("LOCK countersign.outbox_worker IN EXCLUSIVE MODE");
     lock.execute(&mut *transaction).await.unwrap();
-    tokio::join!(
-        system.database.set_clock(offset),
-        pass(Duration::from_millis(2100))
-    );
+    tokio::join!(system.database.set_clock(offset), pass(Duration::from_millis(2100)));
     transaction.commit().await.unwrap();
 }

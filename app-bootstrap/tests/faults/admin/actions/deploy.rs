@@ -27,9 +27,7 @@ pub(super) async fn bad_deploy(system: &mut SystemUnderTest, _: usize) {
         system.await_finding(process, "CONTRACT_FAILING").await;
     }
 
-    system.run_audited(&format!(
-        "bulk compensate {NOTED} --to-version 2 --key {name}"
-    ));
+    system.run_audited(&format!("bulk compensate {NOTED} --to-version 2 --key {name}"));
     approve_bulk(&system.app, &name).await;
     system.run_audited(&format!("bulk apply {name}"));
     // From now on the test expects each compensating event instead of the invalid one that it replaced.

@@ -53,22 +53,16 @@ pub(super) async fn republish(system: &mut SystemUnderTest, pick: usize) {
         "SELECT event_id FROM written JOIN countersign.outbox_status USING (event_id)
           WHERE written.aggregate = '{aggregate}' AND state = 'DELIVERY_RECORDED' LIMIT 1"
     );
-    let (event,): (String,) = eventually("a delivered event", async || {
-        system.sql.rows(&delivered).await.pop()
-    })
-    .await;
+    let (event,): (String,) =
+        eventually("a delivered event", async || system.sql.rows(&delivered).await.pop()).await;
     let copies = async || {
         let ids = system.kafka.event_ids(&system.app.topic).await;
         ids.iter().filter(|id| **id == event).count()
     };
     let before = copies().await;
-    system.run_audited(&format!(
-        "events republish --aggregate {aggregate} --no-input"
-    ));
-    eventually("the event is in the topic again", async || {
-        (copies().await > before).then_some(())
-    })
-    .await;
+    system.run_audited(&format!("events republish --aggregate {aggregate} --no-input"));
+    eventually("the event is in the topic again", async || (copies().await > before).then_some(()))
+        .await;
 }
 
 /// Replays an event that the receiver already has.

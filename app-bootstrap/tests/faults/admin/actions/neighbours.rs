@@ -33,19 +33,9 @@ impl Staging {
         let mut server = system.database.start_copy(backup).await;
         let url = testkit::postgres::url(&server.url().await, &system.database_name);
         let receiver = Receiver::start(Duration::ZERO);
-        let site = Site {
-            database: &url,
-            receiver: Some(&receiver),
-            ..system.site()
-        };
+        let site = Site { database: &url, receiver: Some(&receiver), ..system.site() };
         system.write_profile(STAGING, &site);
-        Self {
-            process: system.serve(STAGING),
-            receiver,
-            sql: Sql::to(&url),
-            url,
-            _server: server,
-        }
+        Self { process: system.serve(STAGING), receiver, sql: Sql::to(&url), url, _server: server }
     }
 
     /// Appends an event that production must never see.
@@ -85,9 +75,7 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
         ..system.site()
     };
     system.write_profile(STAGING, &site);
-    system.run_audited(&format!(
-        "--profile {STAGING} outbox detach --approval CHG-1"
-    ));
+    system.run_audited(&format!("--profile {STAGING} outbox detach --approval CHG-1"));
     system.publish_move(STAGING).await;
     staging.process = system.serve(STAGING);
     staging.append().await;
@@ -97,11 +85,7 @@ pub(super) async fn detach_clone(system: &mut SystemUnderTest, _: usize) {
         aggregates.any(|name| name == "staging").then_some(())
     })
     .await;
-    assert_eq!(
-        system.kafka.written(&topic).await,
-        1,
-        "inherited events were sent"
-    );
+    assert_eq!(system.kafka.written(&topic).await, 1, "inherited events were sent");
     assert_eq!(staging.process.stop().await, Some(0));
 }
 
@@ -111,11 +95,7 @@ pub(super) async fn start_stray_relay(system: &mut SystemUnderTest) -> (Serving,
     let start = || Server::start("kafka", &["", "1", "", CLUSTER]);
     let mut brokers = system.other_cluster.get_or_insert_with(start).url().await;
     system.await_delivery().await;
-    let site = Site {
-        brokers: &brokers,
-        has_subscriptions: false,
-        ..system.site()
-    };
+    let site = Site { brokers: &brokers, has_subscriptions: false, ..system.site() };
     system.write_profile("stray.toml", &site);
     std::mem::swap(&mut system.app.brokers, &mut brokers);
     let app = &system.app;
@@ -156,15 +136,10 @@ pub(super) async fn serve_other_destination(system: &mut SystemUnderTest, _: usi
     let profile =
         format!("{common}contracts = {name:?}\n[destinations.{name}]\ntopic = {topic:?}\n");
     std::fs::write(ours.join("stock.toml"), profile).unwrap();
-    system
-        .app
-        .run(&["--profile", "stock.toml", "contracts", "publish"]);
+    system.app.run(&["--profile", "stock.toml", "contracts", "publish"]);
 
     let neighbour = system.serve("stock.toml");
-    eventually("the other service starts", async || {
-        system.readiness(&neighbour)
-    })
-    .await;
+    eventually("the other service starts", async || system.readiness(&neighbour)).await;
     // Lanes are shared out within a lease period.
     system.writers.commit(30).await;
     let append = format!(

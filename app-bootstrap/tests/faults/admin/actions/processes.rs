@@ -8,10 +8,7 @@ use crate::admin::system::SystemUnderTest;
 /// Kills a `serve` process and starts a replacement.
 pub(super) async fn kill_process(system: &mut SystemUnderTest, pick: usize) {
     system.await_startup().await;
-    system
-        .processes
-        .remove(pick % system.processes.len())
-        .kill();
+    system.processes.remove(pick % system.processes.len()).kill();
     system.start_process();
     system.await_startup().await;
 }

@@ -36,9 +36,7 @@ pub(super) async fn move_brokers(system: &mut SystemUnderTest, _: usize) {
 
 /// Moves a receiver to another URL, where an old server answers 503 on open connections after it was replaced.
 pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) {
-    let receiver = system.webhooks[pick % system.webhooks.len()]
-        .receiver
-        .address;
+    let receiver = system.webhooks[pick % system.webhooks.len()].receiver.address;
     let old = Receiver::start(Duration::ZERO);
     old.answer(|_, _| "503 Service Unavailable");
     let mut proxy = TcpProxy::to(old.address).await;
@@ -59,9 +57,6 @@ pub(super) async fn replace_receiver(system: &mut SystemUnderTest, pick: usize) 
 /// Edits the profile, and waits until every process has reloaded it and events arrive.
 async fn reload(system: &mut SystemUnderTest, from: &str, to: &str) {
     system.await_startup().await;
-    seen_by(&system.processes, "secrets reloaded", || {
-        system.app.edit(from, to)
-    })
-    .await;
+    seen_by(&system.processes, "secrets reloaded", || system.app.edit(from, to)).await;
     system.await_delivery().await;
 }

@@ -101,9 +101,7 @@ pub(super) async fn enable_rules(system: &mut SystemUnderTest, _: usize) {
 /// Replaces the body of the function that holds a rule.
 async fn disable(system: &mut SystemUnderTest, function: &str, body: &str) {
     let original = format!("SELECT pg_get_functiondef('countersign.{function}'::regproc)");
-    system
-        .disabled_rules
-        .push(system.sql.texts(&original).await);
+    system.disabled_rules.push(system.sql.texts(&original).await);
     let header = format!(
         "SELECT format('countersign.{function}(%s) RETURNS %s', pg_get_function_arguments(f), pg_get_function_result(f))
            FROM CAST('countersign.{function}' AS regproc) AS f"

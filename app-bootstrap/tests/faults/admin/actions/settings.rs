@@ -48,14 +48,8 @@ pub(super) async fn shorten_retention(system: &mut SystemUnderTest, _: usize) {
         }
         assert_no_page(system);
     }
-    let report = system
-        .query("outbox verify --destination shop-events")
-        .pop()
-        .unwrap();
-    assert!(
-        report["missing"] == 0 && (report["expired"] != 0 || !can_expire),
-        "{report}"
-    );
+    let report = system.query("outbox verify --destination shop-events").pop().unwrap();
+    assert!(report["missing"] == 0 && (report["expired"] != 0 || !can_expire), "{report}");
     assert_no_page(system);
     system.oracle_state.topic_has_changed = true;
     // Consumers that a restore rewinds would find their records gone.

@@ -81,15 +81,9 @@ pub(super) async fn delete_group(system: &mut SystemUnderTest, pick: usize) {
     let delete = async || {
         let results = admin.delete_groups(&[&group], &options).await.ok()?;
         // An earlier action may have deleted it.
-        matches!(
-            results[0],
-            Ok(_) | Err((_, RDKafkaErrorCode::GroupIdNotFound))
-        )
-        .then_some(())
+        matches!(results[0], Ok(_) | Err((_, RDKafkaErrorCode::GroupIdNotFound))).then_some(())
     };
-    system
-        .while_stopped(async |_| eventually("the group is deleted", delete).await)
-        .await;
+    system.while_stopped(async |_| eventually("the group is deleted", delete).await).await;
 }
 
 async fn reset_group(system: &mut SystemUnderTest, pick: usize, target: fn(&Range<i64>) -> i64) {

@@ -21,11 +21,7 @@ use std::time::Duration;
 /// Runs the job until it has examined every event.
 async fn reconcile(app: &TestApp) {
     for _ in 0..3 {
-        sql(
-            app,
-            "SELECT countersign.reconcile('shop-events', false, 100)",
-        )
-        .await;
+        sql(app, "SELECT countersign.reconcile('shop-events', false, 100)").await;
     }
 }
 
@@ -43,11 +39,7 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
     configure(&app, "compaction = \"allowed\"");
     let _billing = fall_behind(&app).await;
     // Compaction may delete e-3, which e-11 supersedes.
-    sql(
-        &app,
-        &append_events_sql(11, 11).replace("'order-' || n", "'order-3'"),
-    )
-    .await;
+    sql(&app, &append_events_sql(11, 11).replace("'order-' || n", "'order-3'")).await;
     let relay = app.serve_profile(RELAY_ONLY);
     await_row_count(&app, "outbox_waiting", 0).await;
     assert_eq!(relay.stop().await, Some(0));
@@ -56,19 +48,13 @@ async fn reports_the_last_event_of_a_key_on_a_compacted_topic() {
         "UPDATE countersign.outbox_event SET wire_format = 'record' WHERE event_id = 'e-4'";
     sql(&app, adopted).await;
     reconcile(&app).await;
-    assert_eq!(
-        billing_counts(&app).await,
-        "9 in transit, 0 undecidable, 0 missing"
-    );
+    assert_eq!(billing_counts(&app).await, "9 in transit, 0 undecidable, 0 missing");
 
     let group = "SELECT group_id FROM countersign.inbox_subscription";
     move_offset(&app, &query_column(&app, group).await[0], 11).await;
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_CONSUMED", &ids(5..=11)).await;
-    assert_eq!(
-        billing_counts(&app).await,
-        "0 in transit, 2 undecidable, 7 missing"
-    );
+    assert_eq!(billing_counts(&app).await, "0 in transit, 2 undecidable, 7 missing");
 }
 
 /// Under CDC, a Debezium connector publishes instead of the relay. Its events are in transit until they are confirmed
@@ -89,10 +75,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
     sql(&app, activate).await;
     sql(&app, &append_events_sql(1, 2)).await;
     reconcile(&app).await;
-    assert_eq!(
-        billing_counts(&app).await,
-        "2 in transit, 0 undecidable, 0 missing"
-    );
+    assert_eq!(billing_counts(&app).await, "2 in transit, 0 undecidable, 0 missing");
 
     // Both are confirmed in the topic, and only one reaches the inbox.
     let deliver = "DELETE FROM countersign.outbox_cdc_pending; \
@@ -100,10 +83,7 @@ async fn waits_for_a_connector_and_never_reports_its_events_as_missing() {
                    SELECT 'billing', 0, 'system', event_id, envelope_sha256 FROM countersign.outbox_event WHERE event_id = 'e-1'";
     sql(&app, deliver).await;
     reconcile(&app).await;
-    assert_eq!(
-        billing_counts(&app).await,
-        "0 in transit, 1 undecidable, 0 missing"
-    );
+    assert_eq!(billing_counts(&app).await, "0 in transit, 1 undecidable, 0 missing");
     assert!(discrepancies(&app, &[]).is_empty());
 }
 
@@ -145,14 +125,8 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     reconcile(&app).await;
     let (exit, shown) = status(&app);
     let account = &shown["accounts"][0];
-    assert_eq!(
-        (exit, account["state"].as_str()),
-        (Some(0), Some("NOT_CHECKED"))
-    );
-    assert!(
-        account["notChecked"][0].to_string().contains(&app.topic),
-        "{shown}"
-    );
+    assert_eq!((exit, account["state"].as_str()), (Some(0), Some("NOT_CHECKED")));
+    assert!(account["notChecked"][0].to_string().contains(&app.topic), "{shown}");
 
     let age = "UPDATE countersign.outbox_verification SET lease_until = lease_until - interval '1 minute'";
     for change in [age, "DELETE FROM countersign.outbox_verification"] {
@@ -168,9 +142,7 @@ async fn repeats_a_verification_that_was_denied_deleted_or_interrupted() {
     sql(&app, killed).await;
     let _serving = app.serve_fast();
     let verified = await_row_count(&app, "outbox_account WHERE topic_checked_at IS NOT NULL", 1);
-    tokio::time::timeout(Duration::from_secs(80), verified)
-        .await
-        .unwrap();
+    tokio::time::timeout(Duration::from_secs(80), verified).await.unwrap();
     await_reconciled(&app, 1).await;
 }
 

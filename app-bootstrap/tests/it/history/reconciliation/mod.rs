@@ -54,11 +54,7 @@ fn append_events_sql(first: u32, last: u32) -> String {
 /// Appends one event and deletes its queue row in the same transaction.
 async fn append_and_dequeue(app: &TestApp, number: u32) {
     let delete = "DELETE FROM countersign.outbox_waiting WHERE position = currval('countersign.outbox_position')";
-    sql(
-        app,
-        &format!("{}; {delete}", append_events_sql(number, number)),
-    )
-    .await;
+    sql(app, &format!("{}; {delete}", append_events_sql(number, number))).await;
 }
 
 /// Leaves a transaction open that has appended this event. The watermark cannot pass it.
@@ -70,26 +66,19 @@ async fn open_writer(app: &TestApp, number: u32) -> PgConnection {
 }
 
 fn ids(numbers: impl IntoIterator<Item = u32>) -> BTreeSet<String> {
-    numbers
-        .into_iter()
-        .map(|number| format!("e-{number}"))
-        .collect()
+    numbers.into_iter().map(|number| format!("e-{number}")).collect()
 }
 
 fn discrepancies(app: &TestApp, options: &[&str]) -> Vec<Value> {
     let list = app.run(&[&["--json", "reconciliation", "list"], options].concat());
-    list.lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
+    list.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Waits until exactly these events are listed with this kind.
 async fn await_discrepancies(app: &TestApp, kind: &str, wanted: &BTreeSet<String>) {
     eventually(&format!("{kind} lists {wanted:?}"), async || {
         let listed = discrepancies(app, &["--kind", kind]);
-        let listed = listed
-            .iter()
-            .map(|one| one["eventId"].as_str().unwrap().to_owned());
+        let listed = listed.iter().map(|one| one["eventId"].as_str().unwrap().to_owned());
         (listed.collect::<BTreeSet<_>>() == *wanted).then_some(())
     })
     .await;
@@ -97,10 +86,7 @@ async fn await_discrepancies(app: &TestApp, kind: &str, wanted: &BTreeSet<String
 
 fn status(app: &TestApp) -> (Option<i32>, Value) {
     let output = app.output(&["--json", "reconciliation", "status"]);
-    (
-        output.status.code(),
-        serde_json::from_slice(&output.stdout).unwrap(),
-    )
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap())
 }
 
 /// Waits until this many accounts have a verdict for every event, and nothing is missing.
@@ -145,29 +131,19 @@ async fn reports_and_repairs_a_deleted_queue_row() {
     assert_eq!(status(&app).0, Some(EXIT_UNHEALTHY));
     assert_eq!(discrepancies(&app, &[]).len(), 1);
     let gauge = "countersign_reconciliation_missing_events{messaging_destination_name=\"shop-events\",messaging_consumer_group_name=\"\"} 1.0";
-    eventually(gauge, async || {
-        get(&metrics, "/metrics")?.contains(gauge).then_some(())
-    })
-    .await;
+    eventually(gauge, async || get(&metrics, "/metrics")?.contains(gauge).then_some(())).await;
     let page = http_get(&operator_api(&serving).await, "/console/recovery");
     for part in ["/console/events/e-3", "Resend missing events"] {
         assert!(page.contains(part), "{page}");
     }
 
     let mut repair = app.command(&["--json", "reconciliation", "repair"]);
-    let repaired = repair
-        .args(REASON)
-        .envs(operator_api(&serving).await)
-        .output()
-        .unwrap();
+    let repaired = repair.args(REASON).envs(operator_api(&serving).await).output().unwrap();
     assert!(repaired.status.success(), "{repaired:?}");
     billing.receives(3).await;
     await_reconciled(&app, 2).await;
     await_finding(&app, None).await;
-    assert_eq!(
-        audit_details(&app, "repair_missing_events").await[0]["resent"],
-        1
-    );
+    assert_eq!(audit_details(&app, "repair_missing_events").await[0]["resent"], 1);
     let again = app.output(&[&["reconciliation", "repair"][..], &REASON].concat());
     assert_eq!(again.status.code(), Some(EXIT_REJECTED));
 }
@@ -189,21 +165,12 @@ async fn retention_keeps_missing_events_and_counts_unchecked_ones() {
     assert_eq!(query_column(&app, retention).await, ["3"]);
     let account = status(&app).1["accounts"][0].clone();
     assert_eq!(account["missing"], 1);
-    assert_eq!(
-        account["notChecked"][0],
-        "events that retention deleted first: 3"
-    );
+    assert_eq!(account["notChecked"][0], "events that retention deleted first: 3");
 
     run_audited(&app, "reconciliation acknowledge --event e-1");
     assert_eq!(status(&app).0, Some(0));
-    assert_eq!(
-        discrepancies(&app, &["--acknowledged"])[0]["eventId"],
-        "e-1"
-    );
-    assert_eq!(
-        audit_details(&app, "acknowledge_discrepancies").await[0]["eventIds"][0],
-        "e-1"
-    );
+    assert_eq!(discrepancies(&app, &["--acknowledged"])[0]["eventId"], "e-1");
+    assert_eq!(audit_details(&app, "acknowledge_discrepancies").await[0]["eventIds"][0], "e-1");
     assert_eq!(query_column(&app, retention).await, ["1"]);
 }
 
@@ -264,16 +231,8 @@ mod soak {
         let mut writer = open_writer(&app, 1).await;
         let _serving = app.serve();
         sql(&app, &append_events_sql(2, 4)).await;
-        wait_for(
-            &app,
-            "(SELECT count(*) = 3 FROM countersign.inbox_consumption)",
-        )
-        .await;
-        sql(
-            &app,
-            "DELETE FROM countersign.inbox_consumption WHERE event_id = 'e-3'",
-        )
-        .await;
+        wait_for(&app, "(SELECT count(*) = 3 FROM countersign.inbox_consumption)").await;
+        sql(&app, "DELETE FROM countersign.inbox_consumption WHERE event_id = 'e-3'").await;
         super::append_and_dequeue(&app, 5).await;
         writer.execute("COMMIT").await.unwrap();
         let reported = async {
@@ -281,8 +240,6 @@ mod soak {
             await_discrepancies(&app, "NOT_PUBLISHED", &ids([5])).await;
             await_finding(&app, Some("EVENTS_MISSING")).await;
         };
-        tokio::time::timeout(std::time::Duration::from_mins(2), reported)
-            .await
-            .unwrap();
+        tokio::time::timeout(std::time::Duration::from_mins(2), reported).await.unwrap();
     }
 }

@@ -34,19 +34,12 @@ async fn accounts_for_dead_letters_tenants_and_open_transactions_in_two_processe
     let mut writer = open_writer(&app, 1).await;
     let _serving = [app.serve_fast(), app.serve_fast()];
     sql(&app, &append_events_sql(2, 3)).await;
-    sql(
-        &app,
-        &append_events_sql(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"),
-    )
-    .await;
+    sql(&app, &append_events_sql(4, 5).replace("event_id =>", "tenant_id => 'acme', event_id =>"))
+        .await;
     billing.receives(3).await;
     await_row_count(&app, "inbox_dead_letter", 1).await;
     // Wait until reconciliation has noticed the open transaction.
-    wait_for(
-        &app,
-        "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')",
-    )
-    .await;
+    wait_for(&app, "EXISTS (SELECT FROM countersign.outbox_account WHERE writers <> '{}')").await;
     assert_eq!(status(&app).1["accounts"][0]["state"], "CHECKING");
 
     writer.execute("COMMIT").await.unwrap();

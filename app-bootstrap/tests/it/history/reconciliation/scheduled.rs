@@ -27,17 +27,9 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
         )
     };
     // Reconcile once to save the server's start time and a table's file path. A change in them reveals the restore.
-    sql(
-        &app,
-        "SELECT countersign.reconcile('shop-events', false, 10)",
-    )
-    .await;
+    sql(&app, "SELECT countersign.reconcile('shop-events', false, 10)").await;
     sql(&app, &schedule("now() + interval '1 hour'")).await;
-    sql(
-        &app,
-        &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')"),
-    )
-    .await;
+    sql(&app, &format!("SELECT countersign.schedule(now(), {event}, event_id => 'same')")).await;
     let backup = Snapshot::take(&app.topic).await;
 
     sql(&app, &schedule("now()")).await;
@@ -53,11 +45,7 @@ async fn lists_the_records_that_the_restored_schedule_lacks(format: &str) {
     await_discrepancies(&app, "UNEXPLAINED", &lost).await;
 
     // Sending the revived event does not explain the record that has its id.
-    sql(
-        &app,
-        "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_scheduled SET due_at = now(), attempt_at = now()").await;
     await_row_count(&app, "outbox_event", 3).await;
     let checked = "(SELECT checked_below > (SELECT max(position) FROM countersign.outbox_event) FROM countersign.outbox_account)";
     wait_for(&app, checked).await;

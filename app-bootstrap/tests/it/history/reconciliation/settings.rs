@@ -15,10 +15,7 @@ const MONTH: [(&str, &str); 1] = [("retention.ms", "2592000000")];
 #[track_caller]
 fn assert_verifies(app: &TestApp, counts: &[&str]) {
     let report = String::from_utf8(app.output(&VERIFY).stdout).unwrap();
-    assert!(
-        counts.iter().all(|count| report.contains(count)),
-        "{report}"
-    );
+    assert!(counts.iter().all(|count| report.contains(count)), "{report}");
 }
 
 async fn assert_no_verification(app: &TestApp) {
@@ -36,10 +33,7 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
     // No check runs between the deletion and the change.
     delete_before(&app, 25).await;
     alter_topic(&app, &MONTH).await;
-    assert_verifies(
-        &app,
-        &[" 5  found", " 25  deleted by the topic's retention"],
-    );
+    assert_verifies(&app, &[" 5  found", " 25  deleted by the topic's retention"]);
     sql(&app, "DELETE FROM countersign.outbox_verification").await;
     deliver(&app, &append_events_sql(31, 32)).await;
     assert_no_verification(&app).await;
@@ -50,10 +44,7 @@ async fn a_longer_retention_applies_only_to_later_deletions() {
     drop(serving);
     recreate(&app, 1).await;
     alter_topic(&app, &MONTH).await;
-    assert_verifies(
-        &app,
-        &[" 7  missing", " 25  deleted by the topic's retention"],
-    );
+    assert_verifies(&app, &[" 7  missing", " 25  deleted by the topic's retention"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -73,10 +64,7 @@ async fn a_declared_retention_explains_expired_records_and_no_others() {
     delete_before(&app, 10).await;
     deliver(&app, &append_events_sql(11, 15)).await;
     assert_no_verification(&app).await;
-    assert_verifies(
-        &app,
-        &[" 5  found", " 10  deleted by the topic's retention"],
-    );
+    assert_verifies(&app, &[" 5  found", " 10  deleted by the topic's retention"]);
 
     delete_before(&app, 12).await;
     let _serving = app.serve_fast();
@@ -110,20 +98,13 @@ async fn a_removed_size_limit_and_former_compaction_explain_their_deletions() {
     let policy = ("cleanup.policy", "compact,delete");
     alter_topic(&app, &[policy, ("retention.bytes", "2147483648")]).await;
     // e-9 and e-10 share a key.
-    deliver(
-        &app,
-        &append_events_sql(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"),
-    )
-    .await;
+    deliver(&app, &append_events_sql(1, 10).replace("'order-' || n", "'order-' || least(n, 9)"))
+        .await;
     delete_before(&app, 4).await;
     // Like compaction, this leaves an event without a record in the middle of the log.
     let compact = "UPDATE countersign.outbox_event SET event_id = 'x', envelope_sha256 = sha256('') WHERE event_id = 'e-9'";
     sql(&app, compact).await;
-    alter_topic(
-        &app,
-        &[("cleanup.policy", "delete"), ("retention.bytes", "-1")],
-    )
-    .await;
+    alter_topic(&app, &[("cleanup.policy", "delete"), ("retention.bytes", "-1")]).await;
     deliver(&app, &append_events_sql(11, 12)).await;
     assert_no_verification(&app).await;
     assert_verifies(
@@ -146,16 +127,12 @@ async fn a_streams_former_limits_explain_their_deletions_but_no_purge() {
     deliver(app, &append_events_sql(1, 5)).await;
     backdate_deliveries(app, "8 days").await;
     shop.stream().call("PURGE", json!({}));
-    shop.stream()
-        .update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
+    shop.stream().update(json!({ "max_age": 30 * day, "max_msgs": 10 }));
     assert_verifies(app, &[" 5  deleted by the topic's retention"]);
     deliver(app, &append_events_sql(6, 20)).await;
     shop.stream().update(json!({ "max_msgs": 20 }));
     deliver(app, &append_events_sql(21, 22)).await;
-    assert_verifies(
-        app,
-        &[" 12  found", " 10  deleted by the topic's retention"],
-    );
+    assert_verifies(app, &[" 12  found", " 10  deleted by the topic's retention"]);
 
     shop.stream().call("PURGE", json!({ "keep": 2 }));
     let _serving = app.serve_fast();

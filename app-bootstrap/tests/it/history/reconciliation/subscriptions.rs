@@ -16,22 +16,16 @@ use serde_json::json;
 
 fn offset(app: &TestApp, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
-    list.add_partition_offset(&app.topic, 0, Offset::Offset(offset))
-        .unwrap();
+    list.add_partition_offset(&app.topic, 0, Offset::Offset(offset)).unwrap();
     list
 }
 
 /// Commits from outside the group, as Kafka's tools do.
 pub(super) async fn move_offset(app: &TestApp, group: &str, next: i64) {
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &app.brokers)
-        .set("group.id", group);
+    config.set("bootstrap.servers", &app.brokers).set("group.id", group);
     let tool: BaseConsumer = config.create().unwrap();
-    eventually("the commit", async || {
-        tool.commit(&offset(app, next), CommitMode::Sync).ok()
-    })
-    .await;
+    eventually("the commit", async || tool.commit(&offset(app, next), CommitMode::Sync).ok()).await;
 }
 
 /// Delivers `e-1` and `e-2`, and publishes `e-3` to `e-10` while the subscription is stopped.
@@ -59,16 +53,10 @@ async fn lists_and_resends_records_that_were_deleted_unread() {
     run_audited(&app, "subscriptions reset billing");
     await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=8)).await;
     let first = discrepancies(&app, &["--subscription", "billing"]).remove(0);
-    assert_eq!(
-        (&first["eventId"], &first["offset"]),
-        (&json!("e-3"), &json!(2))
-    );
+    assert_eq!((&first["eventId"], &first["offset"]), (&json!("e-3"), &json!(2)));
 
     let repaired = run_audited(&app, "reconciliation repair --subscription billing");
-    assert!(
-        repaired.starts_with("events queued again: 6;"),
-        "{repaired}"
-    );
+    assert!(repaired.starts_with("events queued again: 6;"), "{repaired}");
     billing.receives(10).await;
     await_discrepancies(&app, "NOT_CONSUMED", &ids([])).await;
 }
@@ -97,9 +85,8 @@ async fn lists_records_that_were_deleted_before_the_subscription_followed_a_move
 async fn reports_a_moved_offset_until_the_events_arrive_late() {
     let app = app().await;
     let billing = fall_behind(&app).await;
-    let group = query_column(&app, "SELECT group_id FROM countersign.inbox_subscription")
-        .await
-        .remove(0);
+    let group =
+        query_column(&app, "SELECT group_id FROM countersign.inbox_subscription").await.remove(0);
     move_offset(&app, &group, 7).await;
     let serving = app.serve_fast();
     await_discrepancies(&app, "NOT_CONSUMED", &ids(3..=7)).await;
@@ -137,10 +124,7 @@ async fn missed_events_cost_the_same_with_a_larger_inbox() {
         );
         sql(&app, &grow).await;
         let mut reader = app.connect().await;
-        sqlx::raw_sql("SET ROLE countersign_reader")
-            .execute(&mut reader)
-            .await
-            .unwrap();
+        sqlx::raw_sql("SET ROLE countersign_reader").execute(&mut reader).await.unwrap();
         costs.push(testkit::postgres::buffers(&mut reader, missed).await);
     }
     assert!(costs[1] <= 2 * costs[0], "{costs:?}");

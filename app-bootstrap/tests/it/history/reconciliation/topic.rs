@@ -40,10 +40,7 @@ async fn lists_records_whose_commits_a_promoted_standby_lacks() {
     assert_eq!(serving.stop().await, Some(0));
     primary.kill().await;
     standby.url().await;
-    app.url = app.url.replace(
-        &primary.address().to_string(),
-        &standby.address().to_string(),
-    );
+    app.url = app.url.replace(&primary.address().to_string(), &standby.address().to_string());
     sql(&app, "SELECT pg_promote()").await;
 
     let _serving = app.serve_fast();
@@ -87,10 +84,7 @@ async fn lists_lost_transactions_in_the_old_topic_after_a_move_and_a_restore() {
     let _serving = app.serve_fast();
     await_discrepancies(&app, "UNEXPLAINED", &ids(3..=6)).await;
     await_finding(&app, Some("UNEXPLAINED_RECORDS")).await;
-    let topics: Vec<_> = discrepancies(&app, &[])
-        .iter()
-        .map(|one| one["topic"] == topic)
-        .collect();
+    let topics: Vec<_> = discrepancies(&app, &[]).iter().map(|one| one["topic"] == topic).collect();
     assert_eq!(topics, [false, false, false, true]);
     run_audited(&app, "reconciliation acknowledge");
     await_reconciled(&app, 1).await;
@@ -106,16 +100,9 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
     // Wait until reconciliation knows the original topic, so that it notices the new one.
     await_row_count(&app, "outbox_account WHERE incarnation = 1", 1).await;
     recreate(&app, 1).await;
-    await_row_count(
-        &app,
-        "outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC'",
-        1_100,
-    )
-    .await;
+    await_row_count(&app, "outbox_discrepancy WHERE kind = 'NOT_IN_TOPIC'", 1_100).await;
     let listed = discrepancies(&app, &["--limit", "2000"]);
-    let listed = listed
-        .iter()
-        .map(|one| one["eventId"].as_str().unwrap().to_owned());
+    let listed = listed.iter().map(|one| one["eventId"].as_str().unwrap().to_owned());
     assert!(listed.eq((1..=1_100).map(|number| format!("e-{number}"))));
 
     // A mirror brings one record back.
@@ -123,13 +110,8 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
                    FROM countersign.outbox_event WHERE event_id = 'e-1'";
     let first = query_column(&app, first).await;
     let mut config = ClientConfig::new();
-    let mirror: BaseProducer = config
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
-    mirror
-        .send(BaseRecord::to(&app.topic).key(&first[0]).payload(&first[1]))
-        .unwrap();
+    let mirror: BaseProducer = config.set("bootstrap.servers", &app.brokers).create().unwrap();
+    mirror.send(BaseRecord::to(&app.topic).key(&first[0]).payload(&first[1])).unwrap();
     mirror.flush(LIMIT).unwrap();
     assert_eq!(app.output(&VERIFY).status.code(), Some(EXIT_UNHEALTHY));
     await_row_count(&app, "outbox_discrepancy", 1_099).await;
@@ -143,35 +125,24 @@ async fn reports_and_restores_the_events_of_a_recreated_topic() {
 async fn verification_waits_for_another_producers_transaction() {
     let app = app().await;
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &app.brokers)
-        .set("transactional.id", &app.topic);
+    config.set("bootstrap.servers", &app.brokers).set("transactional.id", &app.topic);
     let producer: BaseProducer = config.create().unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
-    producer
-        .send(BaseRecord::to(&app.topic).key("other").payload("{}"))
-        .unwrap();
+    producer.send(BaseRecord::to(&app.topic).key("other").payload("{}")).unwrap();
     producer.flush(LIMIT).unwrap();
     sql(&app, &append_events_sql(1, 3)).await;
     let _serving = app.serve();
     await_row_count(&app, "outbox_waiting", 0).await;
 
     let mut verify = app.command(&VERIFY);
-    let verify = verify
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let verify = verify.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let explained = "EXISTS (SELECT FROM countersign.outbox_verification WHERE state = 'DONE' OR error LIKE '%open transaction%')";
     wait_for(&app, explained).await;
     producer.commit_transaction(LIMIT).unwrap();
     let verified = verify.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&verified.stdout);
-    assert!(
-        verified.status.success() && text.contains(" 3  found"),
-        "{verified:?}"
-    );
+    assert!(verified.status.success() && text.contains(" 3  found"), "{verified:?}");
 }
 
 mod soak {

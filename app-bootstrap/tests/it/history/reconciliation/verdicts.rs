@@ -38,15 +38,11 @@ pub(super) async fn backdate_deliveries(app: &TestApp, by: &str) {
 async fn move_to_mirror(app: &mut TestApp, count: usize, keeps: impl Fn(u32) -> bool) {
     let records = read(app, &app.topic, count);
     app.topic = move_topic(app).await;
-    let mirror: BaseProducer = ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
+    let mirror: BaseProducer =
+        ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
     for (_, record) in (1..).zip(records).filter(|(number, _)| keeps(*number)) {
         let (key, value) = (record.key.unwrap(), record.value.unwrap());
-        mirror
-            .send(BaseRecord::to(&app.topic).key(&key).payload(&value))
-            .unwrap();
+        mirror.send(BaseRecord::to(&app.topic).key(&key).payload(&value)).unwrap();
     }
     mirror.flush(LIMIT).unwrap();
 }
@@ -136,11 +132,7 @@ async fn age_and_compaction_explain_records_missing_from_a_mirror() {
     configure(&app, "compaction = \"allowed\"");
     deliver(&app, &append_events_sql(1, 20)).await;
     backdate_deliveries(&app, "8 days").await;
-    deliver(
-        &app,
-        &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10"),
-    )
-    .await;
+    deliver(&app, &append_events_sql(21, 121).replace("'order-' || n", "'hot-' || n % 10")).await;
     // Copy one record for each of the ten keys. e-121 is newer than its key's copy, so compaction cannot explain it.
     move_to_mirror(&mut app, 121, |number| (111..=120).contains(&number)).await;
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
@@ -158,11 +150,8 @@ async fn a_new_cluster_owes_earlier_events_only_if_it_has_some() {
     let app = app().await;
     deliver(&app, &append_events_sql(1, 10)).await;
     // Pretend that the events were sent to another cluster.
-    sql(
-        &app,
-        "UPDATE countersign.outbox_topic SET cluster_id = 'former', topic_id = 'former'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_topic SET cluster_id = 'former', topic_id = 'former'")
+        .await;
     delete_before(&app, 4).await;
     let _serving = app.serve_fast();
     await_discrepancies(&app, "NOT_IN_TOPIC", &ids(1..=4)).await;
@@ -185,13 +174,8 @@ async fn a_shard_can_declare_its_topic_as_shared() {
                    DELETE FROM countersign.outbox_discrepancy";
     sql(&app, restart).await;
     let serving = app.serve_fast();
-    let status = await_status_problems(&app, &["UNEXPLAINED_RECORDS"])
-        .await
-        .to_string();
-    assert!(
-        status.contains("destinations.shop-events.shared-topic = true"),
-        "{status}"
-    );
+    let status = await_status_problems(&app, &["UNEXPLAINED_RECORDS"]).await.to_string();
+    assert!(status.contains("destinations.shop-events.shared-topic = true"), "{status}");
     assert_eq!(serving.stop().await, Some(0));
 
     configure(&app, "shared-topic = true");
@@ -210,11 +194,8 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     configure(&app, "compaction = \"allowed\"");
     alter_topic(&app, &[("cleanup.policy", "compact,delete")]).await;
     // e-3 and e-4 share a key.
-    deliver(
-        &app,
-        &append_events_sql(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"),
-    )
-    .await;
+    deliver(&app, &append_events_sql(1, 4).replace("'order-' || n", "'order-' || least(n, 3)"))
+        .await;
     delete_before(&app, 2).await;
     // No record matches e-5 or supersedes it, but its key has records.
     let lose = "UPDATE countersign.outbox_event SET event_id = 'e-5', envelope_sha256 = sha256('') WHERE event_id = 'e-4'";
@@ -243,11 +224,7 @@ async fn an_old_absent_key_of_an_unreplaced_compacted_topic_is_unknown() {
     assert_eq!(reconciled(&app).await, ["e-1", "e-2", "e-5"]);
 
     // Pretend that the topic was replaced. The unknown events then count as missing.
-    sql(
-        &app,
-        "UPDATE countersign.outbox_topic SET topic_id = 'former'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_topic SET topic_id = 'former'").await;
     assert!(verify().contains(" 3  missing"));
 }
 

@@ -31,29 +31,16 @@ async fn preflight(prepare: &str, server: &str, files: &[(&str, &str)]) -> (bool
     assert!(made.status.success(), "{made:?}");
     let arguments = format!("s_server -www -accept 127.0.0.1:{port} -key key.pem {server}");
     let mut openssl = Command::new("openssl");
-    openssl
-        .args(arguments.split(' '))
-        .current_dir(app.path())
-        .stdout(Stdio::null());
+    openssl.args(arguments.split(' ')).current_dir(app.path()).stdout(Stdio::null());
     let _server = Program::listening(&mut openssl, port);
     let setting = |(key, file): &(&str, &str)| {
         format!("{key} = 'secret://file{}/{file}'\n", app.path().display())
     };
     let unused = Receiver::start(Duration::ZERO);
-    unused.subscribe(
-        &app,
-        "billing",
-        &String::from_iter(files.iter().map(setting)),
-    );
-    app.edit(
-        &format!("http://{}", unused.address),
-        &format!("https://127.0.0.1:{port}"),
-    );
+    unused.subscribe(&app, "billing", &String::from_iter(files.iter().map(setting)));
+    app.edit(&format!("http://{}", unused.address), &format!("https://127.0.0.1:{port}"));
     let output = app.output(&["preflight"]);
-    (
-        output.status.success(),
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
-    )
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,11 +62,7 @@ async fn explains_a_server_certificate_that_is_a_ca() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn explains_a_client_certificate_of_version_1() {
-    let files = [
-        ("ca", "ca.pem"),
-        ("certificate", "old.pem"),
-        ("key", "key.pem"),
-    ];
+    let files = [("ca", "ca.pem"), ("certificate", "old.pem"), ("key", "key.pem")];
     let (passed, printed) = preflight(VERSION_1, "-cert server.pem", &files).await;
     let advice = "the client certificate is not X.509 version 3; reissue it as version 3";
     assert!(!passed && printed.contains(advice), "{printed}");

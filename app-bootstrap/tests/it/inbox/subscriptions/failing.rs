@@ -40,13 +40,7 @@ async fn lasting_failures_are_a_ticket_and_widespread_ones_a_page() {
     let (app, receiver) = (TestApp::ready().await, Receiver::start(Duration::ZERO));
     use_least_privilege(&app).await;
     receiver.subscribe(&app, "billing", "concurrency = 1\nretry-schedule = ['10h']");
-    receiver.answer(|_, earlier| {
-        if earlier % 3 == 0 {
-            "500 Broken"
-        } else {
-            "200 OK"
-        }
-    });
+    receiver.answer(|_, earlier| if earlier % 3 == 0 { "500 Broken" } else { "200 OK" });
     append(&app, "order", 36, 36).await;
     let _serving = app.serve_fast();
     await_subscription(&app, json!({"retrying": 12, "unread": 0})).await;
@@ -95,33 +89,18 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     use_least_privilege(&app).await;
     let dead_letters = format!("{}.dead", app.topic);
     app.create_topic(&dead_letters, 1).await;
-    receiver.subscribe(
-        &app,
-        "billing",
-        &format!("dead-letter-topic = '{dead_letters}'"),
-    );
-    sql(
-        &app,
-        "REVOKE DELETE ON countersign.inbox_consumption FROM countersign_consumer",
-    )
-    .await;
+    receiver.subscribe(&app, "billing", &format!("dead-letter-topic = '{dead_letters}'"));
+    sql(&app, "REVOKE DELETE ON countersign.inbox_consumption FROM countersign_consumer").await;
     let serving = app.serve_fast();
     await_findings(&app, &["INBOX_KEEPS_ALL"]).await;
-    sql(
-        &app,
-        "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer",
-    )
-    .await;
+    sql(&app, "GRANT DELETE ON countersign.inbox_consumption TO countersign_consumer").await;
 
     receiver.answer(|_, _| "422 Unprocessable Content");
     append(&app, "order", 1, 1).await;
     await_findings(&app, &["DEAD_LETTER"]).await;
     // Age the dead letter's finding, so that it ends.
-    sql(
-        &app,
-        "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.inbox_incident SET noted_at = now() - interval '61 minutes'")
+        .await;
 
     app.edit("MfKQ9r8G", "not-base64!");
     let status = await_findings(&app, &["SECRETS_REFUSED"]).await;
@@ -133,9 +112,7 @@ async fn reports_failed_cleanup_dead_letters_and_refused_secrets() {
     receiver.subscribe(&app, "shipping", "");
     app.edit("[kafka]", "[relay]\nbatch-size = 7\n[kafka]");
     serving.signal("-HUP");
-    serving
-        .logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"")
-        .await;
+    serving.logged("need a restart changes=\"relay.batch-size,subscriptions.shipping\"").await;
 }
 
 /// The runtime directory is below a regular file, so the process cannot create its socket. The missing JWKS file is
@@ -153,13 +130,6 @@ async fn reports_a_missing_socket_and_missing_token_keys() {
     // Its header is {"alg":"ES256","kid":"a"}.
     let token = "eyJhbGciOiJFUzI1NiIsImtpZCI6ImEifQ.e30.AA";
     let mut request = app.command(&["status", "--server", &format!("http://127.0.0.1:{port}")]);
-    assert!(
-        !request
-            .env("COUNTERSIGN_TOKEN", token)
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    assert!(!request.env("COUNTERSIGN_TOKEN", token).output().unwrap().status.success());
     await_status_problems(&app, &["NO_SOCKET", "TOKEN_KEYS_AWAY"]).await;
 }

@@ -19,22 +19,12 @@ use testkit::authority::Authority;
 async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     let (app, ca) = (TestApp::ready().await, Authority::create("internal CA"));
     let plain = Receiver::start(Duration::ZERO);
-    plain.subscribe(
-        &app,
-        "billing",
-        &format!("retry-schedule = {:?}", ["2s"; 60]),
-    );
-    app.edit(
-        &format!("http://{}", plain.address),
-        &mutual_tls::start(&ca),
-    );
+    plain.subscribe(&app, "billing", &format!("retry-schedule = {:?}", ["2s"; 60]));
+    app.edit(&format!("http://{}", plain.address), &mutual_tls::start(&ca));
     let set = |key: &str, pem: &str| {
         let (file, table) = (app.path().join(key), "[subscriptions.billing]");
         std::fs::write(&file, pem).unwrap();
-        app.edit(
-            table,
-            &format!("{table}\n{key} = 'secret://file{}'", file.display()),
-        );
+        app.edit(table, &format!("{table}\n{key} = 'secret://file{}'", file.display()));
     };
     let assert_rejected = |cause: &str| {
         let output = app.output(&["preflight"]);
@@ -50,9 +40,7 @@ async fn preflight_tries_the_handshake_and_a_reload_applies_the_certificates() {
     assert!(app.run(&["prepare"]).contains("? subscription billing"));
     let _serving = app.serve_fast();
     app.append(0..1).await;
-    let status = await_status_problems(&app, &["CONSUMER_WAITS"])
-        .await
-        .to_string();
+    let status = await_status_problems(&app, &["CONSUMER_WAITS"]).await.to_string();
     assert!(status.contains("Check the subscription's `ca`"), "{status}");
 
     set("ca", &ca.pem);
@@ -75,10 +63,7 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     billing.receives(20).await;
     let former = await_subscription(&app, json!({"lag": 0})).await["group"].clone();
 
-    app.edit(
-        "[subscriptions.billing]",
-        "[subscriptions.billing]\ngroup-prefix = 'team.a'",
-    );
+    app.edit("[subscriptions.billing]", "[subscriptions.billing]\ngroup-prefix = 'team.a'");
     let new = app.serve_fast();
     new.logged("`group-prefix` has changed").await;
     await_subscription(&app, json!({"group": former})).await;
@@ -91,10 +76,7 @@ async fn a_new_group_prefix_waits_for_the_former_group_and_keeps_the_position() 
     let group = format!("team.a.billing.{id}");
     await_subscription(&app, json!({"group": group, "lag": 0})).await;
     await_row_count(&app, "inbox_consumption", 1).await;
-    assert_eq!(
-        audit_details(&app, "group_changed").await,
-        [json!({"from": former, "to": group})]
-    );
+    assert_eq!(audit_details(&app, "group_changed").await, [json!({"from": former, "to": group})]);
     // A handover needs the new group's offsets, also in the partitions that have been idle.
     grow(&app, 7).await;
     await_row_count(&app, "outbox_handover", 0).await;

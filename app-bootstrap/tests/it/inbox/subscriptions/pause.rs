@@ -16,11 +16,7 @@ use serde_json::json;
 use std::time::Duration;
 
 pub(super) fn assert_rejected(app: &TestApp, command: &str, expected: &str) {
-    assert_fails(
-        app,
-        &Vec::from_iter(command.split(' ').chain(REASON)),
-        expected,
-    );
+    assert_fails(app, &Vec::from_iter(command.split(' ').chain(REASON)), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,16 +44,10 @@ async fn finishes_its_requests_and_stays_paused_across_a_restart() {
     append(&app, "order", 12, 3).await;
     let _serving = app.serve_with(
         "countersign.toml",
-        &[
-            TestApp::SHORT_INTERVALS,
-            ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "3000"),
-        ],
+        &[TestApp::SHORT_INTERVALS, ("COUNTERSIGN_TEST_STALL_LIMIT_MS", "3000")],
     );
     await_subscription(&app, json!({"state": "PAUSED", "lag": 12})).await;
-    run_audited(
-        &app,
-        &format!("replay count billing --topic {} --key again", app.topic),
-    );
+    run_audited(&app, &format!("replay count billing --topic {} --key again", app.topic));
     await_row_count(&app, "inbox_replay WHERE matched = 13", 1).await;
     run_audited(&app, "replay begin again");
     // Longer than a partition may go without progress.
@@ -94,9 +84,7 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     revenue.stop().await;
 
     // The position is now at the start of a log that a size limit may have shortened. A new session checks at once.
-    app.kafka()
-        .configure(&[("retention.bytes", "10000000000")])
-        .await;
+    app.kafka().configure(&[("retention.bytes", "10000000000")]).await;
     run_audited(&app, "subscriptions unpause revenue");
     let revenue = Revenue::start(&app, configuration(&app));
     revenue.await_applied(5).await;
@@ -104,20 +92,13 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
     run_audited(&app, "subscriptions pause revenue");
     let read =
         "SELECT partition, next_offset FROM countersign.inbox_partition WHERE next_offset > 0";
-    let (partition, next): (i32, i64) = sqlx::query_as(read)
-        .fetch_one(&mut app.connect().await)
-        .await
-        .unwrap();
+    let (partition, next): (i32, i64) =
+        sqlx::query_as(read).fetch_one(&mut app.connect().await).await.unwrap();
     app.append((0..5).chain(0..5)).await;
     app.records(15).await;
     app.kafka().delete_before(partition, next).await;
     let revenue = Revenue::start(&app, configuration(&app));
-    await_row_count(
-        &app,
-        "inbox_incident WHERE code = 'PAUSE_NEARS_RETENTION'",
-        1,
-    )
-    .await;
+    await_row_count(&app, "inbox_incident WHERE code = 'PAUSE_NEARS_RETENTION'", 1).await;
     revenue.stop().await;
 }
 
@@ -125,26 +106,17 @@ async fn pauses_a_rust_consumer_and_warns_of_retention() {
 async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
     let app = TestApp::ready().await;
-    app.kafka()
-        .configure(&[("retention.ms", "604800000")])
-        .await;
+    app.kafka().configure(&[("retention.ms", "604800000")]).await;
     let revenue = Revenue::start(&app, configuration(&app));
     await_subscription(&app, json!({"state": "ACTIVE"})).await;
     await_row_count(&app, "inbox_partition WHERE next_offset = 0", 6).await;
     revenue.stop().await;
     run_audited(&app, "subscriptions pause revenue");
-    let producer: BaseProducer = rdkafka::ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .create()
-        .unwrap();
+    let producer: BaseProducer =
+        rdkafka::ClientConfig::new().set("bootstrap.servers", &app.brokers).create().unwrap();
     // Only partition 2's record is older than half of the seven days.
     for (partition, days) in [(1, 3), (2, 4)] {
-        let at = std::time::UNIX_EPOCH
-            .elapsed()
-            .unwrap()
-            .as_secs()
-            .cast_signed()
-            - days * 86_400;
+        let at = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().cast_signed() - days * 86_400;
         let record = BaseRecord::<(), _>::to(&app.topic)
             .payload("{}")
             .partition(partition)
@@ -153,15 +125,10 @@ async fn warns_when_unread_records_are_half_as_old_as_the_retention() {
     }
     producer.flush(Duration::from_secs(30)).unwrap();
     let revenue = Revenue::start(&app, configuration(&app));
-    let status = await_status_problems(
-        &app,
-        &["DOWN", "PAUSE_NEARS_RETENTION", "SUBSCRIPTION_PAUSED"],
-    )
-    .await;
-    assert!(
-        status.to_string().contains("in partition 2 and 0 others"),
-        "{status}"
-    );
+    let status =
+        await_status_problems(&app, &["DOWN", "PAUSE_NEARS_RETENTION", "SUBSCRIPTION_PAUSED"])
+            .await;
+    assert!(status.to_string().contains("in partition 2 and 0 others"), "{status}");
     revenue.stop().await;
 }
 
@@ -189,17 +156,11 @@ async fn warns_of_a_handover_and_explains_a_full_account() {
 
     grow(&app, 7).await;
     let printed = run_audited(&app, "subscriptions pause billing");
-    assert!(
-        printed.contains("shop-events may publish nothing"),
-        "{printed}"
-    );
+    assert!(printed.contains("shop-events may publish nothing"), "{printed}");
     assert!(stalls().await.is_empty());
     sql(&app, "UPDATE countersign.inbox_pause SET paused_at = now() - interval '2 hours', resumed_at = now() - interval '20 minutes'").await;
     assert!(stalls().await.is_empty(), "it is catching up");
-    sql(
-        &app,
-        "UPDATE countersign.outbox_account SET advanced_at = now() - interval '11 minutes'",
-    )
-    .await;
+    sql(&app, "UPDATE countersign.outbox_account SET advanced_at = now() - interval '11 minutes'")
+        .await;
     assert_eq!(stalls().await, ["FULL"]);
 }

@@ -24,14 +24,7 @@ def application(environ, start_response):
 
 #[tokio::test(flavor = "multi_thread")]
 async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
-    let names = [
-        "tenant_id",
-        "tenant-id",
-        "tenant.id",
-        "tenant-5fid",
-        "__TypeId__",
-        "app.version",
-    ];
+    let names = ["tenant_id", "tenant-id", "tenant.id", "tenant-5fid", "__TypeId__", "app.version"];
     let reader = Reader::new(&format!("id = 'offset'\nforward-headers = {names:?}")).await;
     let (app, [front, back]) = (&reader.app, testkit::ports::reserve());
     let shell = |script: String| {
@@ -42,14 +35,9 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
     let client = testkit::root().join("shared-contract/clients/python");
     let install = "python3 -m pip install --quiet --target packages gunicorn==23.0.0 jsonschema-rs psycopg psycopg-binary";
     assert!(shell(install.to_owned()).status().unwrap().success());
-    fs::write(
-        app.path().join("app.py"),
-        APPLICATION.replace("NAMES", &format!("{names:?}")),
-    )
-    .unwrap();
-    let mut gunicorn = shell(format!(
-        "exec python3 -B -m gunicorn --bind 127.0.0.1:{back} app"
-    ));
+    fs::write(app.path().join("app.py"), APPLICATION.replace("NAMES", &format!("{names:?}")))
+        .unwrap();
+    let mut gunicorn = shell(format!("exec python3 -B -m gunicorn --bind 127.0.0.1:{back} app"));
     gunicorn.env("PYTHONPATH", format!("packages:{}", client.display()));
     let _gunicorn = Program::listening(&mut gunicorn, back);
 
@@ -61,18 +49,10 @@ async fn headers_with_underscores_and_dots_survive_nginx_and_gunicorn() {
          server {{ listen 127.0.0.1:{front}; location / {{ proxy_pass http://127.0.0.1:{back}; }} }} }}"
     );
     fs::write(app.path().join("nginx.conf"), settings).unwrap();
-    let _nginx = Program::listening(
-        &mut shell("exec nginx -p . -c nginx.conf".to_owned()),
-        front,
-    );
+    let _nginx = Program::listening(&mut shell("exec nginx -p . -c nginx.conf".to_owned()), front);
 
-    app.edit(
-        "\nurl = ",
-        &format!("\nurl = 'http://127.0.0.1:{front}/' # "),
-    );
-    reader
-        .send(b"k", Some(b"{}"), &names.map(|name| (name, name)))
-        .await;
+    app.edit("\nurl = ", &format!("\nurl = 'http://127.0.0.1:{front}/' # "));
+    reader.send(b"k", Some(b"{}"), &names.map(|name| (name, name))).await;
     let _serving = app.serve();
     wait_for_offset(app, 1).await;
     let found: Value =

@@ -16,14 +16,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn list(app: &TestApp, flags: &str) -> Vec<Value> {
-    let command = ["--json", "inbox", "list"]
-        .into_iter()
-        .chain(flags.split_whitespace());
+    let command = ["--json", "inbox", "list"].into_iter().chain(flags.split_whitespace());
     let printed = app.run(&Vec::from_iter(command));
-    printed
-        .lines()
-        .map(|line| serde_json::from_str(line).unwrap())
-        .collect()
+    printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// An operator holds one record and skips another while their retries are in flight, and the failures of those retries
@@ -40,16 +35,10 @@ async fn a_hold_and_a_skip_survive_the_failure_of_requests_in_flight() {
     await_row_count(&app, "inbox_hold", 4).await;
     let retrying = list(&app, "--retrying");
     let [held, skipped] = [0, 1].map(|index| retrying[index]["record"].as_str().unwrap());
-    assert!(
-        app.run(&["inbox", "show", held])
-            .contains("countersign inbox hold")
-    );
+    assert!(app.run(&["inbox", "show", held]).contains("countersign inbox hold"));
     receiver.stalled.send_replace(true);
     run_audited(&app, "subscriptions retry billing");
-    eventually("both are in flight", async || {
-        (receiver.requests().len() == 4).then_some(())
-    })
-    .await;
+    eventually("both are in flight", async || (receiver.requests().len() == 4).then_some(())).await;
 
     run_audited(&app, &format!("inbox hold {held}"));
     assert_rejected(&app, &format!("inbox hold {held}"), "No such record");
@@ -86,46 +75,23 @@ async fn filters_and_counts_beyond_the_first_thousand() {
          ORDER BY name"#;
     sql(&app, store).await;
     for (kind, cause) in [("", "UNREADABLE"), ("--retrying", "HTTP_429")] {
-        for filter in [
-            "--subscription shipping",
-            "--contract shop.order.paid",
-            &format!("--failure {cause}"),
-        ] {
+        for filter in
+            ["--subscription shipping", "--contract shop.order.paid", &format!("--failure {cause}")]
+        {
             let found = list(&app, &format!("{kind} {filter}"));
             assert_eq!(found.len(), 1, "{kind} {filter}");
-            assert!(
-                found[0]["record"]
-                    .as_str()
-                    .unwrap()
-                    .starts_with("shipping:")
-            );
+            assert!(found[0]["record"].as_str().unwrap().starts_with("shipping:"));
         }
         let all = list(&app, &format!("{kind} --limit 5000"));
         let distinct = BTreeSet::from_iter(all.iter().map(|one| one["record"].as_str()));
         assert_eq!((all.len(), distinct.len()), (1_101, 1_101));
         let counts = &list(&app, &format!("{kind} --counts"))[0];
-        assert_eq!(
-            counts["subscriptions"],
-            json!({"billing": 1_100, "shipping": 1})
-        );
-        assert_eq!(
-            [
-                &counts["contracts"]["shop.order.paid"],
-                &counts["failures"][cause]
-            ],
-            [1, 1]
-        );
+        assert_eq!(counts["subscriptions"], json!({"billing": 1_100, "shipping": 1}));
+        assert_eq!([&counts["contracts"]["shop.order.paid"], &counts["failures"][cause]], [1, 1]);
     }
-    assert_fails(
-        &app,
-        &["inbox", "list", "--failure", "BROKEN"],
-        "must be one of",
-    );
+    assert_fails(&app, &["inbox", "list", "--failure", "BROKEN"], "must be one of");
     let serving = app.serve();
-    let page = http_get(
-        &operator_api(&serving).await,
-        "/console/inbox?subscription=shipping",
-    );
+    let page = http_get(&operator_api(&serving).await, "/console/inbox?subscription=shipping");
     assert!(
         page.contains("shipping:t:0:1")
             && page.contains("shipping:t:1:1")
@@ -133,10 +99,7 @@ async fn filters_and_counts_beyond_the_first_thousand() {
         "{page}"
     );
     let status = crate::status::status(&app).to_string();
-    assert!(
-        status.contains("Held records of subscription shipping"),
-        "{status}"
-    );
+    assert!(status.contains("Held records of subscription shipping"), "{status}");
 }
 
 /// `billing` starts after the first four events, and then applies later events of three of their aggregates. A
@@ -160,13 +123,7 @@ async fn a_republish_warns_a_subscription_that_has_only_later_events() {
 
     let preview = run_audited(&app, "events republish --destination shop-events --dry-run");
     let id = &query_column(&app, "SELECT bulk_id FROM countersign.outbox_bulk").await[0];
-    for text in [
-        preview,
-        http_get(
-            &operator_api(&serving).await,
-            &format!("/console/bulk/{id}"),
-        ),
-    ] {
+    for text in [preview, http_get(&operator_api(&serving).await, &format!("/console/bulk/{id}"))] {
         assert!(
             text.contains("out of order at billing")
                 && text.contains("affected: 3")

@@ -30,15 +30,9 @@ async fn app(partitions: i32) -> TestApp {
         "CREATE ROLE {name}_relay LOGIN PASSWORD 'test' IN ROLE countersign_relay, countersign_consumer;
          CREATE ROLE {name}_operator LOGIN PASSWORD 'test' IN ROLE countersign_operator"
     );
-    sqlx::raw_sql(sqlx::AssertSqlSafe(users))
-        .execute(&mut app.connect().await)
-        .await
-        .unwrap();
+    sqlx::raw_sql(sqlx::AssertSqlSafe(users)).execute(&mut app.connect().await).await.unwrap();
     let (_, server) = app.url.split_once('@').unwrap();
-    app.edit(
-        "secret://env/DATABASE_URL",
-        &format!("postgres://{name}_relay:test@{server}"),
-    );
+    app.edit("secret://env/DATABASE_URL", &format!("postgres://{name}_relay:test@{server}"));
     app.edit(
         "[kafka]",
         &format!("[operators]\ndatabase = \"postgres://{name}_operator:test@{server}\"\n\n[kafka]"),
@@ -47,25 +41,19 @@ async fn app(partitions: i32) -> TestApp {
 }
 
 fn client(app: &TestApp) -> ClientConfig {
-    ClientConfig::new()
-        .set("bootstrap.servers", &app.brokers)
-        .clone()
+    ClientConfig::new().set("bootstrap.servers", &app.brokers).clone()
 }
 
 fn offset(app: &TestApp, offset: i64) -> TopicPartitionList {
     let mut list = TopicPartitionList::new();
-    list.add_partition_offset(&app.topic, 0, Offset::Offset(offset))
-        .unwrap();
+    list.add_partition_offset(&app.topic, 0, Offset::Offset(offset)).unwrap();
     list
 }
 
 /// Commits in partition 0 from outside the group, as Kafka's tools do.
 async fn commit(app: &TestApp, group: &str, next: i64) {
     let tool: BaseConsumer = client(app).set("group.id", group).create().unwrap();
-    eventually("the commit", async || {
-        tool.commit(&offset(app, next), CommitMode::Sync).ok()
-    })
-    .await;
+    eventually("the commit", async || tool.commit(&offset(app, next), CommitMode::Sync).ok()).await;
 }
 
 /// Delivers 5 events, then stops the subscription and relays 10 more. Returns the relay and the group.
@@ -79,13 +67,7 @@ async fn fall_behind(app: &TestApp, billing: &Billing) -> (Serving, String) {
     let relay = app.serve_profile(RELAY_ONLY);
     app.append(5..15).await;
     await_row_count(app, "outbox_waiting", 0).await;
-    (
-        relay,
-        await_subscription(app, json!({})).await["group"]
-            .as_str()
-            .unwrap()
-            .to_owned(),
-    )
+    (relay, await_subscription(app, json!({})).await["group"].as_str().unwrap().to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -111,9 +93,7 @@ async fn reads_a_recreated_topic_from_its_start() {
     assert_eq!(audit[0]["oldTopicId"], old["topicId"]);
     assert_eq!(audit[1]["topicId"], new["topicId"]);
     assert_ne!(old["topicId"], new["topicId"]);
-    serving
-        .logged("code=\"TOPIC_RECREATED\" subscription=\"billing\"")
-        .await;
+    serving.logged("code=\"TOPIC_RECREATED\" subscription=\"billing\"").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,19 +111,13 @@ async fn keeps_held_records_when_a_recreated_topic_reuses_their_offsets() {
     app.append(repeat_n(1, 8)).await;
     await_subscription(&app, json!({"held": 1, "stored": 13, "lag": 13})).await;
     let origins = "SELECT original_topic_id FROM countersign.inbox_hold WHERE original_offset < 5";
-    assert_eq!(
-        query_column(&app, origins).await,
-        [old["topicId"].as_str().unwrap(); 5]
-    );
+    assert_eq!(query_column(&app, origins).await, [old["topicId"].as_str().unwrap(); 5]);
 
     billing.respond(|_| 200);
     let held = app.run(&["inbox", "list"]);
     let (record, _) = held.split_once(' ').unwrap();
     let attempts = run_audited(&app, &format!("inbox attempts {record}"));
-    assert!(
-        attempts.contains("  422  ") && attempts.contains("billing body"),
-        "{attempts}"
-    );
+    assert!(attempts.contains("  422  ") && attempts.contains("billing body"), "{attempts}");
     run_audited(&app, &format!("inbox retry {record}"));
     billing.receives(13).await;
     billing.assert_order();
@@ -182,29 +156,18 @@ async fn recreation_cancels_replays_and_changes_dead_letter_ids() {
     let reader = crate::app::consumer(&app.brokers, &letters, 1);
     let dead_letter_id = async || {
         let producer: BaseProducer = client(&app).create().unwrap();
-        producer
-            .send(BaseRecord::to(&app.topic).key("k").payload("not an event"))
-            .unwrap();
+        producer.send(BaseRecord::to(&app.topic).key("k").payload("not an event")).unwrap();
         producer.flush(LIMIT).unwrap();
         let letter = eventually("a dead letter", async || {
             Some(reader.poll(std::time::Duration::ZERO)?.ok()?.detach())
         })
         .await;
-        let id = letter
-            .headers()
-            .unwrap()
-            .iter()
-            .find(|header| header.key == "dead-letter-id");
+        let id = letter.headers().unwrap().iter().find(|header| header.key == "dead-letter-id");
         id.unwrap().value.unwrap().to_vec()
     };
     let first = dead_letter_id().await;
     run_audited(&app, &format!("replay count billing --topic {}", app.topic));
-    await_row_count(
-        &app,
-        "inbox_replay WHERE matched = 1 AND topic_id IS NOT NULL",
-        1,
-    )
-    .await;
+    await_row_count(&app, "inbox_replay WHERE matched = 1 AND topic_id IS NOT NULL", 1).await;
 
     recreate(&app, 1).await;
     assert_ne!(dead_letter_id().await, first);
@@ -219,20 +182,11 @@ async fn stops_at_a_truncated_log_until_reset_even_if_the_commit_expired() {
     let billing = Billing::subscribe(&app, "").await;
     let (_relay, group) = fall_behind(&app, &billing).await;
     let reset = [&["subscriptions", "reset", "billing"][..], &REASON].concat();
-    assert_eq!(
-        app.output(&reset).status.code(),
-        Some(EXIT_REJECTED),
-        "nothing is stopped yet"
-    );
+    assert_eq!(app.output(&reset).status.code(), Some(EXIT_REJECTED), "nothing is stopped yet");
     app.kafka().delete_before(0, 12).await;
     let (admin, options) = (app.admin(), AdminOptions::new());
     eventually("the group is deleted", async || {
-        admin
-            .delete_groups(&[&group], &options)
-            .await
-            .ok()?
-            .remove(0)
-            .ok()
+        admin.delete_groups(&[&group], &options).await.ok()?.remove(0).ok()
     })
     .await;
 
@@ -259,12 +213,7 @@ async fn stays_stopped_when_a_short_log_regrows_and_audits_a_moved_offset() {
     let (_relay, group) = fall_behind(&app, &billing).await;
     commit(&app, &group, 17).await;
     let serving = app.serve();
-    await_row_count(
-        &app,
-        "inbox_partition WHERE truncated AND next_offset = 17",
-        1,
-    )
-    .await;
+    await_row_count(&app, "inbox_partition WHERE truncated AND next_offset = 17", 1).await;
     serving.stop().await;
 
     app.append(15..20).await;
@@ -310,18 +259,12 @@ async fn waits_for_a_declared_group_until_it_commits_or_the_handover_is_forced()
     let app = app(1).await;
     app.edit(
         "[destinations.shop-events]",
-        &format!(
-            "[destinations.shop-events]\nconsumer-groups = [\"{}\"]",
-            app.topic
-        ),
+        &format!("[destinations.shop-events]\nconsumer-groups = [\"{}\"]", app.topic),
     );
     let _relay = app.serve();
     let waits_for = async |text: &str| {
         eventually(text, async || {
-            app.described().first()?["reasons"]
-                .to_string()
-                .contains(text)
-                .then_some(())
+            app.described().first()?["reasons"].to_string().contains(text).then_some(())
         })
         .await;
     };

@@ -30,16 +30,8 @@ fn store(app: &TestApp) -> PostgresStore {
 }
 
 fn inbox(app: &TestApp, name: &str) -> PostgresInbox {
-    let consumer = Consumer {
-        id: name.parse().unwrap(),
-        effect_generation: 0,
-    };
-    store(app).inbox(
-        consumer,
-        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
-        1,
-        100,
-    )
+    let consumer = Consumer { id: name.parse().unwrap(), effect_generation: 0 };
+    store(app).inbox(consumer, Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 1, 100)
 }
 
 fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
@@ -51,10 +43,7 @@ fn operators(app: &TestApp) -> (Operators, Principal, Justification) {
         approval: None,
     };
     (
-        Operators {
-            store: store.clone(),
-            view: store,
-        },
+        Operators { store: store.clone(), view: store },
         Principal::owner("grace".parse().unwrap()),
         why,
     )
@@ -71,10 +60,7 @@ async fn hold(inbox: &PostgresInbox, offset: i64, value: &str, class: TroubleCla
         headers: Headers::default(),
         timestamp: None,
     };
-    inbox
-        .hold(&record, &Trouble::new(class, "rejected"))
-        .await
-        .unwrap();
+    inbox.hold(&record, &Trouble::new(class, "rejected")).await.unwrap();
 }
 
 fn envelope(id: &str, contract: &str, version: u32) -> String {
@@ -84,9 +70,7 @@ fn envelope(id: &str, contract: &str, version: u32) -> String {
 }
 
 fn produce(producer: &BaseProducer, app: &TestApp, key: &str, value: &str) {
-    producer
-        .send(BaseRecord::to(&app.topic).key(key).payload(value))
-        .unwrap();
+    producer.send(BaseRecord::to(&app.topic).key(key).payload(value)).unwrap();
     producer.flush(LIMIT).unwrap();
 }
 
@@ -96,39 +80,16 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     let app = app(1).await;
     let billing = Billing::subscribe(&app, "").await;
     let address = enable_metrics(&app);
-    let producer: BaseProducer = client(&app)
-        .set("transactional.id", &app.topic)
-        .create()
-        .unwrap();
+    let producer: BaseProducer = client(&app).set("transactional.id", &app.topic).create().unwrap();
     producer.init_transactions(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
     produce(&producer, &app, "a", "not an event");
-    produce(
-        &producer,
-        &app,
-        "a",
-        &envelope("behind", "shop.order.placed", 1),
-    );
-    produce(
-        &producer,
-        &app,
-        "b",
-        &envelope("healthy", "shop.order.placed", 1),
-    );
-    produce(
-        &producer,
-        &app,
-        "c",
-        &envelope("other", "shop.order.paid", 1),
-    );
+    produce(&producer, &app, "a", &envelope("behind", "shop.order.placed", 1));
+    produce(&producer, &app, "b", &envelope("healthy", "shop.order.placed", 1));
+    produce(&producer, &app, "c", &envelope("other", "shop.order.paid", 1));
     producer.commit_transaction(LIMIT).unwrap();
     producer.begin_transaction().unwrap();
-    produce(
-        &producer,
-        &app,
-        "d",
-        &envelope("aborted", "shop.order.placed", 1),
-    );
+    produce(&producer, &app, "d", &envelope("aborted", "shop.order.placed", 1));
     producer.abort_transaction(LIMIT).unwrap();
 
     let _serving = app.serve();
@@ -140,10 +101,7 @@ async fn lag_counts_stored_records_but_no_markers_or_other_contracts() {
     )
     .await;
     let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
-    eventually(metric, async || {
-        get(&address, "/metrics")?.contains(metric).then_some(())
-    })
-    .await;
+    eventually(metric, async || get(&address, "/metrics")?.contains(metric).then_some(())).await;
     billing.receives(1).await;
 }
 
@@ -157,41 +115,24 @@ async fn lag_counts_a_record_stored_past_the_committed_offset_once() {
     receiver.stalled.send_replace(true);
     let address = enable_metrics(&app);
     let producer: BaseProducer = client(&app).create().unwrap();
-    produce(
-        &producer,
-        &app,
-        "a",
-        &envelope("in-flight", "shop.order.placed", 1),
-    );
+    produce(&producer, &app, "a", &envelope("in-flight", "shop.order.placed", 1));
     produce(&producer, &app, "b", "not an event");
 
     let _serving = app.serve();
     await_subscription(&app, json!({"unread": 1, "stored": 1, "lag": 2})).await;
     let metric = "countersign_consumer_lag_records{messaging_consumer_group_name=\"billing\"} 2.0";
-    eventually(metric, async || {
-        get(&address, "/metrics")?.contains(metric).then_some(())
-    })
-    .await;
+    eventually(metric, async || get(&address, "/metrics")?.contains(metric).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lists_a_record_in_backoff_and_shows_its_attempts() {
     let app = app(1).await;
-    Billing::subscribe(&app, r#"retry-schedule = ["1h"]"#)
-        .await
-        .respond(|_| 500);
+    Billing::subscribe(&app, r#"retry-schedule = ["1h"]"#).await.respond(|_| 500);
     let serving = app.serve();
     app.append([1, 1].into_iter()).await;
-    await_subscription(
-        &app,
-        json!({"retrying": 1, "held": 0, "stored": 2, "lag": 2}),
-    )
-    .await;
+    await_subscription(&app, json!({"retrying": 1, "held": 0, "stored": 2, "lag": 2})).await;
     let record = format!("billing:{}:0:0", app.topic);
-    assert!(
-        app.run(&["subscriptions", "list"])
-            .contains(&format!("retrying {record}, next"))
-    );
+    assert!(app.run(&["subscriptions", "list"]).contains(&format!("retrying {record}, next")));
     assert!(run_audited(&app, &format!("inbox attempts {record}")).contains("  500  "));
     serving.logged("DELIVERY_RETRIED").await;
 }
@@ -202,20 +143,13 @@ async fn replays_one_contract_version() {
     Billing::subscribe(&app, "").await;
     let producer: BaseProducer = client(&app).create().unwrap();
     for (id, version) in [("a", 2), ("b", 1), ("c", 2)] {
-        produce(
-            &producer,
-            &app,
-            id,
-            &envelope(id, "shop.order.placed", version),
-        );
+        produce(&producer, &app, id, &envelope(id, "shop.order.placed", version));
     }
     let _serving = app.serve();
     await_row_count(&app, "inbox_partition WHERE next_offset = 3", 1).await;
-    for (key, filter, matched) in [
-        ("none", "paid", 0),
-        ("all", "placed", 3),
-        ("v2", "placed --payload-version 2", 2),
-    ] {
+    for (key, filter, matched) in
+        [("none", "paid", 0), ("all", "placed", 3), ("v2", "placed --payload-version 2", 2)]
+    {
         run_audited(
             &app,
             &format!(
@@ -234,11 +168,7 @@ async fn replays_one_contract_version() {
     run_audited(&app, "replay begin v2");
     await_row_count(&app, "inbox_replay WHERE state = 'DONE'", 1).await;
     assert_eq!(
-        query_column(
-            &app,
-            "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1"
-        )
-        .await,
+        query_column(&app, "SELECT event_id FROM countersign.inbox_consumption ORDER BY 1").await,
         ["a", "c"]
     );
 }
@@ -255,9 +185,7 @@ async fn retries_and_skips_held_records_in_bulk() {
     }
     hold(&billing, 3, "a", TroubleClass::Unreadable).await;
     let exit = |command: &str| {
-        app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>())
-            .status
-            .code()
+        app.output(&command.split(' ').chain(REASON).collect::<Vec<_>>()).status.code()
     };
     for filter in [
         "topic other",
@@ -299,11 +227,7 @@ async fn retries_and_skips_held_records_in_bulk() {
         Some(EXIT_REJECTED)
     );
     run_audited(&app, "bulk approve s");
-    assert_eq!(
-        exit("bulk apply s"),
-        Some(EXIT_REJECTED),
-        "the approver must be another person"
-    );
+    assert_eq!(exit("bulk apply s"), Some(EXIT_REJECTED), "the approver must be another person");
     let (operators, grace, why) = operators(&app);
     let limited = Principal {
         tenants: Reach::Only(
@@ -312,19 +236,9 @@ async fn retries_and_skips_held_records_in_bulk() {
         ..grace.clone()
     };
     assert!(operators.bulks(&limited).await.unwrap().is_empty());
-    let action = OperatorAction::Bulk {
-        bulk: "s".parse().unwrap(),
-        step: BulkStep::Approve,
-    };
+    let action = OperatorAction::Bulk { bulk: "s".parse().unwrap(), step: BulkStep::Approve };
     operators
-        .act(
-            &grace,
-            ActionRequest {
-                id: "approve".parse().unwrap(),
-                why,
-                deed: action,
-            },
-        )
+        .act(&grace, ActionRequest { id: "approve".parse().unwrap(), why, deed: action })
         .await
         .unwrap();
     run_audited(&app, "bulk apply s");
@@ -339,16 +253,10 @@ async fn retries_and_skips_held_records_in_bulk() {
 async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     let app = app(1).await;
     hold(&inbox(&app, "billing"), 0, "a", TroubleClass::HandlerFailed).await;
-    inbox(&app, "billing")
-        .attach("t", "g", &TopicIdentity::default(), 2)
-        .await
-        .unwrap();
+    inbox(&app, "billing").attach("t", "g", &TopicIdentity::default(), 2).await.unwrap();
     let attempt = json!({"at": "2026-01-31T03:00:00Z", "status": 503, "reason": "unavailable", "excerpt": "Ada\u{1b}[2J"});
     query_column(&app, &format!("UPDATE countersign.inbox_hold SET trouble = NULL, attempts = 1, retry_at = now(), failures = '[{attempt}]'")).await;
-    assert!(
-        app.run(&["inbox", "list", "--retrying"])
-            .starts_with("billing:t:1:0  1 failed")
-    );
+    assert!(app.run(&["inbox", "list", "--retrying"]).starts_with("billing:t:1:0  1 failed"));
     let shown = run_audited(&app, "--json inbox attempts billing:t:1:0");
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap(), attempt);
     assert!(run_audited(&app, "inbox attempts billing:t:1:0").contains(r"Ada\u{1b}[2J"));
@@ -361,38 +269,20 @@ async fn failed_attempts_need_the_payload_permission_and_are_audited() {
     .await;
 
     let (operators, owner, why) = operators(&app);
-    let reader = Principal {
-        permissions: [Permission::Read].into(),
-        ..owner.clone()
-    };
-    let limited = Principal {
-        destinations: Reach::Only([].into()),
-        ..owner
-    };
+    let reader = Principal { permissions: [Permission::Read].into(), ..owner.clone() };
+    let limited = Principal { destinations: Reach::Only([].into()), ..owner };
     let (record, id) = ("billing:t:1:0".parse().unwrap(), "key".parse().unwrap());
-    let read = async |principal| {
-        operators
-            .failed_attempts(principal, &record, &id, why.clone())
-            .await
-    };
-    assert!(matches!(
-        read(&reader).await,
-        Err(Denial::Missing(Permission::Payload))
-    ));
+    let read =
+        async |principal| operators.failed_attempts(principal, &record, &id, why.clone()).await;
+    assert!(matches!(read(&reader).await, Err(Denial::Missing(Permission::Payload))));
     assert!(matches!(read(&limited).await, Err(Denial::Beyond)));
     for action in [
         SubscriptionAction::Reset("billing".parse().unwrap()),
         SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
     ] {
-        let act = async |principal| {
-            operators
-                .administer(principal, &id, why.clone(), &action)
-                .await
-        };
-        assert!(matches!(
-            act(&reader).await,
-            Err(Denial::Missing(Permission::Control))
-        ));
+        let act =
+            async |principal| operators.administer(principal, &id, why.clone(), &action).await;
+        assert!(matches!(act(&reader).await, Err(Denial::Missing(Permission::Control))));
         assert!(matches!(act(&limited).await, Err(Denial::Beyond)));
     }
     assert_eq!(audit_details(&app, "denied").await.len(), 6);
@@ -423,20 +313,15 @@ async fn stored_records_survive_missing_ids_stale_metadata_and_fewer_partitions(
         assert_eq!(revision(topic_id, 2).await, Ok(0));
     }
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
-    assert_eq!(
-        revision(Some("old"), 2).await,
-        Err(AttachOutcome::StaleMetadata)
-    );
+    assert_eq!(revision(Some("old"), 2).await, Err(AttachOutcome::StaleMetadata));
     assert_eq!(revision(Some("new"), 1).await, Ok(1));
 
     run_audited(&app, "inbox retry --all --no-input");
     let released = inbox.released("t", 0).await.unwrap();
     let values: Vec<_> = released.iter().map(|record| &record.value[..]).collect();
     assert_eq!(values, [&b"first"[..], b"second"]);
-    let scopes: Vec<_> = released
-        .iter()
-        .map(|record| String::from_utf8(record.scope()).unwrap())
-        .collect();
+    let scopes: Vec<_> =
+        released.iter().map(|record| String::from_utf8(record.scope()).unwrap()).collect();
     assert_eq!(
         query_column(
             &app,

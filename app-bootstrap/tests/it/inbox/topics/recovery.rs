@@ -148,11 +148,8 @@ async fn posts_unread_and_stored_events_in_order_after_a_topic_move() {
     app.append(1..=3).await;
     let _serving = app.serve();
     billing.receives(3).await;
-    await_subscription(
-        &app,
-        json!({"topic": topic, "state": "ACTIVE", "stored": 6, "unread": 0}),
-    )
-    .await;
+    await_subscription(&app, json!({"topic": topic, "state": "ACTIVE", "stored": 6, "unread": 0}))
+        .await;
     make_retries_due(&app).await;
     billing.receives(9).await;
     billing.assert_order();

@@ -51,10 +51,8 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     terminal.set("SERVER_URL", &testkit::postgres::server());
     terminal.set("ROOT", testkit::root().to_str().unwrap());
     let tools = r#"source "$ROOT/xtask/services/fetch.sh"; PATH=$(postgres_home)/bin:$PATH;"#;
-    terminal.assert_exit(
-        0,
-        &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#),
-    );
+    terminal
+        .assert_exit(0, &format!(r#"{tools} pg_dump --clean --create "$OWNER_URL" -f backup.sql"#));
 
     run_audited(&app, "events place-legal-hold a-evidence");
     run_audited(&app, "events hold a-skipped");
@@ -95,10 +93,7 @@ async fn a_restore_sends_no_erased_or_skipped_event() {
     assert!(relay.is_some());
     terminal.verify_recovery("database.md").await;
     billing.receives(4).await;
-    assert_eq!(
-        Vec::from_iter(billing.ids()),
-        ["a-evidence", "a-later", "a-pending", "b-lost"]
-    );
+    assert_eq!(Vec::from_iter(billing.ids()), ["a-evidence", "a-later", "a-pending", "b-lost"]);
     billing.assert_order();
 }
 
@@ -119,10 +114,7 @@ async fn a_renamed_subscription_delivers_each_event_once() {
 
     let (mut table, mut printed) = ("[subscriptions.invoicing]".to_owned(), String::new());
     let steps = steps("consumers.md", "SUBSCRIPTION_UNSERVED");
-    for step in steps
-        .iter()
-        .take_while(|it| !it.text.contains("If it was removed"))
-    {
+    for step in steps.iter().take_while(|it| !it.text.contains("If it was removed")) {
         let starts = step.text.contains("under the new name");
         if let Some(old) = relay.take_if(|_| starts || step.text.contains("Stop it")) {
             old.stop().await;
@@ -164,11 +156,8 @@ async fn restore_deleted_topic(is_old: bool) {
     wait_until_delivered(&app).await;
     app.await_topic_check("shop-events").await;
     if is_old {
-        sql(
-            &app,
-            "UPDATE countersign.outbox_event SET created_at = now() - interval '8 days'",
-        )
-        .await;
+        sql(&app, "UPDATE countersign.outbox_event SET created_at = now() - interval '8 days'")
+            .await;
     }
     app.kafka().delete().await;
 
@@ -176,17 +165,10 @@ async fn restore_deleted_topic(is_old: bool) {
         if step.block.contains("outbox verify") {
             append_orders(&app, &["a-3", "b-2"]).await;
             let printed = terminal.assert_exit(EXIT_UNHEALTHY, &step.block);
-            terminal.set(
-                "REPORT",
-                first_word(printed.split_once("--report").unwrap().1),
-            );
+            terminal.set("REPORT", first_word(printed.split_once("--report").unwrap().1));
         } else if is_old && step.block.contains("republish") {
             let preview = terminal.assert_exit(EXIT_REJECTED, &step.block);
-            assert!(
-                terminal
-                    .assert_exit(EXIT_UNHEALTHY, "countersign status")
-                    .contains("FENCED")
-            );
+            assert!(terminal.assert_exit(EXIT_UNHEALTHY, "countersign status").contains("FENCED"));
             approve_bulk(&app, first_word(&preview)).await;
             run_audited(&app, &format!("bulk apply {}", first_word(&preview)));
             terminal.assert_exit(0, step.block.lines().last().unwrap());
@@ -268,10 +250,8 @@ async fn a_recreated_schema_delivers_nothing_again() {
     let line = await_subscription(&app, json!({"name": "billing"})).await;
     relay.stop().await;
 
-    let table = format!(
-        "[subscriptions.billing]\nstart = 'group:{}'",
-        line["group"].as_str().unwrap()
-    );
+    let table =
+        format!("[subscriptions.billing]\nstart = 'group:{}'", line["group"].as_str().unwrap());
     app.edit("[subscriptions.billing]", &table);
     terminal.assert_exit(0, &steps("database.md", "SCHEMA_MISSING")[0].block);
     let _relay = app.serve_fast();

@@ -47,9 +47,7 @@ impl<'s> Terminal<'s> {
             ("CHANGE", "CHG-1"),
             ("APPROVAL", "CHG-2"),
         ];
-        let variables = variables
-            .map(|(name, value)| (name, value.to_owned()))
-            .into();
+        let variables = variables.map(|(name, value)| (name, value.to_owned())).into();
         Self { app, variables }
     }
 
@@ -87,10 +85,7 @@ impl<'s> Terminal<'s> {
         let checks = steps(page, "Verify recovery").remove(0).block;
         assert!(checks.contains("countersign status"));
         for line in checks.lines() {
-            eventually(line, async || {
-                self.paste(line).status.success().then_some(())
-            })
-            .await;
+            eventually(line, async || self.paste(line).status.success().then_some(())).await;
         }
     }
 }

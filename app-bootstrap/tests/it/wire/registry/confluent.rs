@@ -24,10 +24,7 @@ fn record(field: &str, kind: &str) -> String {
 fn switch() -> (impl Fn(bool), impl Fn() -> bool + Send + Sync) {
     let set = Arc::new(AtomicBool::new(false));
     let get = Arc::clone(&set);
-    (
-        move |on| set.store(on, Ordering::SeqCst),
-        move || get.load(Ordering::SeqCst),
-    )
+    (move |on| set.store(on, Ordering::SeqCst), move || get.load(Ordering::SeqCst))
 }
 
 fn preflight(app: &TestApp) -> String {
@@ -58,11 +55,7 @@ async fn matches_a_reference_by_its_text_in_another_registry() {
         json!({"id": version, "schema": record("currency", "Currency"), "references": [link]})
     };
     let _registry = use_mock_with(&app, move |target, body| {
-        let versions = if is_production() {
-            vec![&old, &new]
-        } else {
-            vec![&new]
-        };
+        let versions = if is_production() { vec![&old, &new] } else { vec![&new] };
         let path: Vec<_> = target.split('?').next()?.split('/').skip(2).collect();
         Some(match path[..] {
             ["orders", "versions", "latest"] => order(&json!(1)),
@@ -104,11 +97,7 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
     })
     .await;
     set_rule(true);
-    assert_fails(
-        &app,
-        &Vec::from_iter(COPY.split(' ')),
-        "rule conceal (ENCRYPT)",
-    );
+    assert_fails(&app, &Vec::from_iter(COPY.split(' ')), "rule conceal (ENCRYPT)");
     set_rule(false);
     run(&app, COPY);
     set_rule(true);
@@ -124,13 +113,12 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
 async fn registering_fails_if_the_pinned_id_names_another_schema() {
     let (app, (set_replaced, is_replaced)) = (TestApp::migrated().await, switch());
     add_destination(&app, "avro").await;
-    let _registry = use_mock_with(&app, move |target, _| {
-        match target.starts_with("/schemas/ids/1") {
+    let _registry =
+        use_mock_with(&app, move |target, _| match target.starts_with("/schemas/ids/1") {
             true => Some(json!({"schema": record("other", "int")})),
             false => Some(json!({"id": if is_replaced() { 2 } else { 1 }})),
-        }
-    })
-    .await;
+        })
+        .await;
     add_version(&app, "avro", 1);
     app.run(&REGISTER);
     set_replaced(true);
@@ -144,10 +132,7 @@ async fn registering_fails_if_the_pinned_id_names_another_schema() {
 async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     let reader = Reader::new("id = 'offset'").await;
     let (app, bodies) = (&reader.app, accept_and_record_bodies(&reader.billing));
-    let (subject, is_known) = (
-        format!("subject={}-value", app.topic),
-        AtomicBool::new(false),
-    );
+    let (subject, is_known) = (format!("subject={}-value", app.topic), AtomicBool::new(false));
     let _registry = use_mock_with(app, move |target, _| {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let (field, rules) = match path.rsplit('/').next()? {
@@ -164,33 +149,16 @@ async fn reads_contexts_guids_and_late_schemas_and_holds_encrypted_records() {
     .await;
     // A value is byte 0 and a 4-byte schema id, or byte 1 and a GUID. The last byte is the Avro integer 1.
     for id in 1..=4 {
-        reader
-            .send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[])
-            .await;
+        reader.send(&[b'0' + id], Some(&[0, 0, 0, 0, id, 2]), &[]).await;
     }
-    reader
-        .send(b"g", Some(&[&[1][..], &[7; 16], &[2]].concat()), &[])
-        .await;
+    reader.send(b"g", Some(&[&[1][..], &[7; 16], &[2]].concat()), &[]).await;
     let _serving = app.serve();
     wait_for_offset(app, 5).await;
-    let mut payloads = Vec::from_iter(
-        bodies
-            .lock()
-            .unwrap()
-            .iter()
-            .map(|body| body["payload"].clone()),
-    );
+    let mut payloads =
+        Vec::from_iter(bodies.lock().unwrap().iter().map(|body| body["payload"].clone()));
     payloads.sort_by_key(Value::to_string);
-    assert_eq!(
-        payloads,
-        ["checked", "context", "guid", "late"].map(|name| json!({name: 1}))
-    );
-    await_row_count(
-        app,
-        "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'",
-        1,
-    )
-    .await;
+    assert_eq!(payloads, ["checked", "context", "guid", "late"].map(|name| json!({name: 1})));
+    await_row_count(app, "inbox_hold WHERE reason LIKE '%rule conceal (ENCRYPT)%'", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

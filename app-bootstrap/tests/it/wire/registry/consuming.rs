@@ -35,23 +35,14 @@ async fn waits_out_an_outage_and_holds_only_the_keys_of_bad_records() {
         reader.send(&[key], Some(value), &[]).await;
     }
     let _serving = app.serve_fast();
-    let status = await_status_problems(app, &["CONSUMER_WAITS"])
-        .await
-        .to_string();
-    assert!(
-        status.contains("the schema registry is unavailable"),
-        "{status}"
-    );
+    let status = await_status_problems(app, &["CONSUMER_WAITS"]).await.to_string();
+    assert!(status.contains("the schema registry is unavailable"), "{status}");
     await_row_count(app, "inbox_hold", 0).await;
 
     registry.restore().await;
     wait_for_offset(app, 5).await;
-    await_row_count(
-        app,
-        "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'",
-        4,
-    )
-    .await;
+    await_row_count(app, "inbox_hold WHERE trouble = 'UNREADABLE' AND reason LIKE '%schema %'", 4)
+        .await;
     assert_eq!(bodies.lock().unwrap()[0]["payload"], json!({"item": "tea"}));
     await_status_problems(app, &["RECORDS_HELD"]).await;
 }
@@ -87,21 +78,11 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
         "'avro'\ncontracts = ['shop.avro']",
     );
     billing.respond(|_| 422);
-    append(
-        &app,
-        "shop.avro",
-        "erased",
-        "a",
-        r#"{"item": "a private matter"}"#,
-    )
-    .await;
+    append(&app, "shop.avro", "erased", "a", r#"{"item": "a private matter"}"#).await;
     append(&app, "shop.avro", "kept", "b", r#"{"item": "tea"}"#).await;
     let serving = app.serve();
     await_row_count(&app, "inbox_hold WHERE trouble = 'HANDLER_FAILED'", 2).await;
-    assert_eq!(
-        erase(&app, "--aggregate a").await["erased"]["heldRecords"],
-        1
-    );
+    assert_eq!(erase(&app, "--aggregate a").await["erased"]["heldRecords"], 1);
     assert!(!dump_contains(&app, "a private matter"));
     assert_eq!(serving.stop().await, Some(0));
 
@@ -114,10 +95,7 @@ async fn stored_records_of_own_events_can_be_erased_and_retried_after_a_restart(
         "SELECT convert_from(envelope_bytes, 'UTF8') FROM countersign.outbox_event",
     )
     .await;
-    assert_eq!(
-        *bodies.lock().unwrap(),
-        [serde_json::from_str::<Value>(&stored[0]).unwrap()]
-    );
+    assert_eq!(*bodies.lock().unwrap(), [serde_json::from_str::<Value>(&stored[0]).unwrap()]);
 }
 
 mod release_tier {
@@ -130,11 +108,8 @@ mod release_tier {
     async fn confluent_records_reach_a_webhook_and_a_rust_handler_once() {
         let mut registry = testkit::server::Server::start("registry", &[]);
         let reader = Reader::new("id = 'json:/item'").await;
-        let (app, bodies, url) = (
-            &reader.app,
-            accept_and_record_bodies(&reader.billing),
-            registry.url().await,
-        );
+        let (app, bodies, url) =
+            (&reader.app, accept_and_record_bodies(&reader.billing), registry.url().await);
         super::super::use_registry(app, &url);
         let mut requests = Vec::new();
         for format in FORMATS {
@@ -151,11 +126,7 @@ mod release_tier {
         }
         for value in convert(app, &url, &requests).iter().cycle().take(12) {
             reader
-                .send(
-                    b"k",
-                    Some(&serde_json::from_value::<Vec<u8>>(value.clone()).unwrap()),
-                    &[],
-                )
+                .send(b"k", Some(&serde_json::from_value::<Vec<u8>>(value.clone()).unwrap()), &[])
                 .await;
         }
         let _serving = app.serve();
@@ -176,24 +147,15 @@ mod release_tier {
         consumer.run(wait_for_offset(app, 24)).await.unwrap();
 
         assert_eq!(
-            query_column(
-                app,
-                "SELECT reason FROM countersign.inbox_hold WHERE reason IS NOT NULL"
-            )
-            .await,
+            query_column(app, "SELECT reason FROM countersign.inbox_hold WHERE reason IS NOT NULL")
+                .await,
             [""; 0]
         );
         let payloads =
             |all: &[Value]| Value::from_iter(all.iter().map(|one| one["payload"].clone()));
-        let seen = query_column(
-            app,
-            "SELECT json_agg(payload ORDER BY place)::text FROM seen",
-        )
-        .await;
-        assert_eq!(
-            serde_json::from_str::<Value>(&seen[0]).unwrap(),
-            payloads(&requests)
-        );
+        let seen =
+            query_column(app, "SELECT json_agg(payload ORDER BY place)::text FROM seen").await;
+        assert_eq!(serde_json::from_str::<Value>(&seen[0]).unwrap(), payloads(&requests));
         assert_eq!(payloads(&bodies.lock().unwrap()), payloads(&requests));
     }
 }

@@ -13,11 +13,7 @@ const CHECK: [&str; 4] = ["contracts", "check", "--require", "backward"];
 async fn check_changes(option: &str, template: &str, first: &str, cases: &[(&str, Option<&str>)]) {
     let app = TestApp::migrated().await;
     let add = |version: u32, fields: &str| {
-        fs::write(
-            app.path().join("schema"),
-            template.replace("FIELDS", fields),
-        )
-        .unwrap();
+        fs::write(app.path().join("schema"), template.replace("FIELDS", fields)).unwrap();
         run(
             &app,
             &format!(
@@ -49,19 +45,10 @@ async fn checks_protobufs_numbers_and_types() {
             "string payer = 1; string payee = 2; sint32 n = 3;",
             Some("int32 cannot be read as sint32"),
         ),
-        (
-            "string payee = 2; string payer = 1; int64 n = 3; bool late = 4;",
-            None,
-        ),
+        ("string payee = 2; string payer = 1; int64 n = 3; bool late = 4;", None),
     ];
     let first = "string payer = 1; string payee = 2; int32 n = 3;";
-    check_changes(
-        "--proto",
-        "syntax = 'proto3'; message Paid { FIELDS }",
-        first,
-        &cases,
-    )
-    .await;
+    check_changes("--proto", "syntax = 'proto3'; message Paid { FIELDS }", first, &cases).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,10 +56,7 @@ async fn checks_avros_types() {
     let template =
         r#"{"type": "record", "name": "Paid", "fields": [{"name": "state", "type": FIELDS}]}"#;
     let cases = [
-        (
-            r#""string""#,
-            Some("Paid.state: the Avro type State cannot be read as string"),
-        ),
+        (r#""string""#, Some("Paid.state: the Avro type State cannot be read as string")),
         (
             r#"{"type": "enum", "name": "Status", "symbols": ["A"]}"#,
             Some("cannot be read as Status"),
@@ -108,18 +92,9 @@ async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
     let advice = "shop.avro.v2.*, leave contracts.lock as it is, and add the corrected schema with --version 3";
     assert_fails(&app, &REGISTER, advice);
     for ending in ["toml", "schema.json", "registry.json"] {
-        fs::remove_file(
-            app.path()
-                .join(format!("messaging/contracts/shop.avro.v2.{ending}")),
-        )
-        .unwrap();
+        fs::remove_file(app.path().join(format!("messaging/contracts/shop.avro.v2.{ending}")))
+            .unwrap();
     }
-    run(
-        &app,
-        "contracts add --name shop.avro --version 3 --avro order1.avsc",
-    );
-    assert!(
-        app.run(&REGISTER)
-            .contains("published contract shop.avro.v3")
-    );
+    run(&app, "contracts add --name shop.avro --version 3 --avro order1.avsc");
+    assert!(app.run(&REGISTER).contains("published contract shop.avro.v3"));
 }

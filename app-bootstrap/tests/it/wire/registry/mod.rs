@@ -57,15 +57,7 @@ fn run(app: &TestApp, command: &str) -> String {
 /// The first values of partition 0.
 fn values(app: &TestApp, topic: &str, count: usize) -> Vec<Vec<u8>> {
     let consumer = consumer(&app.brokers, topic, 1);
-    let next = |_| {
-        consumer
-            .poll(LIMIT)
-            .expect("a record")
-            .unwrap()
-            .payload()
-            .unwrap()
-            .to_vec()
-    };
+    let next = |_| consumer.poll(LIMIT).expect("a record").unwrap().payload().unwrap().to_vec();
     tokio::task::block_in_place(|| (0..count).map(next).collect())
 }
 

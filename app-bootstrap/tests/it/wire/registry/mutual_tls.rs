@@ -15,10 +15,7 @@ use std::sync::Arc;
 use testkit::authority::Authority;
 
 /// Returns the URL of a registry that answers every request with one schema.
-#[expect(
-    deprecated,
-    reason = "the alternative would link a third cryptography library"
-)]
+#[expect(deprecated, reason = "the alternative would link a third cryptography library")]
 pub(crate) fn start(ca: &Authority) -> String {
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -43,9 +43,7 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     for (format, topic) in FORMATS.iter().zip(&topics) {
         let schema = write_schema(&app, format, 1);
         requests.extend(
-            values(&app, topic, 2)
-                .iter()
-                .map(|value| request(topic, &schema, &json!(value))),
+            values(&app, topic, 2).iter().map(|value| request(topic, &schema, &json!(value))),
         );
     }
     requests.push(request("official", "order2.proto", &new));
@@ -53,10 +51,7 @@ async fn a_confluent_consumer_of_version_1_reads_two_versions_of_each_format() {
     // Avro and Protobuf readers drop version 2's new field. The JSON Schema reader keeps it.
     assert_eq!(json!(results[..6]), json!([old, old, old, new, old, old]));
     // After the five-byte prefix with the schema id, the relay's Protobuf bytes equal those of Confluent's serializer.
-    assert_eq!(
-        results[6].as_array().unwrap()[5..],
-        requests[5]["value"].as_array().unwrap()[5..]
-    );
+    assert_eq!(results[6].as_array().unwrap()[5..], requests[5]["value"].as_array().unwrap()[5..]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -72,22 +67,13 @@ async fn delivers_verifies_and_resends_without_the_registry() {
     app.run(&PUBLISH);
     registry.cut().await;
     append(&app, "shop.avro", "e-1", "a", r#"{"item": "tea"}"#).await;
-    append(
-        &app,
-        "shop.avro",
-        "example",
-        "a",
-        added.split_once("Example payload:").unwrap().1,
-    )
-    .await;
+    append(&app, "shop.avro", "example", "a", added.split_once("Example payload:").unwrap().1)
+        .await;
     // A client's claim that it has validated the payload does not bypass the encoder.
     sql(&app, r#"SELECT countersign.append(contract_id, 'b', '{"item": 7}', event_id => 'unfit', schema_sha256 => schema_sha256)
                      FROM countersign.outbox_contract WHERE contract_id = 'shop.avro'"#).await;
     app.run(&PUBLISH);
-    assert!(
-        app.run(&["preflight"])
-            .contains("the schema registry is unavailable")
-    );
+    assert!(app.run(&["preflight"]).contains("the schema registry is unavailable"));
 
     let _relay = app.serve();
     wait_for_state(&app, "unfit", "HOLD").await;
@@ -110,21 +96,13 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     let (_registry, _) = (use_mock(&app).await, add_destination(&app, "avro").await);
     add_version(&app, "avro", 1);
     for (right, wrong, expected) in [
-        (
-            "ada:sesame",
-            "ada:barley",
-            "refused the login with status 401",
-        ),
+        ("ada:sesame", "ada:barley", "refused the login with status 401"),
         (
             "format = 'avro'",
             "format = 'avro'\nsubjects = 'record'",
             "subject shop.Order: the schema registry does not have it",
         ),
-        (
-            "format = 'avro'",
-            "format = 'avro'\nsubjects = 'topic-record'",
-            ".avro-shop.Order: ",
-        ),
+        ("format = 'avro'", "format = 'avro'\nsubjects = 'topic-record'", ".avro-shop.Order: "),
     ] {
         app.edit(right, wrong);
         assert_fails(&app, &PUBLISH, expected);
@@ -136,17 +114,9 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
     assert!(String::from_utf8_lossy(&app.output(&["preflight"]).stdout).contains("not pinned"));
     append(&app, "shop.avro", "unpinned", "a", r#"{"item": "tea"}"#).await;
     let _relay = app.serve();
-    await_row_count(
-        &app,
-        "outbox_delivery WHERE failure_class = 'INVALID_CONTRACT'",
-        1,
-    )
-    .await;
+    await_row_count(&app, "outbox_delivery WHERE failure_class = 'INVALID_CONTRACT'", 1).await;
     app.run(&PUBLISH);
-    run(
-        &app,
-        "events requeue unpinned --reference INC-1 --reason pinned",
-    );
+    run(&app, "events requeue unpinned --reference INC-1 --reason pinned");
     wait_for_state(&app, "unpinned", "DELIVERY_RECORDED").await;
 
     std::fs::write(
@@ -154,10 +124,7 @@ async fn names_a_wrong_login_an_unregistered_schema_and_a_shared_subject() {
         r#"{"type": "record", "name": "Other", "fields": []}"#,
     )
     .unwrap();
-    run(
-        &app,
-        "contracts add --name shop.other --to avro --aggregate order --avro other.avsc",
-    );
+    run(&app, "contracts add --name shop.other --to avro --aggregate order --avro other.avsc");
     assert_fails(&app, &PUBLISH, "would share subject");
 }
 
@@ -177,13 +144,7 @@ mod release_tier {
             body,
             url,
         ];
-        assert!(
-            std::process::Command::new("curl")
-                .args(arguments)
-                .status()
-                .unwrap()
-                .success()
-        );
+        assert!(std::process::Command::new("curl").args(arguments).status().unwrap().success());
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -195,23 +156,11 @@ mod release_tier {
         add_version(&app, "avro", 1);
         assert_fails(&app, &PUBLISH, "Pass --register");
         app.run(&REGISTER);
-        call(
-            "PUT",
-            &format!("{url}/config"),
-            r#"{"compatibility": "BACKWARD"}"#,
-        );
+        call("PUT", &format!("{url}/config"), r#"{"compatibility": "BACKWARD"}"#);
         let file = app.path().join("order1.avsc");
-        std::fs::write(
-            &file,
-            std::fs::read_to_string(&file)
-                .unwrap()
-                .replace("string", "int"),
-        )
-        .unwrap();
-        run(
-            &app,
-            "contracts add --name shop.avro --version 2 --avro order1.avsc",
-        );
+        std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("string", "int"))
+            .unwrap();
+        run(&app, "contracts add --name shop.avro --version 2 --avro order1.avsc");
         assert_fails(&app, &REGISTER, "incompatible with an earlier version");
         await_row_count(&app, "outbox_contract WHERE payload_version = 2", 0).await;
 
@@ -220,14 +169,7 @@ mod release_tier {
         call("DELETE", &format!("{url}/subjects/{topic}-value"), "");
         assert_fails(
             &app,
-            &[
-                "contracts",
-                "add",
-                "--name",
-                "shop.copy",
-                "--subject",
-                &format!("{topic}-value"),
-            ],
+            &["contracts", "add", "--name", "shop.copy", "--subject", &format!("{topic}-value")],
             "was deleted",
         );
         // This registry keeps nothing across a restart.

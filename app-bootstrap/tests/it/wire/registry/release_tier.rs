@@ -16,11 +16,8 @@ use testkit::server::Server;
 async fn each_event_takes_effect_once_and_in_order() {
     let mut registry = Server::start("registry", &[]);
     // `shop` publishes. `reader` has its own database, and a webhook subscription to the topic.
-    let (shop, reader, url) = (
-        TestApp::migrated().await,
-        Reader::new("").await,
-        registry.url().await,
-    );
+    let (shop, reader, url) =
+        (TestApp::migrated().await, Reader::new("").await, registry.url().await);
     let (topic, bodies) = (&reader.app.topic, accept_and_record_bodies(&reader.billing));
     shop.edit("[kafka]", &format!(
         "[destinations.avro]\ntopic = '{topic}'\nformat = 'avro'\nkey = 'aggregate-id'\npartitioner = 'crc32'\nheaders.item = '{{/item}}'\n[kafka]"));
@@ -29,10 +26,8 @@ async fn each_event_takes_effect_once_and_in_order() {
     }
     add_version(&shop, "avro", 1);
     shop.run(&REGISTER);
-    let (_subscriber, mut relays) = (
-        reader.app.serve_fast(),
-        [shop.serve_fast(), shop.serve_fast()],
-    );
+    let (_subscriber, mut relays) =
+        (reader.app.serve_fast(), [shop.serve_fast(), shop.serve_fast()]);
     for round in 0..4 {
         // Append 150 events to ten aggregates, and schedule 150 more over the next 1.5 seconds.
         sql(&shop, r#"SELECT countersign.append('shop.avro', 'a' || n % 10, '{"item": "tea"}'),
@@ -55,10 +50,7 @@ async fn each_event_takes_effect_once_and_in_order() {
     // Four rounds of 300 events.
     reader.billing.receives(1_200).await;
     let verified = run(&shop, "outbox verify --destination avro");
-    assert!(
-        verified.replace(',', "").contains("1200  found"),
-        "{verified}"
-    );
+    assert!(verified.replace(',', "").contains("1200  found"), "{verified}");
     for app in [&shop, &reader.app] {
         await_status_problems(app, &[]).await;
     }
@@ -73,10 +65,6 @@ async fn each_event_takes_effect_once_and_in_order() {
     let consumer = consumer(&shop.brokers, topic, PARTITIONS);
     let record = consumer.poll(LIMIT).unwrap().unwrap();
     assert!(
-        record
-            .headers()
-            .unwrap()
-            .iter()
-            .any(|one| one.key == "item" && one.value == Some(b"tea"))
+        record.headers().unwrap().iter().any(|one| one.key == "item" && one.value == Some(b"tea"))
     );
 }

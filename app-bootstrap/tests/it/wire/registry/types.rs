@@ -38,10 +38,7 @@ async fn use_bank_schemas(app: &TestApp) -> TcpProxy {
 }
 
 fn schema_types(names: &[&str]) -> Value {
-    names
-        .iter()
-        .map(|name| json!({"countersign-schema-type": name}))
-        .collect()
+    names.iter().map(|name| json!({"countersign-schema-type": name})).collect()
 }
 
 /// The payloads and metadata that a subscription delivers for the values of one key.
@@ -50,9 +47,7 @@ async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
     let (app, requests) = (&reader.app, record_requests(&reader.billing));
     let _registry = use_bank_schemas(app).await;
     for value in values {
-        reader
-            .send(b"k", Some(value), &[("countersign-schema-type", "forged")])
-            .await;
+        reader.send(b"k", Some(value), &[("countersign-schema-type", "forged")]).await;
     }
     let _serving = app.serve();
     wait_for_offset(app, values.len()).await;
@@ -63,17 +58,10 @@ async fn deliver(settings: &str, values: &[&[u8]]) -> (Value, Value) {
 async fn always_passes_the_schemas_type_name() {
     let (_, metadata) = deliver(
         "id = 'offset'",
-        &[
-            b"\0\0\0\0\x02\0\x02",
-            b"\0\0\0\0\x03\0\x02",
-            b"\0\0\0\0\x05{}",
-        ],
+        &[b"\0\0\0\0\x02\0\x02", b"\0\0\0\0\x03\0\x02", b"\0\0\0\0\x05{}"],
     )
     .await;
-    assert_eq!(
-        metadata,
-        schema_types(&["bank.Deposited", "bank.Withdrawn", "Bank%20note"])
-    );
+    assert_eq!(metadata, schema_types(&["bank.Deposited", "bank.Withdrawn", "Bank%20note"]));
 }
 
 /// Only `bank.Withdrawn` is mapped. The first three values are `bank.Deposited`, so they are skipped, including the
@@ -81,21 +69,11 @@ async fn always_passes_the_schemas_type_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn maps_and_filters_by_the_schemas_type_name() {
     let settings = "id = 'offset'\ntype-from = 'schema'\ncontracts = ['bank.out']\ntypes = ['bank.Withdrawn=bank.out']";
-    let (corrupt, deposited, withdrawn) = (
-        b"\0\0\0\0\x02\x7e",
-        b"\0\0\0\0\x02\0\x02",
-        b"\0\0\0\0\x03\0\x04",
-    );
+    let (corrupt, deposited, withdrawn) =
+        (b"\0\0\0\0\x02\x7e", b"\0\0\0\0\x02\0\x02", b"\0\0\0\0\x03\0\x04");
     assert_eq!(
-        deliver(
-            settings,
-            &[corrupt, deposited, &bank_value(0, "a", 1), withdrawn]
-        )
-        .await,
-        (
-            json!([{"id": "", "n": 2}]),
-            schema_types(&["bank.Withdrawn"])
-        )
+        deliver(settings, &[corrupt, deposited, &bank_value(0, "a", 1), withdrawn]).await,
+        (json!([{"id": "", "n": 2}]), schema_types(&["bank.Withdrawn"]))
     );
 }
 
@@ -137,19 +115,13 @@ async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
     assert_eq!(serving.stop().await, Some(0));
 
     registry.cut().await;
-    app.edit(
-        "# settings",
-        "id = 'json:/bank.Withdrawn/id'\nunions = 'unwrap'",
-    );
+    app.edit("# settings", "id = 'json:/bank.Withdrawn/id'\nunions = 'unwrap'");
     let serving = app.serve();
     resolve_held_record(app, "retry", "UNREADABLE").await;
     await_row_count(app, "inbox_consumption WHERE event_id = 'b'", 1).await;
     assert_eq!(
         requests("payload"),
-        (
-            json!([{"id": "b", "n": 2}]),
-            schema_types(&["bank.Withdrawn"])
-        )
+        (json!([{"id": "b", "n": 2}]), schema_types(&["bank.Withdrawn"]))
     );
     assert_eq!(serving.stop().await, Some(0));
 
@@ -160,10 +132,7 @@ async fn unwraps_a_stored_record_after_an_opt_in_that_is_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_two_contracts_under_one_union() {
     let app = TestApp::migrated().await;
-    let (_registry, topic) = (
-        use_bank_schemas(&app).await,
-        add_destination(&app, "avro").await,
-    );
+    let (_registry, topic) = (use_bank_schemas(&app).await, add_destination(&app, "avro").await);
     let add = "contracts add --to avro --aggregate account --subject bank --name";
     run(&app, &format!("{add} bank.in --message Deposited"));
     run(&app, &format!("{add} bank.out --message bank.Withdrawn"));
@@ -185,16 +154,10 @@ async fn publishes_two_contracts_under_one_union() {
     }
     let _serving = app.serve();
     billing.receives(2).await;
-    assert_eq!(
-        values(&app, &topic, 2),
-        [0, 1].map(|branch| bank_value(branch, "a", 1))
-    );
+    assert_eq!(values(&app, &topic, 2), [0, 1].map(|branch| bank_value(branch, "a", 1)));
     assert_eq!(
         requests("payload"),
-        (
-            json!([payload, payload]),
-            schema_types(&["bank.Deposited", "bank.Withdrawn"])
-        )
+        (json!([payload, payload]), schema_types(&["bank.Deposited", "bank.Withdrawn"]))
     );
 }
 
@@ -205,27 +168,20 @@ async fn a_hold_names_apicurios_framing() {
     let reader = Reader::new("id = 'offset'\nkey-format = 'registry'").await;
     let app = &reader.app;
     let _registry = use_bank_schemas(app).await;
-    let (header, long_id) = (
-        [("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")],
-        b"\0\0\0\0\0\0\0\0\x02\x02a\x02",
-    );
+    let (header, long_id) =
+        ([("apicurio.value.globalId", "\0\0\0\0\0\0\0\x02")], b"\0\0\0\0\0\0\0\0\x02\x02a\x02");
     reader.send(b"a", Some(b"\x02a\x02"), &header).await;
     reader.send(b"b", Some(long_id), &[]).await;
     reader.send(long_id, Some(b"{}"), &[]).await;
     reader.send(b"c", Some(b"{}"), &header).await;
     let _serving = app.serve();
     wait_for_offset(app, 4).await;
-    let reasons = query_column(
-        app,
-        "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset",
-    )
-    .await;
+    let reasons =
+        query_column(app, "SELECT reason FROM countersign.inbox_hold ORDER BY record_offset").await;
     assert_eq!(reasons.len(), 3);
-    for (reason, expected) in reasons.iter().zip([
-        "apicurio.value.globalId",
-        "eight bytes",
-        "key has Apicurio's",
-    ]) {
+    for (reason, expected) in
+        reasons.iter().zip(["apicurio.value.globalId", "eight bytes", "key has Apicurio's"])
+    {
         assert!(
             reason.contains(expected)
                 && reason.contains("as-confluent=true")
@@ -260,8 +216,5 @@ async fn a_framed_cloud_event_under_the_default_contract_keeps_its_id_and_body()
     let (event, framed) = framed_cloud_event("1", "Paid");
     let settings =
         "id = 'offset'\ncontracts = ['bank.in', 'external.record']\ntypes = ['Paid=bank.in']";
-    assert_eq!(
-        deliver(settings, &[&framed, &framed]).await.0,
-        json!([event, event])
-    );
+    assert_eq!(deliver(settings, &[&framed, &framed]).await.0, json!([event, event]));
 }

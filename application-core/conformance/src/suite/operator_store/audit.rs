@@ -25,23 +25,14 @@ pub async fn concurrent_identical_commands_act_once(subject: &dyn StoreSubject) 
     let action = OperatorAction::Dispose(request(subject, &event, Disposition::Requeue).await);
     let equal = (0..50).map(|_| subject.operator().perform(&id, &context, &action));
     let answers = futures_util::future::join_all(equal).await;
-    let answers = answers.into_iter().map(|answer| {
-        answer
-            .expect("store call")
-            .expect("the event can be requeued")
-    });
+    let answers = answers
+        .into_iter()
+        .map(|answer| answer.expect("store call").expect("the event can be requeued"));
     let answers: Vec<_> = answers.collect();
     assert_eq!(answers.iter().filter(|answer| !answer.again).count(), 1);
-    assert!(
-        answers
-            .iter()
-            .all(|answer| answer.outcome == answers[0].outcome)
-    );
+    assert!(answers.iter().all(|answer| answer.outcome == answers[0].outcome));
     assert_eq!(subject.acts().await, acts + 1);
-    assert_eq!(
-        event_details(subject, &event.id).await.standing.generation,
-        2
-    );
+    assert_eq!(event_details(subject, &event.id).await.standing.generation, 2);
 
     let mut other = context.clone();
     other.operator = OperatorId::parse("grace").expect("valid");
@@ -67,9 +58,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
         }
         rows
     };
-    dispose(subject, &event, Disposition::Skip)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &event, Disposition::Skip).await.expect("the event has failed");
     let older = read().await;
     let denied = AuditEntry {
         operator: "mallory".to_owned(),
@@ -84,10 +73,7 @@ pub async fn audit_log_is_an_unbroken_chain(subject: &dyn StoreSubject) {
     }
     let newer = read().await;
     assert_eq!((older.len(), newer.len()), (1, 21));
-    let latest = AuditFilter {
-        newest_first: true,
-        ..all.clone()
-    };
+    let latest = AuditFilter { newest_first: true, ..all.clone() };
     let backwards = find(&latest, Some(20)).await;
     assert!(backwards.iter().eq(newer[4..19].iter().rev()));
     let by_ada = AuditFilter {

@@ -25,12 +25,7 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     worker.write_one(park(&behind, &[events[6].position])).await;
 
     let select = async |disposition, canary| {
-        let selection = Selection {
-            filter: Filter::default(),
-            disposition,
-            canary,
-            rate: 0,
-        };
+        let selection = Selection { filter: Filter::default(), disposition, canary, rate: 0 };
         let (id, context) = (command(), action_context());
         let select = OperatorAction::Select(selection);
         let done = subject.operator().perform(&id, &context, &select);
@@ -59,15 +54,9 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
 
     let skip = select(Disposition::Skip, 0).await;
     assert_eq!(advance(10).await, 0);
-    assert_eq!(
-        step(&skip, BulkStep::Apply, "ada").await,
-        Err(Refusal::NoApproval)
-    );
+    assert_eq!(step(&skip, BulkStep::Apply, "ada").await, Err(Refusal::NoApproval));
     assert_eq!(step(&skip, BulkStep::Approve, "Ada").await, Ok(()));
-    assert_eq!(
-        step(&skip, BulkStep::Apply, "ada").await,
-        Err(Refusal::NoApproval)
-    );
+    assert_eq!(step(&skip, BulkStep::Apply, "ada").await, Err(Refusal::NoApproval));
     assert_eq!(step(&skip, BulkStep::Cancel, "ada").await, Ok(()));
     let late = step(&skip, BulkStep::Apply, "grace").await;
     assert_eq!(late, Err(Refusal::Bulk(Some(BulkState::Cancelled))));
@@ -75,18 +64,13 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     assert_eq!(nothing, Err(Refusal::Bulk(None)));
 
     let requeue = select(Disposition::Requeue, 2).await;
-    dispose(subject, &events[4], Disposition::Hold)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &events[4], Disposition::Hold).await.expect("the event has failed");
     let acts = subject.acts().await;
     assert_eq!(step(&requeue, BulkStep::Apply, "ada").await, Ok(()));
     assert_eq!((advance(10).await, advance(10).await), (2, 0));
     assert_eq!(status(&requeue).await.state, BulkState::Paused);
     assert_eq!(step(&requeue, BulkStep::Resume, "ada").await, Ok(()));
-    assert_eq!(
-        (advance(3).await, advance(3).await, advance(3).await),
-        (3, 1, 0)
-    );
+    assert_eq!((advance(3).await, advance(3).await, advance(3).await), (3, 1, 0));
     let done = status(&requeue).await;
     assert_eq!(
         (done.state, done.applied, done.conflicted, done.failed),
@@ -94,47 +78,21 @@ pub async fn bulk_action_has_preview_approval_and_canary(subject: &dyn StoreSubj
     );
     assert_eq!(done.refusals.len(), 1);
     assert_eq!(done.refusals[0].0, events[4].id);
-    assert_eq!(
-        subject.acts().await,
-        acts + 2 + 5,
-        "each event has its own row"
-    );
+    assert_eq!(subject.acts().await, acts + 2 + 5, "each event has its own row");
 
     let listed = subject.view().bulks(10).await.expect("store call");
     let listed: Vec<_> = listed.into_iter().map(|one| (one.id, one.state)).collect();
-    assert_eq!(
-        listed,
-        [(requeue, BulkState::Done), (skip, BulkState::Cancelled)]
-    );
+    assert_eq!(listed, [(requeue, BulkState::Done), (skip, BulkState::Cancelled)]);
 
     let details = event_details(subject, &events[0].id).await;
-    assert_eq!(
-        (details.standing.state, details.standing.generation),
-        (State::Ready, 2)
-    );
+    assert_eq!((details.standing.state, details.standing.generation), (State::Ready, 2));
     let read = worker.read(events[0].lane).await;
-    let scope: Vec<_> = read
-        .events
-        .iter()
-        .filter(|event| event.event.key == details.key)
-        .collect();
+    let scope: Vec<_> = read.events.iter().filter(|event| event.event.key == details.key).collect();
     let scope: Vec<_> = scope.iter().map(|event| event.event.position).collect();
-    assert_eq!(
-        scope,
-        [events[0].position, events[6].position],
-        "first and in order"
-    );
-    let groups = subject
-        .view()
-        .groups(None, None)
-        .await
-        .expect("store call")
-        .groups;
+    assert_eq!(scope, [events[0].position, events[6].position], "first and in order");
+    let groups = subject.view().groups(None, None).await.expect("store call").groups;
     assert_eq!(groups.len(), 1);
-    assert_eq!(
-        (groups[0].class, groups[0].count),
-        (Some(FailureClass::RecordRefused), 1)
-    );
+    assert_eq!((groups[0].class, groups[0].count), (Some(FailureClass::RecordRefused), 1));
     let none = subject.view().groups(None, Some(&[])).await;
     assert_eq!(none.expect("store call"), Groups::default());
 }
@@ -154,18 +112,9 @@ pub async fn bulk_rate_limit_holds_after_idle_time(subject: &dyn StoreSubject) {
         rate: 3,
     };
     let bulk = command();
-    let apply = OperatorAction::Bulk {
-        bulk: bulk.clone(),
-        step: BulkStep::Apply,
-    };
-    for (id, action) in [
-        (bulk, OperatorAction::Select(selection)),
-        (command(), apply),
-    ] {
-        let done = subject
-            .operator()
-            .perform(&id, &action_context(), &action)
-            .await;
+    let apply = OperatorAction::Bulk { bulk: bulk.clone(), step: BulkStep::Apply };
+    for (id, action) in [(bulk, OperatorAction::Select(selection)), (command(), apply)] {
+        let done = subject.operator().perform(&id, &action_context(), &action).await;
         done.expect("store call").expect("it is allowed");
     }
     subject.pass(Duration::from_mins(10)).await;

@@ -55,9 +55,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     }
     let behind = worker.read(events[4].lane).await;
     worker.write_one(park(&behind, &[events[4].position])).await;
-    dispose(subject, &events[1], Disposition::Hold)
-        .await
-        .expect("the event has failed");
+    dispose(subject, &events[1], Disposition::Hold).await.expect("the event has failed");
 
     let find = async |filter: &Filter| {
         let (mut found, mut after) = (Vec::new(), Some(0));
@@ -92,13 +90,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
     assert_eq!(groups, [(3, 1), (1, 0)], "one cause at each contract");
     let destination = |name| Some(vec![LogicalDestinationId::parse(name).expect("valid")]);
     for (filter, expected) in [
-        (
-            Filter {
-                state: Some(State::Hold),
-                ..all.clone()
-            },
-            vec![1],
-        ),
+        (Filter { state: Some(State::Hold), ..all.clone() }, vec![1]),
         (
             Filter {
                 class: Some(FailureClass::RecordRefused),
@@ -107,41 +99,14 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
             },
             vec![0, 1, 2],
         ),
+        (Filter { class: Some(FailureClass::TooOld), ..all.clone() }, vec![]),
         (
-            Filter {
-                class: Some(FailureClass::TooOld),
-                ..all.clone()
-            },
-            vec![],
-        ),
-        (
-            Filter {
-                contract: ContractId::parse("shop.customer.tagged").ok(),
-                ..all.clone()
-            },
+            Filter { contract: ContractId::parse("shop.customer.tagged").ok(), ..all.clone() },
             vec![3],
         ),
-        (
-            Filter {
-                tenants: Some(vec![TenantScope::of(&tenant)]),
-                ..all.clone()
-            },
-            vec![2],
-        ),
-        (
-            Filter {
-                tenants: Some(Vec::new()),
-                ..all.clone()
-            },
-            vec![],
-        ),
-        (
-            Filter {
-                aggregate: AggregateId::parse("b").ok(),
-                ..all.clone()
-            },
-            vec![1],
-        ),
+        (Filter { tenants: Some(vec![TenantScope::of(&tenant)]), ..all.clone() }, vec![2]),
+        (Filter { tenants: Some(Vec::new()), ..all.clone() }, vec![]),
+        (Filter { aggregate: AggregateId::parse("b").ok(), ..all.clone() }, vec![1]),
         (
             Filter {
                 aggregate: AggregateId::parse("b").ok(),
@@ -150,13 +115,7 @@ pub async fn filters_and_pages_failed_events(subject: &dyn StoreSubject) {
             },
             vec![],
         ),
-        (
-            Filter {
-                before: Some(details.created_at),
-                ..all.clone()
-            },
-            vec![],
-        ),
+        (Filter { before: Some(details.created_at), ..all.clone() }, vec![]),
     ] {
         assert_eq!(which(filter.clone()).await, expected, "{filter:?}");
     }
@@ -171,21 +130,14 @@ pub async fn lists_blocked_keys_by_their_first_event(subject: &dyn StoreSubject)
     let key = PartitionKey::derive("system", "shop-events", "order", "b");
     let scope = Fence::Scope(key.clone());
     assert_eq!(fence(subject, &scope, true).await, Ok(()));
-    worker
-        .mark_exhausted(events[0].lane, events[0].position)
-        .await;
-    worker
-        .mark_exhausted(unordered.lane, unordered.position)
-        .await;
+    worker.mark_exhausted(events[0].lane, events[0].position).await;
+    worker.mark_exhausted(unordered.lane, unordered.position).await;
     for event in [&events[1], &events[2]] {
         let read = worker.read(event.lane).await;
         let parked = read.events.iter().filter(|one| one.blocked);
         let parked: Vec<_> = parked.map(|one| one.event.position).collect();
         if !parked.is_empty() {
-            assert_eq!(
-                worker.write_one(park(&read, &parked)).await,
-                WriteOutcome::Done
-            );
+            assert_eq!(worker.write_one(park(&read, &parked)).await, WriteOutcome::Done);
         }
     }
     let scopes = async |destination: Option<&str>, after, limit| {

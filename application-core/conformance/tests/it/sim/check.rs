@@ -17,20 +17,14 @@ pub(crate) async fn state(store: &FakeStore, event: &Committed) -> State {
 }
 
 pub(crate) fn is_resolved(state: State) -> bool {
-    matches!(
-        state,
-        State::DeliveryRecorded | State::Skipped | State::Compensated
-    )
+    matches!(state, State::DeliveryRecorded | State::Skipped | State::Compensated)
 }
 
 /// Checks that no event was lost, invented or stuck, and that a deduplicating consumer would see each key in order.
 pub(crate) fn everything(history: &History) -> Result<(), String> {
     let business = history.business.lock().expect("one thread");
-    let known: HashMap<_, _> = business
-        .committed
-        .iter()
-        .map(|event| (event.event_id.as_str(), event))
-        .collect();
+    let known: HashMap<_, _> =
+        business.committed.iter().map(|event| (event.event_id.as_str(), event)).collect();
     let keys: Vec<_> = scopes().iter().map(|scope| order_key(scope)).collect();
     let mut seen = HashSet::new();
     let mut newest = BTreeMap::new();
@@ -57,9 +51,7 @@ pub(crate) fn everything(history: &History) -> Result<(), String> {
         }
     }
     for event in &business.committed {
-        let state = state(&history.store, event)
-            .now_or_never()
-            .expect("the fake never waits");
+        let state = state(&history.store, event).now_or_never().expect("the fake never waits");
         if !is_resolved(state) {
             return Err(format!("{} is stuck in {state}", event.event_id));
         }

@@ -159,18 +159,11 @@ struct Task {
 
 impl Executor {
     pub(crate) fn new(env: Arc<SimEnv>) -> Self {
-        Self {
-            env,
-            tasks: Vec::new(),
-            idle_turns: 0,
-        }
+        Self { env, tasks: Vec::new(), idle_turns: 0 }
     }
 
     pub(crate) fn spawn(&mut self, future: Pin<Box<dyn Future<Output = ()> + Send>>) -> usize {
-        self.tasks.push(Some(Task {
-            future,
-            stopped_until: 0,
-        }));
+        self.tasks.push(Some(Task { future, stopped_until: 0 }));
         let task = self.tasks.len() - 1;
         self.env.state().ready.push(task);
         task
@@ -208,10 +201,7 @@ impl Executor {
         }
         let chosen = self.env.draw(ready as u64) as usize;
         let number = self.env.state().ready.swap_remove(chosen);
-        let waker = Waker::from(Arc::new(Ready {
-            env: Arc::clone(&self.env),
-            task: number,
-        }));
+        let waker = Waker::from(Arc::new(Ready { env: Arc::clone(&self.env), task: number }));
         let Some(task) = &mut self.tasks[number] else {
             return Ok(None);
         };
@@ -221,12 +211,7 @@ impl Executor {
             self.env.state().timers.insert(key, waker);
             return Ok(None);
         }
-        if task
-            .future
-            .as_mut()
-            .poll(&mut Context::from_waker(&waker))
-            .is_ready()
-        {
+        if task.future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready() {
             self.tasks[number] = None;
         }
         Ok(Some(number))

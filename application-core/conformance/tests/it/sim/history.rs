@@ -141,11 +141,7 @@ pub(crate) fn play(plan: Plan) -> Report {
         env: env.clone(),
     });
     let finding = history.clone().run().err();
-    Report {
-        finding,
-        steps: env.notes(),
-        counts: env.counts(),
-    }
+    Report { finding, steps: env.notes(), counts: env.counts() }
 }
 
 impl History {
@@ -231,10 +227,7 @@ impl History {
             }),
             clock: env.clone(),
             timer: env.clone(),
-            observer: Arc::new(TraceObserver {
-                env: env.clone(),
-                name: name.clone(),
-            }),
+            observer: Arc::new(TraceObserver { env: env.clone(), name: name.clone() }),
             worker: name,
             workers: 1,
             token,
@@ -300,11 +293,7 @@ impl History {
     }
 
     fn lock(&self, scope: usize) -> bool {
-        self.business
-            .lock()
-            .expect("one thread")
-            .locked
-            .insert(scope)
+        self.business.lock().expect("one thread").locked.insert(scope)
     }
 
     fn unlock(&self, scopes: &BTreeSet<usize>) {
@@ -313,13 +302,7 @@ impl History {
     }
 
     fn next_event(&self, scope: usize, appended: &[Committed]) -> Committed {
-        let before = self
-            .business
-            .lock()
-            .expect("one thread")
-            .sequences
-            .get(&scope)
-            .copied();
+        let before = self.business.lock().expect("one thread").sequences.get(&scope).copied();
         let own = appended.iter().filter(|event| event.scope == scope).count();
         let sequence = before.unwrap_or(0) + 1 + own as i64;
         Committed {
@@ -345,12 +328,8 @@ impl History {
     /// Injects broker faults.
     async fn inject_broker_faults(self: Arc<Self>) {
         let env = &self.env;
-        let background_faults = Faults {
-            lost_one_in: 30,
-            late_one_in: 60,
-            full_one_in: 40,
-            ..Faults::default()
-        };
+        let background_faults =
+            Faults { lost_one_in: 30, late_one_in: 60, full_one_in: 40, ..Faults::default() };
         while env.micros() < FAULT_PERIOD {
             self.cluster.set_faults(background_faults.clone());
             env.sleep(Duration::from_millis(300)).await;
@@ -385,16 +364,13 @@ impl History {
                 0 => self.fence_for_a_while().await,
                 1 => {
                     let wait = Duration::from_millis(200);
-                    let frozen = self
-                        .perform(OperatorAction::Admission { frozen: true, wait })
-                        .await;
+                    let frozen =
+                        self.perform(OperatorAction::Admission { frozen: true, wait }).await;
                     env.count("freeze");
                     env.note(|| format!("appends are frozen: {frozen:?}"));
                     env.random_delay(Duration::from_millis(300)).await;
                     let (frozen, wait) = (false, Duration::from_secs(9));
-                    let _ = self
-                        .perform(OperatorAction::Admission { frozen, wait })
-                        .await;
+                    let _ = self.perform(OperatorAction::Admission { frozen, wait }).await;
                 }
                 _ => {
                     let event = {
@@ -443,9 +419,7 @@ impl History {
         let event_id = EventId::parse(event.event_id.as_str()).expect("valid");
         let details = self.store.story(&event_id).await.expect("fake store call");
         let standing = details.expect("it is committed").standing;
-        let other = self.business.lock().expect("one thread").committed[0]
-            .event_id
-            .clone();
+        let other = self.business.lock().expect("one thread").committed[0].event_id.clone();
         let request = DispositionRequest {
             event_id,
             generation: standing.generation,
@@ -479,15 +453,10 @@ impl History {
                 let state = check::state(&self.store, &event).await;
                 if state.is_trouble() {
                     if state == State::Exhausted && !event.unacceptable {
-                        self.findings
-                            .add(format!("{} was given up", event.event_id));
+                        self.findings.add(format!("{} was given up", event.event_id));
                     }
                     let skip = event.invalid || event.unacceptable && state == State::Exhausted;
-                    let act = if skip {
-                        Disposition::Skip
-                    } else {
-                        Disposition::Requeue
-                    };
+                    let act = if skip { Disposition::Skip } else { Disposition::Requeue };
                     self.dispose(&event, act).await;
                 }
                 if !check::is_resolved(state) {

@@ -95,16 +95,11 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
             0 => simulation.plan.duration,
             _ => Duration::from_millis(env.draw(4_000)),
         };
-        let (end, killed) = (
-            simulation.now() + lifetime,
-            faults_left > 0 && env.chance(2),
-        );
+        let (end, killed) = (simulation.now() + lifetime, faults_left > 0 && env.chance(2));
         let tasks = simulation.start(&mut executor, lifetime);
         while tasks.iter().any(|task| executor.lives(*task)) && !(killed && simulation.now() >= end)
         {
-            executor
-                .step()
-                .expect("the consumer neither spins nor hangs");
+            executor.step().expect("the consumer neither spins nor hangs");
             if faults_left > 0 && env.chance(300) {
                 database.go_away(3);
             }
@@ -112,15 +107,12 @@ pub(crate) fn play(seed: u64, plan: Plan) -> History {
         tasks.into_iter().for_each(|task| executor.kill(task));
         let mut history = simulation.history();
         if !std::mem::take(&mut history.in_flight).is_empty() && !killed {
-            history
-                .violations
-                .push("stopped with requests in flight".to_owned());
+            history.violations.push("stopped with requests in flight".to_owned());
         }
         if killed {
             // The last commits may not have reached the broker.
-            history.committed = history
-                .committed
-                .map(|offset| offset.saturating_sub(env.draw(20) as usize));
+            history.committed =
+                history.committed.map(|offset| offset.saturating_sub(env.draw(20) as usize));
         }
     }
     std::mem::take(&mut *simulation.history())
@@ -163,18 +155,11 @@ impl Simulation {
         std::array::from_fn(|number| {
             let (keyed, feed) = (
                 keyed.clone(),
-                Partition(
-                    self.clone(),
-                    number,
-                    self.history().committed[number].into(),
-                ),
+                Partition(self.clone(), number, self.history().committed[number].into()),
             );
             executor.spawn(Box::pin(async move {
                 let stop = feed.0.env.sleep(lifetime);
-                keyed
-                    .run("shop.events", number as i32, &feed, stop)
-                    .await
-                    .expect("no fatal error");
+                keyed.run("shop.events", number as i32, &feed, stop).await.expect("no fatal error");
             }))
         })
     }
@@ -191,17 +176,13 @@ impl Simulation {
             if !history.in_flight.insert(key)
                 || history.in_flight.len() > self.plan.policy.concurrency
             {
-                history
-                    .violations
-                    .push(format!("event {index} exceeded a concurrency limit"));
+                history.violations.push(format!("event {index} exceeded a concurrency limit"));
             }
         }
         let extra = Duration::from_secs((self.plan.slow_key == Some(key)).into());
         self.env.sleep(self.plan.latency + extra).await;
-        let (failure, mut history) = (
-            (self.plan.receiver)(&self.env, key, self.now()),
-            self.history(),
-        );
+        let (failure, mut history) =
+            ((self.plan.receiver)(&self.env, key, self.now()), self.history());
         history.in_flight.remove(&key);
         if failure.is_none() {
             history.accepted.entry(index).or_insert(self.now());
@@ -214,33 +195,19 @@ impl Simulation {
 impl Feed for Partition {
     async fn fetch(&self, limit: usize) -> Vec<Record> {
         let Self(simulation, number, next) = self;
-        let events = simulation
-            .plan
-            .events
-            .iter()
-            .copied()
-            .enumerate()
-            .skip(next.load(Ordering::Relaxed));
-        let mut events: Vec<_> = events
-            .filter(|(_, (key, _))| key % PARTITIONS == *number)
-            .take(limit)
-            .collect();
+        let events =
+            simulation.plan.events.iter().copied().enumerate().skip(next.load(Ordering::Relaxed));
+        let mut events: Vec<_> =
+            events.filter(|(_, (key, _))| key % PARTITIONS == *number).take(limit).collect();
         let Some(&(_, (_, arrival))) = events.first() else {
             return std::future::pending().await;
         };
-        simulation
-            .env
-            .sleep(arrival.saturating_sub(simulation.now()))
-            .await;
+        simulation.env.sleep(arrival.saturating_sub(simulation.now())).await;
         events.retain(|(_, (_, arrival))| *arrival <= simulation.now());
         simulation.history().fetched += events.len();
         let record = |(index, (key, _)): (usize, (usize, Duration))| {
             next.store(index + 1, Ordering::Relaxed);
-            let key = if simulation.has(Bug::IgnoresKeys) {
-                index
-            } else {
-                key
-            };
+            let key = if simulation.has(Bug::IgnoresKeys) { index } else { key };
             Record {
                 partition: *number as i32,
                 ..event("e", &format!("k{key}"), index as i64).record
@@ -259,9 +226,7 @@ impl Feed for Partition {
         for index in std::mem::replace(&mut history.committed[*number], offset)..offset {
             let safe = history.accepted.contains_key(&index) || history.stored.contains(&index);
             if simulation.plan.events[index].0 % PARTITIONS == *number && !safe {
-                history
-                    .violations
-                    .push(format!("committed past event {index}"));
+                history.violations.push(format!("committed past event {index}"));
             }
         }
     }
@@ -278,11 +243,8 @@ impl Inbox for Simulation {
         }
         let deliverable = self.inbox.would_apply(event) || self.has(Bug::SuccessorsOvertakeBackoff);
         if deliverable && let Some(kind) = self.post(index).await {
-            let response = self.plan.responds.then(|| Response {
-                status: 500,
-                kind,
-                excerpt: String::new(),
-            });
+            let response =
+                self.plan.responds.then(|| Response { status: 500, kind, excerpt: String::new() });
             return Err(FailedAttempt {
                 error: ApplyError::Later(Later("failed".to_owned())),
                 response,
@@ -326,10 +288,7 @@ impl RetryStore for Simulation {
         if self.has(Bug::BackoffIsNotDurable) {
             return Ok(HoldOutcome::Stored);
         }
-        let held = self
-            .inbox
-            .store_failure(record, trouble, response, retry)
-            .await?;
+        let held = self.inbox.store_failure(record, trouble, response, retry).await?;
         if held == HoldOutcome::Stored {
             self.history().stored.insert(record.offset as usize);
         }

@@ -145,9 +145,7 @@ impl RelayStore for StoreLink {
         if self.fault(60) {
             return Err(StoreError::OutcomeUnknown("cut before the commit".into()));
         }
-        let stale = entries
-            .iter()
-            .all(|entry| !self.store.owns(entry.lane(), token));
+        let stale = entries.iter().all(|entry| !self.store.owns(entry.lane(), token));
         let before = stale.then(|| self.store.waiting());
         let written = if self.bug == Some(Bug::SendsBeforeOpened) {
             self.store.write(token, &self.defer_opens(entries)).await?;
@@ -156,16 +154,14 @@ impl RelayStore for StoreLink {
             self.store.write(token, entries).await?
         };
         if before.is_some_and(|before| before != self.store.waiting()) {
-            self.findings
-                .add(format!("{} wrote without a lease", self.name));
+            self.findings.add(format!("{} wrote without a lease", self.name));
         }
         for entry in entries {
             if let LaneWrite::Trouble { failure, .. } = entry
                 && failure.class != FailureClass::InvalidPayload
                 && failure.class != FailureClass::RecordRefused
             {
-                self.findings
-                    .add(format!("an innocent event is blamed: {failure}"));
+                self.findings.add(format!("an innocent event is blamed: {failure}"));
             }
         }
         for (entry, written) in entries.iter().zip(&written) {
@@ -182,8 +178,7 @@ impl RelayStore for StoreLink {
                 (LaneWrite::Park { .. }, _) => "parking",
                 (LaneWrite::Settle { .. }, _) => "settlement",
             });
-            self.env
-                .note(|| format!("{} writes {}: {written:?}", self.name, describe(entry)));
+            self.env.note(|| format!("{} writes {}: {written:?}", self.name, describe(entry)));
         }
         if self.fault(60) {
             self.env.count("commit without an answer");
@@ -197,21 +192,12 @@ impl RelayStore for StoreLink {
 /// A line for the trace. The last byte of a batch's id (`window`) serves as its short name.
 fn describe(entry: &LaneWrite) -> String {
     match entry {
-        LaneWrite::Open {
-            window, positions, ..
-        } => format!("OPEN {} {positions:?}", window[15]),
-        LaneWrite::Settle {
-            window,
-            positions,
-            failure,
-            ..
-        } => {
+        LaneWrite::Open { window, positions, .. } => format!("OPEN {} {positions:?}", window[15]),
+        LaneWrite::Settle { window, positions, failure, .. } => {
             let failure = failure.as_ref().map(ToString::to_string);
             format!("SETTLE {} {positions:?} {failure:?}", window[15])
         }
-        LaneWrite::Trouble {
-            position, state, ..
-        } => format!("{state} {position}"),
+        LaneWrite::Trouble { position, state, .. } => format!("{state} {position}"),
         LaneWrite::Park { positions, .. } => format!("PARK {positions:?}"),
     }
 }
@@ -239,8 +225,7 @@ impl Broker for WatchedBroker {
         }
         if self.store.window(&batch.window) != Some(positions) {
             let name = &self.name;
-            self.findings
-                .add(format!("{name} sends a batch that was not opened"));
+            self.findings.add(format!("{name} sends a batch that was not opened"));
         }
         let (env, window, name) = (Arc::clone(&self.env), batch.window, self.name.clone());
         let follows = batch.follows.map(|follows| follows[15]);
@@ -257,10 +242,7 @@ impl Broker for WatchedBroker {
             });
             env.note(|| {
                 let (count, end) = (published.offsets.len(), &published.end);
-                format!(
-                    "{name}: window {} ends, {count} acknowledged, {end:?}",
-                    window[15]
-                )
+                format!("{name}: window {} ends, {count} acknowledged, {end:?}", window[15])
             });
         });
         result.boxed()
@@ -293,8 +275,7 @@ pub(crate) struct ContractsLink {
 impl Contracts for ContractsLink {
     fn requeue_horizon(&self, contract_id: &str, version: u32) -> Option<Duration> {
         let read = self.read.load(Ordering::Relaxed);
-        read.then(|| FixtureContracts.requeue_horizon(contract_id, version))
-            .flatten()
+        read.then(|| FixtureContracts.requeue_horizon(contract_id, version)).flatten()
     }
 
     fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), String> {
@@ -324,8 +305,7 @@ pub(crate) struct TraceObserver {
 impl Observer for TraceObserver {
     fn observe(&self, observation: Observation) {
         if !matches!(observation, Observation::Looked | Observation::Lanes(_)) {
-            self.env
-                .note(|| format!("{} says {observation:?}", self.name));
+            self.env.note(|| format!("{} says {observation:?}", self.name));
         }
     }
 }

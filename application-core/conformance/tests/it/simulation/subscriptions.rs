@@ -52,29 +52,17 @@ fn makes_progress_and_pages_only_while_stuck() {
         met.extend(history.met);
     }
     assert!(violations.is_empty(), "{violations:#?}");
-    let missing = Vec::from_iter(
-        REQUIRED_COVERAGE
-            .iter()
-            .filter(|situation| !met.contains(*situation)),
-    );
-    assert!(
-        count < SEEDS_FOR_A_BUG || missing.is_empty(),
-        "never met: {missing:?}"
-    );
+    let missing =
+        Vec::from_iter(REQUIRED_COVERAGE.iter().filter(|situation| !met.contains(*situation)));
+    assert!(count < SEEDS_FOR_A_BUG || missing.is_empty(), "never met: {missing:?}");
 }
 
 #[test]
 fn resumes_after_store_calls_have_waited_for_each_other() {
     for seed in seeds(25) {
         // Three times the relay's default lease.
-        let mut plan = Plan {
-            longest_store_delay: SECOND * 15,
-            ..Plan::random(seed)
-        };
-        plan.incidents.push((
-            Duration::from_millis(seed % 25 * 40),
-            Incident::DatabaseOutage,
-        ));
+        let mut plan = Plan { longest_store_delay: SECOND * 15, ..Plan::random(seed) };
+        plan.incidents.push((Duration::from_millis(seed % 25 * 40), Incident::DatabaseOutage));
         plan.incidents.sort_by_key(|(at, _)| *at);
 
         assert_eq!(play(plan, false).violation, None, "seed {seed}");
@@ -92,13 +80,7 @@ fn notices_each_missing_rule() {
         (Bug::WaitsForAHungProbe, "Recovery"),
     ] {
         let found = (0..SEEDS_FOR_A_BUG).find(|seed| {
-            let history = play(
-                Plan {
-                    bug: Some(bug),
-                    ..Plan::random(*seed)
-                },
-                false,
-            );
+            let history = play(Plan { bug: Some(bug), ..Plan::random(*seed) }, false);
             history.violation.is_some_and(|text| text.starts_with(rule))
         });
         println!("{bug:?}: seed {found:?}");
@@ -112,47 +94,31 @@ fn stays_on_one_key_and_doubles_the_wait_until_a_success() {
     let (key, mut previous) = (history.dead_letters[0].0, Duration::ZERO);
     for (&(event, at), wait) in history.dead_letters.iter().zip([30, 60, 120]) {
         assert_eq!(event % 8, key);
-        assert!(
-            (wait..wait + 12).contains(&(at - previous).as_secs()),
-            "{at:?}"
-        );
+        assert!((wait..wait + 12).contains(&(at - previous).as_secs()), "{at:?}");
         previous = at;
     }
     // Each of the eight keys has three rejected events and two accepted ones.
-    assert_eq!(
-        (history.dead_letters.len(), history.accepted.len()),
-        (24, 16)
-    );
+    assert_eq!((history.dead_letters.len(), history.accepted.len()), (24, 16));
 }
 
 #[test]
 fn gives_up_nothing_without_a_422_a_successor_or_a_dead_letter_topic() {
-    for (status, rounds, has_dead_letters) in [
-        (400, 2, true),
-        (401, 2, true),
-        (422, 1, true),
-        (422, 2, false),
-    ] {
+    for (status, rounds, has_dead_letters) in
+        [(400, 2, true), (401, 2, true), (422, 1, true), (422, 2, false)]
+    {
         let history = run_without_violation(Plan {
             has_dead_letters,
             ..Plan::of(backlog(5, rounds, 1, status), MINUTE * 10)
         });
         assert_eq!(history.accepted.len(), 5 * rounds);
-        assert!(
-            history.samples[0]
-                .1
-                .keys
-                .values()
-                .all(|rows| !rows[0].is_held())
-        );
+        assert!(history.samples[0].1.keys.values().all(|rows| !rows[0].is_held()));
     }
 }
 
 #[test]
 fn twelve_hours_of_rejections_cost_about_150_dead_letters() {
-    let count = run_without_violation(Plan::of(backlog(20, 10, 10, 422), HOUR * 12))
-        .dead_letters
-        .len();
+    let count =
+        run_without_violation(Plan::of(backlog(20, 10, 10, 422), HOUR * 12)).dead_letters.len();
     assert!((120..=150).contains(&count), "{count}");
 }
 
@@ -183,10 +149,7 @@ fn keeps_probing_while_earlier_probes_time_out() {
     });
     let resumed_at = history.accepted.into_values().min().unwrap();
     assert!(resumed_at < MINUTE * 8 + SECOND * 20, "{resumed_at:?}");
-    let probes = history
-        .requests
-        .iter()
-        .filter(|(_, at)| (MINUTE * 2..MINUTE * 8).contains(at));
+    let probes = history.requests.iter().filter(|(_, at)| (MINUTE * 2..MINUTE * 8).contains(at));
     // At most one probe every ten seconds, for six minutes.
     assert!(probes.count() <= 37);
 }

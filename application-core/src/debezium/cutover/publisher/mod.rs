@@ -82,10 +82,7 @@ impl Switch {
         )?;
         let readable = self.cdc.topics.end_offsets(sentinel_topic(&facts)?).await;
         readable.map_err(CdcError::from)?;
-        require(
-            facts.relay_running,
-            "no relay is running; start `countersign serve`",
-        )?;
+        require(facts.relay_running, "no relay is running; start `countersign serve`")?;
         require(
             !facts.paused,
             "delivery is paused; see `countersign outbox status`, and unpause it",
@@ -146,9 +143,7 @@ impl Switch {
         let cursor = self.cdc.topics.read(topic, ReadFrom::Beginning).await;
         let mut cursor = cursor.map_err(CdcError::from)?;
         while let Some(records) = cursor.next_batch().await.map_err(CdcError::from)? {
-            let same_id = records
-                .iter()
-                .filter(|record| record.header("id") == Some(id));
+            let same_id = records.iter().filter(|record| record.header("id") == Some(id));
             let mut values = same_id.filter_map(|record| record.value.as_deref());
             if values.any(|value| envelope_sha256(value).to_hex() == sentinel.envelope_sha256) {
                 return Ok(Outcome::Done);
@@ -202,10 +197,7 @@ impl Switch {
             return Ok(lsn);
         }
         let lsn = self.cdc.current_lsn().await?;
-        let boundary = Boundary {
-            sentinel: sentinel.to_owned(),
-            lsn: lsn.to_string(),
-        };
+        let boundary = Boundary { sentinel: sentinel.to_owned(), lsn: lsn.to_string() };
         cx.set("boundary", &boundary).await?;
         Ok(lsn)
     }

@@ -28,27 +28,15 @@ impl Procedure for ToCdc {
         let slow = |name, description: &str| Step::new(name, description).timeout(CATCH_UP);
         let connector = self.0.options.connector_principal.as_deref();
         let mut steps = vec![
-            Step::new(
-                "check",
-                "check the preconditions and publish the sentinel contract",
-            ),
+            Step::new("check", "check the preconditions and publish the sentinel contract"),
             slow("prepare", "create the publication and the replication slot"),
-            slow(
-                "start-connector",
-                "start the connector, which has nothing to publish yet",
-            ),
+            slow("start-connector", "start the connector, which has nothing to publish yet"),
         ];
         if connector.is_some() {
-            steps.push(Step::new(
-                "hold-connector",
-                "stop the connector until it may write",
-            ));
+            steps.push(Step::new("hold-connector", "stop the connector until it may write"));
         }
         steps.extend([
-            slow(
-                "catch-up",
-                "send a sentinel through the relay, and wait for its backlog",
-            ),
+            slow("catch-up", "send a sentinel through the relay, and wait for its backlog"),
             self.0.freeze_step(),
             Step::new("drain", "wait until the relay has delivered every event"),
             Step::new("switch", "start the CDC epoch with a sentinel").point_of_no_return(),
@@ -72,16 +60,10 @@ impl Procedure for ToCdc {
 
     async fn check(&self) -> Result<(), StepError> {
         let switch = &self.0;
-        require(
-            !switch.options.recover,
-            "recovery applies only to a cutover to polling",
-        )?;
+        require(!switch.options.recover, "recovery applies only to a cutover to polling")?;
         switch.check(Authority::PollingV2).await?;
         let blockers = switch.cdc.blockers(PRODUCTION).await?;
-        require(
-            blockers.is_empty(),
-            format!("CDC cannot be activated: {}", blockers.join("; ")),
-        )?;
+        require(blockers.is_empty(), format!("CDC cannot be activated: {}", blockers.join("; ")))?;
         match switch.options.connector_principal.as_deref() {
             None => Ok(()),
             connector => switch.check_exclusive(connector).await,
@@ -155,10 +137,7 @@ impl ToCdc {
 
     async fn confirm(&self, cx: &Context<'_>) -> StepResult {
         let id = first_sentinel(cx);
-        let found = self
-            .0
-            .await_record(&id, &self.0.sentinel(&id).await?)
-            .await?;
+        let found = self.0.await_record(&id, &self.0.sentinel(&id).await?).await?;
         if found != Outcome::Done {
             self.0.intact_connector().await?;
         }

@@ -39,26 +39,17 @@ impl Procedure for ToPolling {
         let recover = self.0.options.recover;
         let switch =
             Step::new("switch", "start the relay's epoch with a sentinel").point_of_no_return();
-        let retire = slow(
-            "retire",
-            "remove the connector, its slot and its publication",
-        );
+        let retire = slow("retire", "remove the connector, its slot and its publication");
         let mut steps = vec![Step::new("check", "check the preconditions")];
         let mut last = None;
         if recover {
             steps.extend([
-                Step::new(
-                    "fence-connector",
-                    "stop the connector, or verify that it is gone",
-                ),
+                Step::new("fence-connector", "stop the connector, or verify that it is gone"),
                 slow("compare", "find out which events reached their topics"),
                 self.0.freeze_step(),
                 switch,
                 retire,
-                slow(
-                    "backfill",
-                    "queue the events that are missing from their topics",
-                ),
+                slow("backfill", "queue the events that are missing from their topics"),
             ]);
         } else {
             steps.extend([
@@ -239,8 +230,7 @@ impl ToPolling {
             Err(CdcError::NoConnector(_)) => return Ok(Outcome::Done),
             result => result?,
         };
-        cx.set("backfill", &json!({ "resent": resent, "lost": lost }))
-            .await?;
+        cx.set("backfill", &json!({ "resent": resent, "lost": lost })).await?;
         let mut text = format!("queued {resent} missing events");
         if lost > 0 {
             text += &format!("; {lost} others had been deleted from the outbox");

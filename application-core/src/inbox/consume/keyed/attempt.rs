@@ -22,10 +22,7 @@ impl Keyed {
             _ => IDLE_POLL,
         };
         self.shared().scheduler.finish(task, outcome, self.now());
-        Ok(Ended {
-            next_due,
-            will_retry: retry.is_some(),
-        })
+        Ok(Ended { next_due, will_retry: retry.is_some() })
     }
 
     async fn deliver(&self, task: &Task<Item>) -> Result<(Outcome, Option<Retry>), StoreError> {
@@ -41,15 +38,9 @@ impl Keyed {
                     }
                     Answer::Duplicate | Answer::Stored => self.shared().scheduler.not_attempted(),
                 }
-                self.consume
-                    .observer
-                    .observe(Observation::Applied(record.partition, &[answer]));
+                self.consume.observer.observe(Observation::Applied(record.partition, &[answer]));
                 return Ok((
-                    if answer == Answer::Stored {
-                        Outcome::Stored
-                    } else {
-                        Outcome::Done
-                    },
+                    if answer == Answer::Stored { Outcome::Stored } else { Outcome::Done },
                     None,
                 ));
             }
@@ -61,10 +52,9 @@ impl Keyed {
                 self.shared().scheduler.not_attempted();
                 return Ok((Outcome::Full { attempted: false }, None));
             }
-            ApplyError::Later(later) => (
-                Trouble::new(TroubleClass::HandlerFailed, later.0),
-                FailureKind::Transient,
-            ),
+            ApplyError::Later(later) => {
+                (Trouble::new(TroubleClass::HandlerFailed, later.0), FailureKind::Transient)
+            }
             ApplyError::Failed(failure) => (failure, FailureKind::Rejected),
         };
         self.consume.observer.attempt_failed();
@@ -89,22 +79,15 @@ impl Keyed {
                 verdict
             };
             if let Some(outage) = verdict.outage {
-                self.persist(record.partition, || {
-                    self.retries.reopen(&record.topic, outage)
-                })
-                .await?;
+                self.persist(record.partition, || self.retries.reopen(&record.topic, outage))
+                    .await?;
             }
             retry = verdict.retry;
         }
-        if self
-            .dead_letter(task, &failure, response.as_ref(), retry)
-            .await?
-        {
+        if self.dead_letter(task, &failure, response.as_ref(), retry).await? {
             return Ok((Outcome::Done, None));
         }
-        let outcome = self
-            .store(record, &failure, response.as_ref(), retry)
-            .await?;
+        let outcome = self.store(record, &failure, response.as_ref(), retry).await?;
         Ok((outcome, retry))
     }
 
@@ -116,10 +99,7 @@ impl Keyed {
             Reading::Event(event) => {
                 let attempt = || async move {
                     match self.consume.inbox.attempt(event).await {
-                        Err(FailedAttempt {
-                            error: ApplyError::Store(error),
-                            ..
-                        }) => Err(error),
+                        Err(FailedAttempt { error: ApplyError::Store(error), .. }) => Err(error),
                         result => Ok(result),
                     }
                 };
@@ -142,28 +122,20 @@ impl Keyed {
         let item = &task.entry.item;
         let record = item.reading.record();
         // A record that an operator released is held again instead.
-        let Some(topic) = self
-            .consume
-            .dead_letters
-            .as_deref()
-            .filter(|_| !item.released)
-        else {
+        let Some(topic) = self.consume.dead_letters.as_deref().filter(|_| !item.released) else {
             return Ok(false);
         };
         if retry.is_some() && !self.gives_up_probe(task, response).await? {
             return Ok(false);
         }
         let (earlier, read_at) = item.failing_for;
-        let failing_for = task.entry.attempts.map_or(Duration::ZERO, |_| {
-            earlier + self.now().saturating_sub(read_at)
-        });
-        let is_sent = self
-            .consume
-            .dead_letter(topic, record, failure, failing_for)
-            .await;
+        let failing_for = task
+            .entry
+            .attempts
+            .map_or(Duration::ZERO, |_| earlier + self.now().saturating_sub(read_at));
+        let is_sent = self.consume.dead_letter(topic, record, failure, failing_for).await;
         if is_sent {
-            self.persist(record.partition, || self.retries.discard(record))
-                .await?;
+            self.persist(record.partition, || self.retries.discard(record)).await?;
         }
         Ok(is_sent)
     }
@@ -183,9 +155,7 @@ impl Keyed {
         let record = task.entry.item.reading.record();
         let is_buffered = self.shared().scheduler.has_successor(task);
         let has_successor = is_buffered
-            || self
-                .persist(record.partition, || self.retries.has_successor(record))
-                .await?;
+            || self.persist(record.partition, || self.retries.has_successor(record)).await?;
         Ok(has_successor && self.shared().scheduler.give_up(task, self.now()))
     }
 

@@ -136,12 +136,7 @@ impl Keyed {
             unanswered: BTreeSet::new(),
             store_failed_at: BTreeMap::new(),
         });
-        Self {
-            consume,
-            retries,
-            clock,
-            shared,
-        }
+        Self { consume, retries, clock, shared }
     }
 
     /// Consumes one partition until `stop` completes and the attempts in flight have ended.
@@ -211,9 +206,7 @@ impl Run<'_> {
             self.stall.is_reported |= self.tasks.is_empty();
         }
         let bytes = |origin| keyed.shared().scheduler.bytes(self.assignment, origin);
-        let is_crowded = self
-            .feed
-            .holds(bytes(Origin::Fetched), bytes(Origin::Stored));
+        let is_crowded = self.feed.holds(bytes(Origin::Fetched), bytes(Origin::Stored));
         let mut progressed =
             !self.draining && self.poll_fetch(context) | self.poll_load(context)?;
 
@@ -227,8 +220,7 @@ impl Run<'_> {
         }
         if let Some((mailbox, _)) = shared.mailboxes.get_mut(&self.assignment) {
             progressed |= !mailbox.is_empty();
-            self.tasks
-                .extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
+            self.tasks.extend(mailbox.drain(..).map(|task| keyed.execute(task).boxed()));
         }
         let offset = shared.scheduler.offset(self.assignment);
         let reads_ahead = !self.draining && shared.scheduler.should_read_ahead(self.assignment);
@@ -247,15 +239,10 @@ impl Run<'_> {
         if let Some(deadline) = [dispatch, load, store_check].into_iter().flatten().min()
             && self.alarm.as_ref().is_none_or(|(at, _)| deadline < *at)
         {
-            self.alarm = Some((
-                deadline,
-                keyed.consume.timer.sleep(deadline.saturating_sub(now)),
-            ));
+            self.alarm = Some((deadline, keyed.consume.timer.sleep(deadline.saturating_sub(now))));
         }
-        progressed |= self
-            .alarm
-            .take_if(|(_, sleep)| sleep.poll_unpin(context).is_ready())
-            .is_some();
+        progressed |=
+            self.alarm.take_if(|(_, sleep)| sleep.poll_unpin(context).is_ready()).is_some();
         if progressed {
             context.waker().wake_by_ref();
         }
@@ -264,11 +251,7 @@ impl Run<'_> {
 
     /// Returns whether records arrived from the broker.
     fn poll_fetch(&mut self, context: &mut Context<'_>) -> bool {
-        let room = self
-            .keyed
-            .shared()
-            .scheduler
-            .room(self.assignment, Origin::Fetched);
+        let room = self.keyed.shared().scheduler.room(self.assignment, Origin::Fetched);
         if room == 0 {
             return false;
         }
@@ -293,12 +276,8 @@ impl Run<'_> {
     fn push_fetched(&mut self, records: Vec<Record>) {
         self.fetch = None;
         for record in records {
-            let untried = DueRecord {
-                record,
-                attempts: None,
-                failing_for: Duration::ZERO,
-                released: false,
-            };
+            let untried =
+                DueRecord { record, attempts: None, failing_for: Duration::ZERO, released: false };
             self.push(Origin::Fetched, untried);
         }
     }
@@ -343,34 +322,15 @@ impl Run<'_> {
     }
 
     fn push(&self, origin: Origin, due: DueRecord) {
-        let DueRecord {
-            record,
-            attempts,
-            failing_for,
-            released,
-        } = due;
+        let DueRecord { record, attempts, failing_for, released } = due;
         let (key, offset, bytes) = (record.scope(), record.offset, record.memory());
         let reading = (self.keyed.consume.reader)(record);
         let scheduler = &mut self.keyed.shared().scheduler;
         if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {
             return scheduler.skip(self.assignment, offset);
         }
-        let item = Item {
-            reading,
-            failing_for: (failing_for, self.keyed.now()),
-            released,
-        };
-        scheduler.push(
-            self.assignment,
-            key,
-            Entry {
-                origin,
-                offset,
-                bytes,
-                attempts,
-                item,
-            },
-        );
+        let item = Item { reading, failing_for: (failing_for, self.keyed.now()), released };
+        scheduler.push(self.assignment, key, Entry { origin, offset, bytes, attempts, item });
     }
 }
 
@@ -382,9 +342,6 @@ impl Drop for Run<'_> {
         shared.mailboxes.remove(&self.assignment);
         shared.unanswered.remove(&self.assignment);
         // The other partitions take over the freed capacity and the next deadline.
-        shared
-            .mailboxes
-            .values()
-            .for_each(|(_, waker)| waker.wake_by_ref());
+        shared.mailboxes.values().for_each(|(_, waker)| waker.wake_by_ref());
     }
 }

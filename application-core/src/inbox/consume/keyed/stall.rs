@@ -76,9 +76,7 @@ impl Run<'_> {
             None => {}
         }
         self.stall.is_reported = reason.is_some();
-        store_check
-            .filter(|_| self.stall.query.is_none())
-            .map(|at| at.max(self.stall.next_query))
+        store_check.filter(|_| self.stall.query.is_none()).map(|at| at.max(self.stall.next_query))
     }
 
     /// Polls the running query, and clears a store failure if the query succeeds [`STORE_FAILS_WITHIN`] or more after it.

@@ -81,9 +81,7 @@ pub fn bulk_status<'r, R: Row<'r>>(
     row: R,
     refusals: impl IntoIterator<Item = R>,
 ) -> Decoded<BulkStatus> {
-    let refusals = refusals
-        .into_iter()
-        .map(|row| Ok((row.id("event_id")?, row.get("refusal")?)));
+    let refusals = refusals.into_iter().map(|row| Ok((row.id("event_id")?, row.get("refusal")?)));
     let (bulk, filter) = (bulk(row)?, row.text("filter")?);
     Ok(BulkStatus {
         id: row.id("bulk_id")?,

@@ -87,14 +87,12 @@ pub fn attempts<'r>(rows: impl DoubleEndedIterator<Item = impl Row<'r>>) -> Deco
         let phase: Option<&str> = row.get("phase")?;
         let end = match phase {
             None => AttemptEnd::Unknown,
-            Some(phase) if row.get("acknowledged")? => AttemptEnd::Acknowledged {
-                offset: row.offset("at_offset")?,
-                late: phase == "LATE",
-            },
-            Some(_) => AttemptEnd::NotAcknowledged {
-                failure: failure(row)?,
-                others: row.count("others")?,
-            },
+            Some(phase) if row.get("acknowledged")? => {
+                AttemptEnd::Acknowledged { offset: row.offset("at_offset")?, late: phase == "LATE" }
+            }
+            Some(_) => {
+                AttemptEnd::NotAcknowledged { failure: failure(row)?, others: row.count("others")? }
+            }
         };
         let sent_at = row.instant("sent_at")?;
         Ok(Attempt { sent_at, end })
@@ -124,9 +122,8 @@ pub fn minutes<'r>(rows: impl Iterator<Item = impl Row<'r>>) -> Decoded<[Minute;
     let mut minutes = [Minute::default(); Minute::TOLD];
     for row in rows {
         let ago: i32 = row.get("minute")?;
-        if let Some(minute) = minutes
-            .iter_mut()
-            .nth_back(usize::try_from(ago).unwrap_or(usize::MAX))
+        if let Some(minute) =
+            minutes.iter_mut().nth_back(usize::try_from(ago).unwrap_or(usize::MAX))
         {
             let took: Option<i64> = row.get("took")?;
             minute.sent = row.count("sent")?;

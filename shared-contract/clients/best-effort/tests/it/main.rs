@@ -35,9 +35,7 @@ struct Unbound {
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn viewed(path: &str) -> Viewed {
-    Viewed {
-        path: path.to_owned(),
-    }
+    Viewed { path: path.to_owned() }
 }
 
 fn bootstrap() -> String {
@@ -51,10 +49,7 @@ fn client() -> ClientConfig {
 }
 
 fn destination() -> Destination {
-    Destination::new(
-        "site-events",
-        &format!("best-effort-{}", uuid::Uuid::new_v4()),
-    )
+    Destination::new("site-events", &format!("best-effort-{}", uuid::Uuid::new_v4()))
 }
 
 async fn start(destination: &Destination) -> BestEffort {
@@ -89,9 +84,7 @@ fn first_record(topic: &str) -> OwnedMessage {
 fn records(topic: &str) -> impl Iterator<Item = OwnedMessage> {
     let consumer: BaseConsumer = client().set("group.id", topic).create().unwrap();
     let mut partitions = TopicPartitionList::new();
-    partitions
-        .add_partition_offset(topic, 0, Offset::Beginning)
-        .unwrap();
+    partitions.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
     std::iter::repeat_with(move || consumer.poll(TIMEOUT).unwrap().unwrap().detach())
 }
@@ -109,20 +102,14 @@ fn outcome_count(publisher: &BestEffort, outcome: &str) -> u64 {
 async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_replayed() {
     let destination = destination();
     let publisher = start(&destination).await;
-    assert_eq!(
-        publisher.check().await.unwrap_err().code(),
-        "DESTINATION_MISSING"
-    );
+    assert_eq!(publisher.check().await.unwrap_err().code(), "DESTINATION_MISSING");
     let early = publisher.publish("v-1", &viewed("/early")).await.unwrap();
     assert!(matches!(early, Outcome::Rejected(_)), "{early:?}");
 
     create_topic(&destination, &publisher).await;
     let huge = viewed(&"/".repeat(2 << 20));
     let huge = publisher.publish("v-1", &huge).await.unwrap();
-    assert_eq!(
-        (huge.name(), huge.failure().unwrap().code()),
-        ("REJECTED", "RECORD_TOO_LARGE")
-    );
+    assert_eq!((huge.name(), huge.failure().unwrap().code()), ("REJECTED", "RECORD_TOO_LARGE"));
     let metadata = Metadata {
         event_id: Some("e-1".into()),
         tenant_id: Some("acme".into()),
@@ -131,9 +118,7 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
         tracestate: Some("a=1".into()),
         ..Metadata::default()
     };
-    let outcome = publisher
-        .publish_with("v \"1\"", &viewed("/"), &metadata)
-        .await;
+    let outcome = publisher.publish_with("v \"1\"", &viewed("/"), &metadata).await;
     assert_eq!(outcome, Ok(Outcome::Acknowledged { offset: Some(0) }));
 
     let record = first_record(&destination.topic);
@@ -144,22 +129,13 @@ async fn an_acknowledged_event_is_a_valid_envelope_and_a_rejected_one_is_not_rep
     let key =
         domain_core::hashing::PartitionKey::derive("acme", "site-events", "visitor", "v \"1\"");
     assert_eq!(record.key(), Some(key.as_str().as_bytes()));
-    let headers = record
-        .headers()
-        .unwrap()
-        .iter()
-        .map(|header| (header.key, header.value.unwrap()));
-    let expected: [(_, &[u8]); 3] = [
-        ("id", b"e-1"),
-        ("contract-id", b"site.page.viewed"),
-        ("payload-version", b"1"),
-    ];
+    let headers =
+        record.headers().unwrap().iter().map(|header| (header.key, header.value.unwrap()));
+    let expected: [(_, &[u8]); 3] =
+        [("id", b"e-1"), ("contract-id", b"site.page.viewed"), ("payload-version", b"1")];
     assert_eq!(headers.collect::<Vec<_>>(), expected);
     // One acknowledged and two rejected.
-    assert_eq!(
-        Outcome::NAMES.map(|name| outcome_count(&publisher, name)),
-        [1, 0, 2, 0]
-    );
+    assert_eq!(Outcome::NAMES.map(|name| outcome_count(&publisher, name)), [1, 0, 2, 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,43 +167,23 @@ async fn misuse_is_an_error_and_sends_nothing() {
     let publisher = start(&destination).await;
     let path = "/".to_owned();
     let secret = Some("secret value".to_owned());
-    let bad = Metadata {
-        tenant_id: Some("acme".into()),
-        causation_id: secret,
-        ..Metadata::default()
-    };
+    let bad =
+        Metadata { tenant_id: Some("acme".into()), causation_id: secret, ..Metadata::default() };
     for (result, expected) in [
         (
-            publisher
-                .publish("v-1", &Ordered { path: path.clone() })
-                .await,
+            publisher.publish("v-1", &Ordered { path: path.clone() }).await,
             &["ordered", "outbox"][..],
         ),
-        (
-            publisher.publish("v-1", &Unbound { path }).await,
-            &["disabled", "mail-events"],
-        ),
-        (
-            publisher.publish("v-1", &viewed("secret value")).await,
-            &["path"],
-        ),
+        (publisher.publish("v-1", &Unbound { path }).await, &["disabled", "mail-events"]),
+        (publisher.publish("v-1", &viewed("secret value")).await, &["path"]),
         (publisher.publish("", &viewed("/")).await, &["aggregate"]),
-        (
-            publisher.publish_with("v-1", &viewed("/"), &bad).await,
-            &["tenant", "causation"],
-        ),
+        (publisher.publish_with("v-1", &viewed("/"), &bad).await, &["tenant", "causation"]),
     ] {
         let message = result.unwrap_err().to_string();
-        assert!(
-            expected.iter().all(|word| message.contains(word)),
-            "{message}"
-        );
+        assert!(expected.iter().all(|word| message.contains(word)), "{message}");
         assert!(!message.contains("secret"), "{message}");
     }
-    assert_eq!(
-        Outcome::NAMES.map(|name| outcome_count(&publisher, name)),
-        [0; 4]
-    );
+    assert_eq!(Outcome::NAMES.map(|name| outcome_count(&publisher, name)), [0; 4]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,21 +196,12 @@ async fn normalizes_request_ids_as_an_append_does() {
     let cases = include_str!("../../../../golden/request-ids.json");
     for case in serde_json::from_str::<Vec<serde_json::Value>>(cases).unwrap() {
         let id = case["given"].as_str().map(str::to_owned);
-        let metadata = Metadata {
-            correlation_id: id.clone(),
-            causation_id: id,
-            ..Metadata::default()
-        };
-        publisher
-            .publish_with("v-1", &viewed("/"), &metadata)
-            .await
-            .unwrap();
+        let metadata =
+            Metadata { correlation_id: id.clone(), causation_id: id, ..Metadata::default() };
+        publisher.publish_with("v-1", &viewed("/"), &metadata).await.unwrap();
         let record = records.next().unwrap();
         let sent: serde_json::Value = serde_json::from_slice(record.payload().unwrap()).unwrap();
-        assert_eq!(
-            [&sent["correlationId"], &sent["causationId"]],
-            [&case["stored"]; 2]
-        );
+        assert_eq!([&sent["correlationId"], &sent["causationId"]], [&case["stored"]; 2]);
     }
 }
 

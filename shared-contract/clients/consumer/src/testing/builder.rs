@@ -128,16 +128,12 @@ impl<E: Serialize> ReceivedBuilder<E> {
         if self.envelope["correlationId"].is_null() {
             self.envelope["correlationId"] = self.envelope["eventId"].clone();
         }
-        let record = self
-            .record()
-            .map_err(|error| format!("cannot serialize the payload: {error}"))?;
+        let record =
+            self.record().map_err(|error| format!("cannot serialize the payload: {error}"))?;
         let mut subscription = Subscription::new(usize::MAX);
         subscription.add_unchecked(Subscription::ANY);
         match subscription.read(record) {
-            Reading::Event(event) => Ok(Received {
-                payload: self.payload,
-                event,
-            }),
+            Reading::Event(event) => Ok(Received { payload: self.payload, event }),
             Reading::Unreadable(_, failure) => Err(failure.to_string().into()),
             Reading::NotSubscribed(_) => unreachable!("the subscription accepts every contract"),
         }

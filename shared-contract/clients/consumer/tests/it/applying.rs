@@ -33,13 +33,7 @@ async fn applies_once_in_order_before_committing_offsets() {
     fixture.await_applied(500).await;
     fixture.await_caught_up().await;
     let progress = second.status.progress();
-    assert_eq!(
-        (
-            progress.applied + before.unsigned_abs(),
-            progress.duplicates
-        ),
-        (500, 0)
-    );
+    assert_eq!((progress.applied + before.unsigned_abs(), progress.duplicates), (500, 0));
     assert!(second.status.reasons().is_empty());
     second.stop().await;
     fixture.assert_order().await;
@@ -99,11 +93,7 @@ async fn waits_for_an_unavailable_database() {
     let end =
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'");
     for statement in [refuse(false), end] {
-        outside
-            .pool
-            .execute(sqlx::AssertSqlSafe(statement))
-            .await
-            .unwrap();
+        outside.pool.execute(sqlx::AssertSqlSafe(statement)).await.unwrap();
     }
     fixture.order("a", 2);
     fixture.flush();
@@ -146,10 +136,7 @@ async fn slow_handler_does_not_block_other_partitions() {
     }
     fixture.flush();
     // The key `slow` blocks one of four partitions, and most other keys are in the rest.
-    eventually("others", async || {
-        (fixture.count().await >= 20).then_some(())
-    })
-    .await;
+    eventually("others", async || (fixture.count().await >= 20).then_some(())).await;
     consumer.stop().await;
     assert!(!fixture.effects().await.contains(&"slow-1".to_owned()));
     stuck.store(false, Ordering::Relaxed);
@@ -206,20 +193,14 @@ async fn a_blocked_handler_holds_its_offset_but_not_a_rebalance() {
         (0..100).for_each(|_| fixture.send("a", unsubscribed.as_bytes()));
     }
     fixture.flush();
-    eventually("the handler is blocked", async || {
-        entered.load(Ordering::Relaxed).then_some(())
-    })
-    .await;
+    eventually("the handler is blocked", async || entered.load(Ordering::Relaxed).then_some(()))
+        .await;
 
     let second = member();
     second.await_partitions(2).await;
     first.await_partitions(2).await;
-    let committed: i64 = fixture
-        .committed_and_end_offsets()
-        .await
-        .values()
-        .map(|(next, _)| next)
-        .sum();
+    let committed: i64 =
+        fixture.committed_and_end_offsets().await.values().map(|(next, _)| next).sum();
     assert_eq!((committed, fixture.count().await), (1, 1));
 
     release.send(true).unwrap();

@@ -17,9 +17,7 @@ async fn a_key_in_backoff_delays_neither_other_keys_nor_the_offset() {
     policy.retry_schedule = vec![Duration::from_millis(200); 1_000];
     let consumer = Consumer::new("notes", &fixture.pool)
         .on(|tx, order| async move {
-            record_effect(tx, order)
-                .await
-                .map_err(|error| Later(error.to_string()).into())
+            record_effect(tx, order).await.map_err(|error| Later(error.to_string()).into())
         })
         .by_key(policy)
         .subscribe(fixture.configuration())

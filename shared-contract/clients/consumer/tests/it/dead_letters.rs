@@ -21,12 +21,10 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
     let mut client = ClientConfig::new();
     client.set("bootstrap.servers", &fixture.brokers);
     let headers = [(header::TRACEPARENT, TRACEPARENT), ("x-unknown", "1")];
-    let headers = headers
-        .iter()
-        .fold(OwnedHeaders::new(), |all, &(key, value)| {
-            let value = Some(value);
-            all.insert(Header { key, value })
-        });
+    let headers = headers.iter().fold(OwnedHeaders::new(), |all, &(key, value)| {
+        let value = Some(value);
+        all.insert(Header { key, value })
+    });
     let envelope = document("a", 1, 2, r#"{"total":1}"#);
     let record = FutureRecord::to(&fixture.topic).key("a").payload(&envelope);
     let producer: FutureProducer = client.create().unwrap();
@@ -49,9 +47,7 @@ async fn forwards_the_trace_context_but_no_unknown_header() {
 
     let reader: BaseConsumer = client.set("group.id", &dead_letters).create().unwrap();
     let mut start = TopicPartitionList::new();
-    start
-        .add_partition_offset(&dead_letters, 0, Offset::Beginning)
-        .unwrap();
+    start.add_partition_offset(&dead_letters, 0, Offset::Beginning).unwrap();
     reader.assign(&start).unwrap();
     let letter = reader.poll(LIMIT).unwrap().unwrap();
     let value_of = |name| {

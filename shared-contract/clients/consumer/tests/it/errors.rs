@@ -73,10 +73,8 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
             fixture.await_holds(causes.len()).await;
             let count = "SELECT count(*) FROM countersign.inbox_consumption";
             crate::fixture::eventually("every event is applied or held", async || {
-                let applied: i64 = sqlx::query_scalar(count)
-                    .fetch_one(&fixture.pool)
-                    .await
-                    .unwrap();
+                let applied: i64 =
+                    sqlx::query_scalar(count).fetch_one(&fixture.pool).await.unwrap();
                 let held = i64::try_from(fixture.holds().await.len()).unwrap();
                 (applied + held == 4).then_some(())
             })
@@ -84,19 +82,11 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
         };
         consumer.run(finished).await.unwrap();
 
-        let reasons = Vec::from_iter(
-            fixture
-                .holds()
-                .await
-                .into_iter()
-                .map(|hold| hold.trouble.reason),
-        );
+        let reasons =
+            Vec::from_iter(fixture.holds().await.into_iter().map(|hold| hold.trouble.reason));
         assert_eq!(fixture.count().await, 1, "{reasons:#?}");
         for (key, cause) in causes {
-            assert!(
-                reasons.iter().any(|reason| reason.contains(cause)),
-                "{key}: {reasons:#?}"
-            );
+            assert!(reasons.iter().any(|reason| reason.contains(cause)), "{key}: {reasons:#?}");
         }
         for wrong in ["hunter2", "countersign migrate", "server log"] {
             assert!(!reasons.concat().contains(wrong), "{reasons:#?}");

@@ -63,9 +63,8 @@ impl ConsumerFixture {
     pub(crate) async fn with_partitions(brokers: String, partitions: i32) -> Self {
         let name = testkit::unique_name("consumer");
         testkit::postgres::create_migrated(&name).await;
-        let server: PgConnectOptions = environment("COUNTERSIGN_TEST_POSTGRES_URL")
-            .parse()
-            .unwrap();
+        let server: PgConnectOptions =
+            environment("COUNTERSIGN_TEST_POSTGRES_URL").parse().unwrap();
         let server = server.disable_statement_logging();
         let options = server.database(&name);
         let store = PostgresStore::new(options.clone(), 4);
@@ -88,11 +87,8 @@ impl ConsumerFixture {
         // A leader appears in the metadata before it accepts records. The retry of a first batch would follow the second.
         eventually("every leader answers", async || {
             let client = fixture.producer.client();
-            let answers = |partition| {
-                client
-                    .fetch_watermarks(&fixture.topic, partition, LIMIT)
-                    .is_ok()
-            };
+            let answers =
+                |partition| client.fetch_watermarks(&fixture.topic, partition, LIMIT).is_ok();
             (0..partitions).all(answers).then_some(())
         })
         .await;
@@ -101,17 +97,12 @@ impl ConsumerFixture {
 
     pub(crate) fn admin(&self) -> AdminClient<DefaultClientContext> {
         let mut config = ClientConfig::new();
-        config
-            .set("bootstrap.servers", &self.brokers)
-            .create()
-            .unwrap()
+        config.set("bootstrap.servers", &self.brokers).create().unwrap()
     }
 
     pub(crate) async fn create_topic(&self, name: &str, partitions: i32) {
         let topic = Topic::new(&self.brokers, name);
-        topic
-            .create(partitions, &[("min.insync.replicas", "1")])
-            .await;
+        topic.create(partitions, &[("min.insync.replicas", "1")]).await;
     }
 
     /// The topic, for administrative changes.
@@ -153,10 +144,7 @@ impl ConsumerFixture {
 
     /// Sends an event of an aggregate; its id is the aggregate and the sequence.
     pub(crate) fn order(&self, aggregate: &str, sequence: u32) {
-        self.send(
-            aggregate,
-            document(aggregate, sequence, 2, r#"{"total":1.5}"#).as_bytes(),
-        );
+        self.send(aggregate, document(aggregate, sequence, 2, r#"{"total":1.5}"#).as_bytes());
     }
 
     pub(crate) fn flush(&self) {
@@ -170,10 +158,7 @@ impl ConsumerFixture {
         );
         // Group names are global to the cluster, so each test needs its own.
         configuration.group = Some(self.topic.clone());
-        configuration.tries = Tries {
-            most: 2,
-            first_wait: Duration::from_millis(10),
-        };
+        configuration.tries = Tries { most: 2, first_wait: Duration::from_millis(10) };
         configuration
     }
 
@@ -197,20 +182,13 @@ impl ConsumerFixture {
         let (stop, stopped) = oneshot::channel::<()>();
         let running =
             tokio::spawn(async move { consumer.run(async { drop(stopped.await) }).await });
-        RunningConsumer {
-            status,
-            stop,
-            running,
-        }
+        RunningConsumer { status, stop, running }
     }
 
     /// The ids of every effect, in order.
     pub(crate) async fn effects(&self) -> Vec<String> {
         let effects = "SELECT event_id FROM effect ORDER BY number";
-        sqlx::query_scalar(effects)
-            .fetch_all(&self.pool)
-            .await
-            .unwrap()
+        sqlx::query_scalar(effects).fetch_all(&self.pool).await.unwrap()
     }
 
     pub(crate) async fn count(&self) -> i64 {
@@ -230,10 +208,7 @@ impl ConsumerFixture {
     pub(crate) async fn assert_order(&self) {
         let wrong = "SELECT count(*) FROM (SELECT sequence, lag(sequence, 1, 0::bigint) OVER
             (PARTITION BY aggregate ORDER BY number) AS before FROM effect) AS pairs WHERE sequence <> before + 1";
-        let wrong: i64 = sqlx::query_scalar(wrong)
-            .fetch_one(&self.pool)
-            .await
-            .unwrap();
+        let wrong: i64 = sqlx::query_scalar(wrong).fetch_one(&self.pool).await.unwrap();
         assert_eq!(wrong, 0, "events out of order");
     }
 
@@ -260,14 +235,9 @@ impl ConsumerFixture {
 
     pub(crate) async fn resume(&self, hold: &Hold, how: Resume) {
         let id = format!("{}-{}", hold.record, hold.row_version);
-        let request = ResumeRequest {
-            record: hold.record.clone(),
-            row_version: hold.row_version,
-            how,
-        };
-        let done = self
-            .perform("ada", &id, &OperatorAction::Resume(request))
-            .await;
+        let request =
+            ResumeRequest { record: hold.record.clone(), row_version: hold.row_version, how };
+        let done = self.perform("ada", &id, &OperatorAction::Resume(request)).await;
         assert!(done.is_ok(), "{done:?}");
     }
 
@@ -296,17 +266,13 @@ impl ConsumerFixture {
         let partitions = self.partitions;
         let fetch_offsets = move || {
             let mut config = ClientConfig::new();
-            config
-                .set("bootstrap.servers", &brokers)
-                .set("group.id", &topic);
+            config.set("bootstrap.servers", &brokers).set("group.id", &topic);
             let consumer: BaseConsumer = config.create().unwrap();
             let mut all = TopicPartitionList::new();
             all.add_partition_range(&topic, 0, partitions - 1);
             let committed = consumer.committed_offsets(all, LIMIT).unwrap();
             let lag = committed.elements().into_iter().map(|found| {
-                let (_, end) = consumer
-                    .fetch_watermarks(&topic, found.partition(), LIMIT)
-                    .unwrap();
+                let (_, end) = consumer.fetch_watermarks(&topic, found.partition(), LIMIT).unwrap();
                 let next = match found.offset() {
                     Offset::Offset(next) => next,
                     _ => 0,

@@ -29,10 +29,8 @@ async fn members_come_and_go(eager: bool) {
         } else {
             members.remove(0).stop().await;
         }
-        eventually("some effects", async || {
-            (fixture.count().await >= written / 2).then_some(())
-        })
-        .await;
+        eventually("some effects", async || (fixture.count().await >= written / 2).then_some(()))
+            .await;
     }
     let written = write(1);
     fixture.flush();
@@ -83,18 +81,9 @@ async fn stops_when_the_schema_needs_repair() {
         .execute(&fixture.pool)
         .await
         .unwrap();
-    let error = fixture
-        .consume(fixture.configuration())
-        .await_failure()
-        .await;
+    let error = fixture.consume(fixture.configuration()).await_failure().await;
     assert!(error.to_string().contains("repaired"), "{error:?}");
-    assert!(
-        fixture
-            .committed_and_end_offsets()
-            .await
-            .values()
-            .all(|(next, _)| *next == 0)
-    );
+    assert!(fixture.committed_and_end_offsets().await.values().all(|(next, _)| *next == 0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,19 +96,11 @@ async fn stops_without_committing_when_a_hold_cannot_be_stored() {
         .execute(&fixture.pool)
         .await
         .unwrap();
-    let ended = tokio::time::timeout(
-        LIMIT,
-        fixture.consume(fixture.configuration()).await_failure(),
-    );
+    let ended =
+        tokio::time::timeout(LIMIT, fixture.consume(fixture.configuration()).await_failure());
     let error = ended.await.expect("the consumer stops");
     assert!(format!("{error:?}").contains("unwritable"), "{error:?}");
-    assert!(
-        fixture
-            .committed_and_end_offsets()
-            .await
-            .values()
-            .all(|(next, _)| *next == 0)
-    );
+    assert!(fixture.committed_and_end_offsets().await.values().all(|(next, _)| *next == 0));
 }
 
 /// Leaving a group is slow, so it must not block one of the runtime's threads.
@@ -154,10 +135,7 @@ async fn inbox_purge_does_not_delay_shutdown() {
         let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
                         AND wait_event_type = 'Lock' AND query LIKE '%DELETE \
                         FROM countersign.inbox_consumption%'";
-        let waits: i64 = sqlx::query_scalar(waits)
-            .fetch_one(&fixture.pool)
-            .await
-            .unwrap();
+        let waits: i64 = sqlx::query_scalar(waits).fetch_one(&fixture.pool).await.unwrap();
         (waits > 0).then_some(())
     })
     .await;

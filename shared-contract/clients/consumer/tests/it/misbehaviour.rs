@@ -40,10 +40,8 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     fixture.pool.execute(repeatable).await.unwrap();
     for (partition, misbehaviour) in (0..).zip(Misbehaviour::ALL) {
         for letter in BATCH {
-            let (key, contract) = (
-                key(misbehaviour, letter),
-                format!("test.{}", misbehaviour.name()),
-            );
+            let (key, contract) =
+                (key(misbehaviour, letter), format!("test.{}", misbehaviour.name()));
             let event = document(&key, 1, 1, "{}").replace("shop.order.placed", &contract);
             fixture.send_to(Some(partition), &key, event.as_bytes());
         }
@@ -64,9 +62,7 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
         policy.retry_schedule = vec![Duration::from_millis(10)];
         consumer = consumer.by_key(policy);
     }
-    let consumer = consumer
-        .connections(4)
-        .handler_timeout(Duration::from_secs(3));
+    let consumer = consumer.connections(4).handler_timeout(Duration::from_secs(3));
     let consumer = consumer.subscribe(fixture.configuration()).unwrap();
     let settled = async {
         fixture.await_caught_up().await;
@@ -81,9 +77,8 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
 
     let effects = fixture.effects().await;
     let holds = fixture.holds().await.into_iter();
-    let holds: BTreeMap<_, _> = holds
-        .map(|hold| (hold.record.to_string(), hold.trouble.reason))
-        .collect();
+    let holds: BTreeMap<_, _> =
+        holds.map(|hold| (hold.record.to_string(), hold.trouble.reason)).collect();
     let mut wrong = Vec::new();
     for (partition, misbehaviour) in Misbehaviour::ALL.into_iter().enumerate() {
         for (offset, letter) in BATCH.into_iter().enumerate() {

@@ -27,10 +27,7 @@ async fn two_members_finish_a_declared_previous_topic_and_take_its_held_records_
     send(&fixture, 3);
     let [first, second] = [(); 2].map(|()| {
         let consumer = Consumer::new("notes", &fixture.pool).on(record_effect);
-        consumer
-            .subscribe(configuration.clone())
-            .unwrap()
-            .moved_from(&old)
+        consumer.subscribe(configuration.clone()).unwrap().moved_from(&old)
     });
     let checks = async {
         // Three events for each of the seven keys that are not held.

@@ -39,10 +39,7 @@ async fn holds_a_poisoned_key_until_an_operator_acts() {
     fixture.await_caught_up().await;
     let holds = fixture.holds().await;
     assert_eq!(holds.len(), 1);
-    assert_eq!(
-        (holds[0].trouble.class, holds[0].behind),
-        (TroubleClass::HandlerFailed, 3)
-    );
+    assert_eq!((holds[0].trouble.class, holds[0].behind), (TroubleClass::HandlerFailed, 3));
     // Retried before the fix, the record is held again.
     fixture.resume(&holds[0], Resume::Retry).await;
     let again = eventually("held again", async || {
@@ -75,11 +72,7 @@ async fn classifies_each_kind_of_poison_record() {
     fixture.await_applied(1).await;
     let poison = [
         ("torn", b"\xff{".to_vec(), TroubleClass::Unreadable),
-        (
-            "later",
-            document("later", 1, 9, good).into(),
-            TroubleClass::UnknownContract,
-        ),
+        ("later", document("later", 1, 9, good).into(), TroubleClass::UnknownContract),
         (
             "schema",
             document("schema", 1, 2, r#"{"total":"x"}"#).into(),
@@ -98,12 +91,7 @@ async fn classifies_each_kind_of_poison_record() {
     fixture.flush();
     fixture.await_holds(poison.len()).await;
     fixture.await_caught_up().await;
-    let found: BTreeSet<_> = fixture
-        .holds()
-        .await
-        .iter()
-        .map(|hold| hold.trouble.class)
-        .collect();
+    let found: BTreeSet<_> = fixture.holds().await.iter().map(|hold| hold.trouble.class).collect();
     assert_eq!(found, poison.iter().map(|(_, _, class)| *class).collect());
     for hold in fixture.holds().await {
         fixture.resume(&hold, Resume::Skip).await;
@@ -117,9 +105,8 @@ async fn classifies_each_kind_of_poison_record() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holds_records_with_binary_headers_or_huge_keys() {
     let fixture = ConsumerFixture::new().await;
-    let key: Vec<u8> = (0_u32..2_000)
-        .flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes())
-        .collect();
+    let key: Vec<u8> =
+        (0_u32..2_000).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     fixture.send_malformed(&key, "id", b"a\0b");
     fixture.send_malformed(&key, "traceparent", b"\0");
     fixture.send_malformed(b"k", "id", &key);
@@ -213,25 +200,17 @@ async fn deleted_offsets_stall_the_partition_and_raise_an_incident() {
 /// The dead-letter id and value of the first two records in partition 0.
 async fn two_letters(fixture: &ConsumerFixture, topic: &str) -> [(Vec<u8>, Vec<u8>); 2] {
     let mut config = ClientConfig::new();
-    config
-        .set("bootstrap.servers", &fixture.brokers)
-        .set("group.id", topic);
+    config.set("bootstrap.servers", &fixture.brokers).set("group.id", topic);
     let consumer: BaseConsumer = config.create().unwrap();
     let mut all = TopicPartitionList::new();
-    all.add_partition_offset(topic, 0, Offset::Beginning)
-        .unwrap();
+    all.add_partition_offset(topic, 0, Offset::Beginning).unwrap();
     consumer.assign(&all).unwrap();
     let read = move || {
         [(); 2].map(|()| {
             let letter = consumer.poll(LIMIT).unwrap().unwrap();
             let headers = letter.headers().unwrap();
-            let id = headers
-                .iter()
-                .find(|found| found.key == header::DEAD_LETTER_ID);
-            (
-                id.unwrap().value.unwrap().to_vec(),
-                letter.payload().unwrap().to_vec(),
-            )
+            let id = headers.iter().find(|found| found.key == header::DEAD_LETTER_ID);
+            (id.unwrap().value.unwrap().to_vec(), letter.payload().unwrap().to_vec())
         })
     };
     tokio::task::spawn_blocking(read).await.unwrap()

@@ -61,11 +61,7 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
         pool.set_connect_options(login(&fixture, "second"));
         let disconnect =
             "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE usename = $1";
-        sqlx::query(disconnect)
-            .bind(name)
-            .execute(&fixture.pool)
-            .await
-            .unwrap();
+        sqlx::query(disconnect).bind(name).execute(&fixture.pool).await.unwrap();
         apply(2).await;
         // Only the consumer's own connections hold a record.
         fixture.send("b", b"not an event");

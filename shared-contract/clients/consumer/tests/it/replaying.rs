@@ -40,9 +40,7 @@ impl<'s> TestReplay<'s> {
             anew,
             rate: 500,
         };
-        let done = fixture
-            .perform("ada", id, &OperatorAction::Replay(request))
-            .await;
+        let done = fixture.perform("ada", id, &OperatorAction::Replay(request)).await;
         assert!(done.is_ok(), "{done:?}");
         let id = CommandId::parse(id).unwrap();
         Self { fixture, id }
@@ -97,31 +95,16 @@ async fn replay_applies_only_missing_events() {
     fixture.clear_bad().await;
     let lag = fixture.committed_and_end_offsets().await;
 
-    let all = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        false,
-    )
-    .await;
+    let all = TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
     let counted = all.await_count().await;
     assert_eq!(counted.0, 30);
     assert_eq!(fixture.count().await, 29, "counting has no effect");
-    let same = TestReplay::new(
-        &fixture,
-        "r-2",
-        &fixture.topic,
-        ReplayScope::default(),
-        false,
-    )
-    .await;
+    let same =
+        TestReplay::new(&fixture, "r-2", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(same.await_count().await, counted);
     assert_eq!(same.step("ada", BulkStep::Cancel).await, Ok(()));
-    let one = ReplayScope {
-        events: vec![EventId::parse("a-2").unwrap()],
-        ..ReplayScope::default()
-    };
+    let one =
+        ReplayScope { events: vec![EventId::parse("a-2").unwrap()], ..ReplayScope::default() };
     let one = TestReplay::new(&fixture, "r-3", &fixture.topic, one, false).await;
     assert_eq!(one.await_count().await.0, 1);
 
@@ -144,18 +127,9 @@ async fn reprocessing_needs_a_second_approver() {
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(20).await;
-    sqlx::query("TRUNCATE effect")
-        .execute(&fixture.pool)
-        .await
-        .unwrap();
-    let again = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        true,
-    )
-    .await;
+    sqlx::query("TRUNCATE effect").execute(&fixture.pool).await.unwrap();
+    let again =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
     assert_eq!(again.await_count().await.0, 20);
     for (operator, step, answer) in [
         ("ada", BulkStep::Apply, Err(Refusal::NoApproval)),
@@ -179,14 +153,8 @@ async fn repeats_the_part_of_a_replay_that_a_restore_lost() {
     fixture.flush();
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(10).await;
-    let replay = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        false,
-    )
-    .await;
+    let replay =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
     replay.await_count().await;
     consumer.stop().await;
     let forget = sqlx::query("TRUNCATE effect, countersign.inbox_consumption");
@@ -240,14 +208,8 @@ async fn concurrent_replays_get_distinct_generations() {
             TestReplay::new(&fixture, id, &fixture.topic, ReplayScope::default(), true).await;
         replay.status().await.consumer.effect_generation
     };
-    let (a, b, c, d, e, f) = tokio::join!(
-        ask("r-1"),
-        ask("r-2"),
-        ask("r-3"),
-        ask("r-4"),
-        ask("r-5"),
-        ask("r-6")
-    );
+    let (a, b, c, d, e, f) =
+        tokio::join!(ask("r-1"), ask("r-2"), ask("r-3"), ask("r-4"), ask("r-5"), ask("r-6"));
     let mut generations = [a, b, c, d, e, f];
     generations.sort_unstable();
     assert_eq!(generations, [1, 2, 3, 4, 5, 6]);
@@ -260,14 +222,8 @@ async fn reprocessing_needs_the_destroy_permission() {
     let store = Arc::new(fixture.store.clone());
     let view = store.clone();
     let operators = Operators { store, view };
-    let replay = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        true,
-    )
-    .await;
+    let replay =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
     let plain = Role {
         permissions: [Permission::Read, Permission::Dispose].into(),
         destinations: Reach::All,
@@ -284,25 +240,16 @@ async fn reprocessing_needs_the_destroy_permission() {
                 reference: ActReference::parse("change-1").unwrap(),
                 approval: None,
             },
-            deed: OperatorAction::ReplayStep {
-                replay: replay.id.clone(),
-                step,
-            },
+            deed: OperatorAction::ReplayStep { replay: replay.id.clone(), step },
         };
         operators.act(principal, order).await
     };
     for one in BulkStep::ALL {
         let denied = step(&oscar, *one).await;
-        assert!(
-            matches!(denied, Err(Denial::Missing(Permission::Destroy))),
-            "{one}: {denied:?}"
-        );
+        assert!(matches!(denied, Err(Denial::Missing(Permission::Destroy))), "{one}: {denied:?}");
     }
     let early = step(&grace, BulkStep::Approve).await;
-    assert!(
-        matches!(early, Err(Denial::Refused(Refusal::Uncounted))),
-        "{early:?}"
-    );
+    assert!(matches!(early, Err(Denial::Refused(Refusal::Uncounted))), "{early:?}");
     let waits_for = replay.status().await.waits_for().unwrap();
     assert!(waits_for.contains("a running consumer named notes"));
 }
@@ -347,25 +294,14 @@ async fn held_record_does_not_block_other_replays() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_holds(1).await;
     fixture.await_applied(1).await;
-    let all = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        false,
-    )
-    .await;
+    let all = TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(all.await_count().await.0, 2);
     assert_eq!(all.step("ada", BulkStep::Apply).await, Ok(()));
-    eventually("everything was read", async || {
-        (all.status().await.left == Some(0)).then_some(())
-    })
-    .await;
+    eventually("everything was read", async || (all.status().await.left == Some(0)).then_some(()))
+        .await;
 
-    let other = ReplayScope {
-        events: vec![EventId::parse("b-1").unwrap()],
-        ..ReplayScope::default()
-    };
+    let other =
+        ReplayScope { events: vec![EventId::parse("b-1").unwrap()], ..ReplayScope::default() };
     let other = TestReplay::new(&fixture, "r-2", &fixture.topic, other, false).await;
     assert_eq!(other.await_count().await.0, 1);
     assert_eq!(other.step("ada", BulkStep::Apply).await, Ok(()));
@@ -375,9 +311,7 @@ async fn held_record_does_not_block_other_replays() {
     assert_eq!(status.state, BulkState::Running);
     assert!(status.waits_for().unwrap().contains("what it holds"));
     fixture.clear_bad().await;
-    fixture
-        .resume(&fixture.holds().await[0], Resume::Retry)
-        .await;
+    fixture.resume(&fixture.holds().await[0], Resume::Retry).await;
     all.wait_for_state(BulkState::Done).await;
     assert_eq!(fixture.count().await, 2);
     consumer.stop().await;
@@ -393,24 +327,15 @@ async fn cancelling_a_replay_discards_its_holds() {
     let consumer = fixture.consume(fixture.configuration());
     fixture.await_applied(2).await;
     fixture.mark_bad("a-1").await;
-    let again = TestReplay::new(
-        &fixture,
-        "r-1",
-        &fixture.topic,
-        ReplayScope::default(),
-        true,
-    )
-    .await;
+    let again =
+        TestReplay::new(&fixture, "r-1", &fixture.topic, ReplayScope::default(), true).await;
     again.await_count().await;
     assert_eq!(again.step("grace", BulkStep::Approve).await, Ok(()));
     assert_eq!(again.step("ada", BulkStep::Apply).await, Ok(()));
     let hold = fixture.await_holds(1).await.remove(0);
     assert_eq!(hold.record.consumer.effect_generation, 1);
     assert_eq!(again.step("ada", BulkStep::Cancel).await, Ok(()));
-    eventually("nothing is held", async || {
-        fixture.holds().await.is_empty().then_some(())
-    })
-    .await;
+    eventually("nothing is held", async || fixture.holds().await.is_empty().then_some(())).await;
     let retry = OperatorAction::Resume(ResumeRequest {
         record: hold.record,
         row_version: hold.row_version,
@@ -437,25 +362,12 @@ async fn deleted_offsets_cancel_a_replay() {
         .into_iter()
         .find(|(_, (_, end))| *end > 0)
         .unwrap();
-    let counted = TestReplay::new(
-        &fixture,
-        "r-0",
-        &fixture.topic,
-        ReplayScope::default(),
-        false,
-    )
-    .await;
+    let counted =
+        TestReplay::new(&fixture, "r-0", &fixture.topic, ReplayScope::default(), false).await;
     assert_eq!(counted.await_count().await.0, 5);
     fixture.kafka().delete_before(partition, end - 2).await;
-    let part = OffsetRange {
-        partition,
-        begin: 0,
-        end,
-    };
-    let scope = ReplayScope {
-        part: Some(part),
-        ..ReplayScope::default()
-    };
+    let part = OffsetRange { partition, begin: 0, end };
+    let scope = ReplayScope { part: Some(part), ..ReplayScope::default() };
     let replay = TestReplay::new(&fixture, "r-1", &fixture.topic, scope, false).await;
     let ended = replay.wait_for_state(BulkState::Cancelled).await;
     assert!(ended.trouble.unwrap().contains("lost"));

@@ -55,10 +55,7 @@ async fn offset_list(fixture: &ConsumerFixture, offset: i64, metadata: &str) -> 
 /// Commits from outside the group.
 async fn commit(fixture: &ConsumerFixture, offset: i64, metadata: &str) {
     let (tool, list) = (tool(fixture), offset_list(fixture, offset, metadata).await);
-    eventually("the commit", async || {
-        tool.commit(&list, CommitMode::Sync).ok()
-    })
-    .await;
+    eventually("the commit", async || tool.commit(&list, CommitMode::Sync).ok()).await;
 }
 
 async fn texts(fixture: &ConsumerFixture, query: &str) -> Vec<String> {
@@ -75,11 +72,7 @@ async fn audited_offsets(fixture: &ConsumerFixture, action: &str) -> Value {
         let details: Value = serde_json::from_str(&details).unwrap();
         json!([details["checkpoint"], details["committed"]])
     };
-    texts(fixture, &query)
-        .await
-        .into_iter()
-        .map(offsets)
-        .collect()
+    texts(fixture, &query).await.into_iter().map(offsets).collect()
 }
 
 /// Applies 9 events, takes a backup with 20 unread, applies those, stops, and restores the backup.
@@ -99,10 +92,7 @@ async fn rewinds_to_the_checkpoint_after_a_restore() {
     restore_with_unread_events(&fixture).await;
     consume(&fixture, 29).await.stop().await;
     fixture.assert_order().await;
-    assert_eq!(
-        audited_offsets(&fixture, "offset_rewound").await,
-        json!([[9, 29]])
-    );
+    assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([[9, 29]]));
 }
 
 /// The control for the previous test: without the rewind, events 10 to 29 are lost.
@@ -125,9 +115,7 @@ async fn stops_when_retention_has_passed_the_restored_checkpoint() {
     let gone = offset_list(&fixture, 15, "").await;
     fixture.kafka().delete_records(&gone).await;
     let consumer = fixture.consume(fixture.configuration());
-    consumer
-        .await_problem("the log no longer contains the next offset")
-        .await;
+    consumer.await_problem("the log no longer contains the next offset").await;
     assert_eq!(fixture.count().await, 9);
     consumer.stop().await;
 }
@@ -140,10 +128,7 @@ async fn reads_from_the_start_when_the_backup_predates_the_subscription() {
     consume(&fixture, 5).await.stop().await;
     backup.restore().await;
     consume(&fixture, 5).await.stop().await;
-    assert_eq!(
-        audited_offsets(&fixture, "offset_rewound").await,
-        json!([[null, 5]])
-    );
+    assert_eq!(audited_offsets(&fixture, "offset_rewound").await, json!([[null, 5]]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,10 +212,7 @@ async fn honours_an_earlier_releases_commit_and_writes_stamps_that_it_can_parse(
     let committed = tool(&fixture).committed_offsets(all, LIMIT).unwrap();
     let entry = committed.find_partition(&fixture.topic, partition).unwrap();
     let stamp = OffsetStamp::parse(entry.metadata()).unwrap();
-    assert!(
-        stamp.revision == 0 && stamp.identity.topic_id.is_some(),
-        "{stamp}"
-    );
+    assert!(stamp.revision == 0 && stamp.identity.topic_id.is_some(), "{stamp}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -242,10 +224,7 @@ async fn honours_an_unstamped_commit_and_lists_the_range_that_it_skips() {
     send(&fixture, 3..=10);
     commit(&fixture, 8, "").await;
     consume(&fixture, 4).await.stop().await;
-    assert_eq!(
-        audited_offsets(&fixture, "offset_skipped").await,
-        json!([[2, 8]])
-    );
+    assert_eq!(audited_offsets(&fixture, "offset_skipped").await, json!([[2, 8]]));
     assert_eq!(texts(&fixture, ranges).await, ["2..8"]);
 
     commit(&fixture, 5, "").await;

@@ -62,9 +62,7 @@ async fn reports_authentication_and_acl_failures_and_recovers() {
     };
     change(&["--add", "--consumer", "--group", &topic]).await;
     fixture.await_applied(1).await;
-    consumer
-        .await_partitions(usize::try_from(PARTITIONS).unwrap())
-        .await;
+    consumer.await_partitions(usize::try_from(PARTITIONS).unwrap()).await;
     // Another database sees this member with the group's ACLs alone. Without them, it does not take the group for empty.
     let copy = ConsumerFixture::at(fixture.brokers.clone()).await;
     let group = [topic.clone()];

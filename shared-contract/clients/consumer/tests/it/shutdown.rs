@@ -15,8 +15,7 @@ async fn every_finished_call_commits_with_its_offset() {
     let (calls, mut finished) = watch::channel(0);
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, _: Received<OrderPlaced>| {
-            tx.execute("INSERT INTO effect DEFAULT VALUES; SELECT pg_sleep(0.1)")
-                .await?;
+            tx.execute("INSERT INTO effect DEFAULT VALUES; SELECT pg_sleep(0.1)").await?;
             calls.send_modify(|calls| *calls += 1);
             Ok(())
         })
@@ -26,12 +25,8 @@ async fn every_finished_call_commits_with_its_offset() {
     consumer.run(third_call).await.unwrap();
 
     let calls = *finished.borrow();
-    let offsets: i64 = fixture
-        .committed_and_end_offsets()
-        .await
-        .values()
-        .map(|(next, _)| next)
-        .sum();
+    let offsets: i64 =
+        fixture.committed_and_end_offsets().await.values().map(|(next, _)| next).sum();
     assert_eq!((fixture.count().await, offsets), (calls, calls));
     assert!(calls < 400);
 }
@@ -45,17 +40,13 @@ async fn a_longer_drain_timeout_lets_a_slow_call_commit() {
     let consumer = Consumer::with_pool("notes", &fixture.pool)
         .handle(async move |tx, _: Received<OrderPlaced>| {
             start.send_replace(());
-            tx.execute("INSERT INTO effect DEFAULT VALUES; SELECT pg_sleep(6)")
-                .await?;
+            tx.execute("INSERT INTO effect DEFAULT VALUES; SELECT pg_sleep(6)").await?;
             Ok(())
         })
         .drain_timeout(Duration::from_mins(1))
         .subscribe(fixture.configuration())
         .unwrap();
-    consumer
-        .run(async { drop(started.changed().await) })
-        .await
-        .unwrap();
+    consumer.run(async { drop(started.changed().await) }).await.unwrap();
     assert_eq!(fixture.count().await, 1);
 }
 
@@ -63,9 +54,7 @@ async fn a_longer_drain_timeout_lets_a_slow_call_commit() {
 async fn rejects_time_limits_outside_their_ranges() {
     let fixture = ConsumerFixture::new().await;
     let consumer = Consumer::with_pool("notes", &fixture.pool).on(record_effect);
-    let consumer = consumer
-        .handler_timeout(Duration::ZERO)
-        .drain_timeout(Duration::from_secs(91));
+    let consumer = consumer.handler_timeout(Duration::ZERO).drain_timeout(Duration::from_secs(91));
     assert_eq!(
         consumer.subscribe(fixture.configuration()).err().unwrap().0,
         [

@@ -7,26 +7,15 @@ use sqlx::{Connection, PgConnection, PgPool, Postgres, Transaction};
 use testkit::cancellation::at_each_message;
 
 #[derive(Serialize, Event)]
-#[event(
-    "shop.order.placed",
-    version = 2,
-    to = "shop-events",
-    aggregate = "order"
-)]
+#[event("shop.order.placed", version = 2, to = "shop-events", aggregate = "order")]
 struct OrderPlaced {
     customer: Option<String>,
     total: f64,
 }
 
-const GOOD: OrderPlaced = OrderPlaced {
-    customer: None,
-    total: 42.5,
-};
+const GOOD: OrderPlaced = OrderPlaced { customer: None, total: 42.5 };
 /// Serializes to null, which the schema rejects.
-const BAD: OrderPlaced = OrderPlaced {
-    customer: None,
-    total: f64::NAN,
-};
+const BAD: OrderPlaced = OrderPlaced { customer: None, total: f64::NAN };
 
 async fn insert_order(connection: &mut PgConnection, id: &str) {
     let query = sqlx::query("INSERT INTO orders VALUES ($1)").bind(id);
@@ -50,14 +39,8 @@ fn a_batch_is_stored_as_single_appends_are() {
         let (first, second) = (outbox.event_id("e-2").index(3), outbox.event_id("e-1"));
 
         let mut tx = pool.begin().await.expect("begun");
-        first
-            .append(&mut tx, "a\"é", 2, &GOOD)
-            .await
-            .expect("appended");
-        second
-            .append(&mut tx, "b", 1, &GOOD)
-            .await
-            .expect("appended");
+        first.append(&mut tx, "a\"é", 2, &GOOD).await.expect("appended");
+        second.append(&mut tx, "b", 1, &GOOD).await.expect("appended");
         let singles = sqlx::query_scalar::<_, String>(stored).fetch_all(&mut *tx);
         let singles = singles.await.expect("read");
         tx.rollback().await.expect("rolled back");
@@ -98,10 +81,7 @@ fn a_row_and_its_event_commit_together() {
         let outbox = Outbox::new();
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
-        outbox
-            .append(&mut tx, "a", 1, &GOOD)
-            .await
-            .expect("appended");
+        outbox.append(&mut tx, "a", 1, &GOOD).await.expect("appended");
         tx.rollback().await.expect("rolled back");
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
 
@@ -110,39 +90,20 @@ fn a_row_and_its_event_commit_together() {
         let role = sqlx::query("SET LOCAL ROLE countersign_business").execute(&mut *tx);
         role.await.expect("a role");
         insert_order(&mut tx, "a").await;
-        let id = outbox
-            .append(&mut tx, "a", 1, &GOOD)
-            .await
-            .expect("appended");
+        let id = outbox.append(&mut tx, "a", 1, &GOOD).await.expect("appended");
         // A second event of the same change.
         let caused = outbox.index(1).causation_id(&id);
-        caused
-            .append(&mut tx, "a", 1_u64, &GOOD)
-            .await
-            .expect("appended");
+        caused.append(&mut tx, "a", 1_u64, &GOOD).await.expect("appended");
         assert_eq!(orders_and_events(&pool).await, (vec![], 0));
         tx.commit().await.expect("committed");
         assert_eq!(orders_and_events(&pool).await, (vec!["a".to_owned()], 2));
-        assert_eq!(
-            uuid::Uuid::parse_str(&id)
-                .expect("a UUID")
-                .get_version_num(),
-            7
-        );
+        assert_eq!(uuid::Uuid::parse_str(&id).expect("a UUID").get_version_num(), 7);
 
         // Pooled and standalone connections can append too.
         let mut pooled = pool.acquire().await.expect("a connection");
-        outbox
-            .append(&mut pooled, "b", None, &GOOD)
-            .await
-            .expect("appended");
-        let mut own = PgConnection::connect_with(&pool.connect_options())
-            .await
-            .expect("connected");
-        outbox
-            .append(&mut own, 7, None, &GOOD)
-            .await
-            .expect("appended");
+        outbox.append(&mut pooled, "b", None, &GOOD).await.expect("appended");
+        let mut own = PgConnection::connect_with(&pool.connect_options()).await.expect("connected");
+        outbox.append(&mut own, 7, None, &GOOD).await.expect("appended");
         own.close().await.expect("closed");
         assert_eq!(orders_and_events(&pool).await.1, 4);
     });
@@ -155,10 +116,7 @@ fn ignoring_a_rejected_append_commits_nothing() {
         // The client rejects this one before it reaches the database.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
-        let refused = outbox
-            .append(&mut tx, "a", 1, &BAD)
-            .await
-            .expect_err("refused");
+        let refused = outbox.append(&mut tx, "a", 1, &BAD).await.expect_err("refused");
         assert_eq!(
             refused.to_string(),
             "the event is refused: /total: value is not of type \"number\""
@@ -169,10 +127,7 @@ fn ignoring_a_rejected_append_commits_nothing() {
         // The database rejects this one, and lists every invalid field.
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "a").await;
-        let refused = outbox
-            .tenant_id("system")
-            .append(&mut tx, " hunter2", -1, &GOOD)
-            .await;
+        let refused = outbox.tenant_id("system").append(&mut tx, " hunter2", -1, &GOOD).await;
         let Err(Error::Refused(findings)) = refused else {
             panic!("{refused:?}");
         };
@@ -189,22 +144,13 @@ fn a_rejected_append_rolls_back_its_savepoint() {
         let outbox = Outbox::new();
         let mut tx = pool.begin().await.expect("begun");
         insert_order(&mut tx, "before").await;
-        outbox
-            .append(&mut tx, "before", 1, &GOOD)
-            .await
-            .expect("appended");
+        outbox.append(&mut tx, "before", 1, &GOOD).await.expect("appended");
         let mut inner: Transaction<'_, Postgres> = tx.begin().await.expect("a savepoint");
         insert_order(&mut inner, "inside").await;
         assert!(outbox.append(&mut inner, "inside", 1, &BAD).await.is_err());
-        assert!(
-            inner.commit().await.is_err(),
-            "a savepoint after a refusal cannot be released"
-        );
+        assert!(inner.commit().await.is_err(), "a savepoint after a refusal cannot be released");
         insert_order(&mut tx, "after").await;
-        outbox
-            .append(&mut tx, "after", 1, &GOOD)
-            .await
-            .expect("appended");
+        outbox.append(&mut tx, "after", 1, &GOOD).await.expect("appended");
         tx.commit().await.expect("committed");
         assert_eq!(
             orders_and_events(&pool).await,
@@ -227,14 +173,8 @@ fn a_freeze_and_a_duplicate_have_different_errors() {
     with_outbox("errors", |pool| async move {
         let outbox = Outbox::new();
         let mut connection = pool.acquire().await.expect("a connection");
-        let id = outbox
-            .append(&mut connection, "a", 1, &GOOD)
-            .await
-            .expect("appended");
-        let again = outbox
-            .event_id(id)
-            .append(&mut connection, "a", 2, &GOOD)
-            .await;
+        let id = outbox.append(&mut connection, "a", 1, &GOOD).await.expect("appended");
+        let again = outbox.event_id(id).append(&mut connection, "a", 2, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
         let again = outbox.append(&mut connection, "a", 1, &GOOD).await;
         assert!(matches!(again, Err(Error::Exists(_))), "{again:?}");
@@ -253,10 +193,7 @@ fn a_cancelled_append_leaves_the_pool_clean() {
             let id = format!("order-{attempt}");
             let mut tx = pool.begin().await.expect("begun");
             insert_order(&mut tx, &id).await;
-            Outbox::new()
-                .append(&mut tx, &id, 1, &GOOD)
-                .await
-                .expect("appended");
+            Outbox::new().append(&mut tx, &id, 1, &GOOD).await.expect("appended");
             tx.commit().await.expect("committed");
         })
         .await;

@@ -30,9 +30,7 @@ fn refuses_a_transaction_that_a_cancelled_begin_has_rolled_back() {
         publish.await.expect("published");
         let (outbox, event) = (Outbox::new(), VisitEnded { pages: 1 });
         let mut tx = pool.begin().await.expect("begun");
-        testkit::misbehaviour::cancel_begin(&mut tx)
-            .await
-            .expect("cancelled");
+        testkit::misbehaviour::cancel_begin(&mut tx).await.expect("cancelled");
 
         let batch = [outbox.event("a", None, &event)];
         let results = [

@@ -37,11 +37,9 @@ async fn findings(pool: &PgPool, contracts: &[&Contract]) -> Vec<String> {
         .expect("set");
     match Outbox::new().check_contracts(&mut *tx, contracts).await {
         Ok(()) => Vec::new(),
-        Err(CheckError::Mismatch(findings)) => findings
-            .0
-            .iter()
-            .map(|finding| finding.split(';').take(1).collect())
-            .collect(),
+        Err(CheckError::Mismatch(findings)) => {
+            findings.0.iter().map(|finding| finding.split(';').take(1).collect()).collect()
+        }
         Err(error) => panic!("{error:?}"),
     }
 }
@@ -74,18 +72,7 @@ fn an_unpublished_version_does_not_blame_the_request_ids() {
     with_outbox("unpublished", async |pool| {
         let outbox = Outbox::new().correlation_id("Root=1").causation_id("a/b");
         let mut tx = pool.begin().await.expect("begun");
-        match outbox
-            .append(
-                &mut tx,
-                "a",
-                1,
-                &Unpublished {
-                    customer: None,
-                    total: 1.0,
-                },
-            )
-            .await
-        {
+        match outbox.append(&mut tx, "a", 1, &Unpublished { customer: None, total: 1.0 }).await {
             Err(Error::Refused(findings)) => {
                 assert_eq!(findings.0, ["version: not published in this database"])
             }

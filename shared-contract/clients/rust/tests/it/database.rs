@@ -13,9 +13,7 @@ const MIGRATIONS: &str = concat!(
 
 /// The file of golden vectors.
 pub(crate) fn golden(name: &str) -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../golden")
-        .join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../golden").join(name);
     serde_json::from_slice(&std::fs::read(path).expect("the file")).expect("JSON")
 }
 
@@ -27,9 +25,7 @@ pub(crate) fn with_outbox<F: Future<Output = ()>>(test: &str, run: impl FnOnce(P
     let mut checkout = DefaultHasher::new();
     env!("CARGO_MANIFEST_DIR").hash(&mut checkout);
     let name = format!("client_{test}_{:x}", checkout.finish());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime").block_on(async {
         let mut admin = PgConnection::connect_with(&server).await.expect("a server");
         let drop = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
@@ -84,15 +80,9 @@ async fn publish(pool: &PgPool) {
             .bind(text("requeue_horizon"))
             .bind(text("sensitivity"))
             .bind(text("schema"));
-        assert_eq!(
-            query.fetch_one(pool).await.expect("published"),
-            text("schema_sha256")
-        );
+        assert_eq!(query.fetch_one(pool).await.expect("published"), text("schema_sha256"));
     }
     let table =
         "CREATE TABLE orders (id text PRIMARY KEY); GRANT ALL ON orders TO countersign_business";
-    sqlx::raw_sql(table)
-        .execute(pool)
-        .await
-        .expect("a business table");
+    sqlx::raw_sql(table).execute(pool).await.expect("a business table");
 }

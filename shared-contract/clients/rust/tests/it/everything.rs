@@ -10,12 +10,7 @@ use time::OffsetDateTime;
 use uuid::Uuid;
 
 #[derive(Serialize, Event)]
-#[event(
-    "test.everything.written",
-    version = 1,
-    to = "test-events",
-    aggregate = "test"
-)]
+#[event("test.everything.written", version = 1, to = "test-events", aggregate = "test")]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Everything {
     some_id: Uuid,
@@ -143,21 +138,11 @@ pub(crate) fn samples() -> [Everything; 4] {
         street_name: "High Street".to_owned(),
         further: BTreeMap::from([("floor".to_owned(), "2".to_owned())]),
     };
-    let part = Line {
-        article: Article("leaf".to_owned()),
-        quantity: 0,
-        parts: Vec::new(),
-    };
-    let line = Line {
-        article: Article("tea".to_owned()),
-        quantity: u32::MAX,
-        parts: vec![part],
-    };
+    let part = Line { article: Article("leaf".to_owned()), quantity: 0, parts: Vec::new() };
+    let line = Line { article: Article("tea".to_owned()), quantity: u32::MAX, parts: vec![part] };
     let payments = [
         Payment::Free,
-        Payment::Card {
-            last_digits: "42".to_owned(),
-        },
+        Payment::Card { last_digits: "42".to_owned() },
         Payment::Voucher(Uuid::nil()),
         Payment::Split(1, 2),
     ];
@@ -196,19 +181,11 @@ pub(crate) fn samples() -> [Everything; 4] {
             change: match number {
                 1 => Change::Cleared,
                 2 => Change::Set(1),
-                _ => Change::Moved {
-                    new_place: place.clone(),
-                },
+                _ => Change::Moved { new_place: place.clone() },
             },
-            either: if some {
-                Either::Number(1)
-            } else {
-                Either::Text("c".to_owned())
-            },
+            either: if some { Either::Number(1) } else { Either::Text("c".to_owned()) },
             price: Price { cents: 1 },
-            code: Code {
-                text: "d".to_owned(),
-            },
+            code: Code { text: "d".to_owned() },
             anything: serde_json::json!([1, null]),
             place: place.clone(),
             _unseen: None,

@@ -13,20 +13,13 @@ use time::format_description::well_known::Rfc3339;
 /// Appends a vector, returns the stored event and rolls back.
 async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String, i32), Error> {
     let text = |name: &str| given[name].as_str();
-    let number = |name: &str| {
-        given[name]
-            .as_i64()
-            .map(|number| i32::try_from(number).expect("32 bits"))
-    };
+    let number =
+        |name: &str| given[name].as_i64().map(|number| i32::try_from(number).expect("32 bits"));
     let contract: &str = Box::leak(text("contract").expect("a contract").into());
     let occurred_at =
         text("occurred_at").map(|at| OffsetDateTime::parse(at, &Rfc3339).expect("an instant"));
     let event = Append {
-        contract: Box::leak(Box::new(Contract::new(
-            contract,
-            number("version").unwrap_or(1),
-            "",
-        ))),
+        contract: Box::leak(Box::new(Contract::new(contract, number("version").unwrap_or(1), ""))),
         aggregate_id: text("aggregate_id").expect("an aggregate"),
         sequence: given["sequence"].as_i64(),
         event_id: text("event_id").expect("an event"),
@@ -45,10 +38,7 @@ async fn append(pool: &PgPool, given: &Value) -> Result<(String, String, String,
     let stored = "SELECT convert_from(envelope_bytes, 'UTF8'), encode(envelope_sha256, 'hex'), partition_key_text, \
                   lane - first_lane FROM countersign.outbox_event NATURAL JOIN countersign.outbox_contract \
                   NATURAL JOIN countersign.outbox_destination";
-    Ok(sqlx::query_as(stored)
-        .fetch_one(&mut *tx)
-        .await
-        .expect("one event"))
+    Ok(sqlx::query_as(stored).fetch_one(&mut *tx).await.expect("one event"))
 }
 
 #[test]
@@ -83,10 +73,7 @@ fn every_invalid_append_is_refused_by_name() {
             };
             for field in case["fields"].as_array().expect("fields") {
                 let field = field.as_str().expect("a name");
-                assert!(
-                    findings.to_string().contains(field),
-                    "{name}: {field}: {findings}"
-                );
+                assert!(findings.to_string().contains(field), "{name}: {field}: {findings}");
             }
         }
         assert!(cases.len() > 70);

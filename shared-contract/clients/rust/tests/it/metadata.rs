@@ -19,15 +19,9 @@ struct OrderPlaced {
 
 /// Appends one event by itself and one in a batch, and checks a SQL expression on both.
 async fn assert_stored(pool: &PgPool, outbox: &Outbox, expression: &str, expected: &str) {
-    let event = OrderPlaced {
-        customer: None,
-        total: 1.0,
-    };
+    let event = OrderPlaced { customer: None, total: 1.0 };
     let mut tx = pool.begin().await.expect("begun");
-    outbox
-        .append(&mut tx, "a", 1, &event)
-        .await
-        .expect("appended");
+    outbox.append(&mut tx, "a", 1, &event).await.expect("appended");
     let batch = [outbox.event("a", 2, &event)];
     outbox.append_many(&mut tx, &batch).await.expect("appended");
     let query = AssertSqlSafe(format!("SELECT {expression} FROM countersign.outbox_event"));
@@ -54,9 +48,7 @@ fn trace_context_defaults_to_the_active_span() {
             (traced.trace("", ""), ""),
             (Outbox::new(), ""),
         ] {
-            assert_stored(&pool, &outbox, TRACE, expected)
-                .with_context(request.clone())
-                .await;
+            assert_stored(&pool, &outbox, TRACE, expected).with_context(request.clone()).await;
         }
         assert_stored(&pool, &traced, TRACE, "").await;
     });
@@ -68,10 +60,7 @@ fn request_ids_are_normalized() {
                           FROM convert_from(envelope_bytes, 'UTF8') e)";
     with_outbox("request_ids", |pool| async move {
         let publish = "UPDATE countersign.outbox_route SET normalizes_request_ids = true";
-        sqlx::query(publish)
-            .execute(&pool)
-            .await
-            .expect("published");
+        sqlx::query(publish).execute(&pool).await.expect("published");
         for case in golden("request-ids.json").as_array().expect("cases") {
             let [given, stored] =
                 ["given", "stored"].map(|name| case[name].as_str().expect("text"));

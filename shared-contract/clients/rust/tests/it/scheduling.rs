@@ -8,21 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 #[derive(Serialize, Event)]
-#[event(
-    "shop.order.placed",
-    version = 2,
-    to = "shop-events",
-    aggregate = "order"
-)]
+#[event("shop.order.placed", version = 2, to = "shop-events", aggregate = "order")]
 struct OrderPlaced {
     customer: Option<String>,
     total: f64,
 }
 
-const EVENT: OrderPlaced = OrderPlaced {
-    customer: None,
-    total: 1.0,
-};
+const EVENT: OrderPlaced = OrderPlaced { customer: None, total: 1.0 };
 
 /// The pending event ids, by tenant and key.
 #[derive(Default)]
@@ -80,14 +72,12 @@ fn replaces_and_cancels_by_key_with_and_without_a_database() {
         let id = replace_and_cancel(&mut tx).await;
         tx.commit().await.expect("committed");
 
-        for (outbox, key, field) in [
-            (Outbox::new().event_id("e"), "k", "event_id"),
-            (Outbox::new(), "", "key"),
-        ] {
+        for (outbox, key, field) in
+            [(Outbox::new().event_id("e"), "k", "event_id"), (Outbox::new(), "", "key")]
+        {
             let mut tx = pool.begin().await.expect("begun");
-            let result = outbox
-                .schedule_by_key(&mut tx, key, SystemTime::UNIX_EPOCH, "a", &EVENT)
-                .await;
+            let result =
+                outbox.schedule_by_key(&mut tx, key, SystemTime::UNIX_EPOCH, "a", &EVENT).await;
             assert!(
                 matches!(&result, Err(Error::Refused(findings)) if findings.0[0].starts_with(field)),
                 "{result:?}"

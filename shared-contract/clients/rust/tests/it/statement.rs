@@ -21,27 +21,16 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
             .correlation_id("c-1")
             .causation_id("c-0")
             .tenant_id("acme")
-            .trace(
-                "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-                "a=b",
-            );
+            .trace("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01", "a=b");
         let event = Placed(json!({"customer": "Zoë \"'\\\n", "total": 1.5}));
         let read = "SELECT concat_ws(' ', envelope_bytes, traceparent, tracestate, vouched) FROM countersign.outbox_event";
         let mut tx = pool.begin().await.expect("begun");
-        outbox
-            .append(&mut tx, "o'1", 7, &event)
-            .await
-            .expect("appended");
-        let expected: String = sqlx::query_scalar(read)
-            .fetch_one(&mut *tx)
-            .await
-            .expect("an event");
+        outbox.append(&mut tx, "o'1", 7, &event).await.expect("appended");
+        let expected: String =
+            sqlx::query_scalar(read).fetch_one(&mut *tx).await.expect("an event");
         tx.rollback().await.expect("rolled back");
 
-        for (order, event) in [
-            ("invalid", Placed(json!({"total": "secret"}))),
-            ("o'1", event),
-        ] {
+        for (order, event) in [("invalid", Placed(json!({"total": "secret"}))), ("o'1", event)] {
             let mut tx = pool.begin().await.expect("begun");
             sqlx::raw_sql("SET LOCAL ROLE countersign_business")
                 .execute(&mut *tx)
@@ -53,21 +42,13 @@ fn a_statement_stores_what_append_does_and_a_rejected_one_aborts() {
                 .await
                 .expect("a row");
             let append = outbox.statement(order, 7, &event);
-            let result = sqlx::query(append.sql())
-                .bind(append.parameter())
-                .execute(&mut *tx)
-                .await;
+            let result = sqlx::query(append.sql()).bind(append.parameter()).execute(&mut *tx).await;
             assert_eq!(result.is_ok(), append.event_id().is_ok(), "{result:?}");
             assert!(!format!("{append:?} {result:?}").contains("secret"));
-            tx.commit()
-                .await
-                .expect("an aborted transaction rolls back silently");
+            tx.commit().await.expect("an aborted transaction rolls back silently");
         }
         let all = async |sql: &'static str| {
-            sqlx::query_scalar::<_, String>(sql)
-                .fetch_all(&pool)
-                .await
-                .expect("rows")
+            sqlx::query_scalar::<_, String>(sql).fetch_all(&pool).await.expect("rows")
         };
         assert_eq!(all(read).await, [expected]);
         assert_eq!(all("SELECT id FROM orders").await, ["o'1"]);

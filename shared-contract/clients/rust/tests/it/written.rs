@@ -11,12 +11,8 @@ use std::path::Path;
 fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let output = add_type(
-        folder.path(),
-        &here.join("tests/it/everything.rs"),
-        "Everything",
-    )
-    .expect("drafted");
+    let output = add_type(folder.path(), &here.join("tests/it/everything.rs"), "Everything")
+        .expect("drafted");
     assert!(!output.contains("Review"), "{output}");
     let name = "test.everything.written.v1.schema.json";
     let drafted = fs::read_to_string(folder.path().join(name)).expect("read");
@@ -25,9 +21,7 @@ fn a_drafted_schema_holds_for_every_value_of_its_type() {
     let schema = Schema::compile(&drafted).expect("compiles");
     for sample in samples() {
         let value = serde_json::to_value(&sample).expect("written");
-        schema
-            .check(&value)
-            .unwrap_or_else(|findings| panic!("{findings}\n{value:#}"));
+        schema.check(&value).unwrap_or_else(|findings| panic!("{findings}\n{value:#}"));
     }
     assert_eq!(Everything::contract().id(), "test.everything.written");
 }

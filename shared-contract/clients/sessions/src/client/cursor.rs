@@ -108,10 +108,7 @@ impl Cursor {
         let sequence: u64 = decode(&data["sequence"])?;
         let hash = json_sha256(&json!([event["id"], event["time"], data]));
         if let Some(age) = self.sequence.checked_sub(sequence) {
-            return match usize::try_from(age)
-                .ok()
-                .and_then(|age| self.hashes.get(age))
-            {
+            return match usize::try_from(age).ok().and_then(|age| self.hashes.get(age)) {
                 Some(applied) if *applied == hash => Ok(Verdict::Duplicate),
                 Some(_) => Err(Violation::ChangedDuplicate(sequence)),
                 None => Err(Violation::UnverifiableDuplicate(sequence)),
@@ -129,25 +126,16 @@ impl Cursor {
             }
             change => change,
         };
-        let mut cursor = Self {
-            sequence,
-            ..self.clone()
-        };
+        let mut cursor = Self { sequence, ..self.clone() };
         cursor.hashes.push_front(hash);
         cursor.hashes.truncate(REMEMBERED);
-        Ok(Verdict::Apply(Update {
-            command_id: decode(&data["command_id"])?,
-            change,
-            cursor,
-        }))
+        Ok(Verdict::Apply(Update { command_id: decode(&data["command_id"])?, change, cursor }))
     }
 
     pub(super) fn require_session(&self, source: &str, session: &str) -> Result<(), Violation> {
         if self.source != source {
             return Err(Violation::OtherHost);
         }
-        (self.session == session)
-            .then_some(())
-            .ok_or(Violation::OtherSession)
+        (self.session == session).then_some(()).ok_or(Violation::OtherSession)
     }
 }

@@ -70,9 +70,8 @@ impl Session {
     /// [`ClientError::Rejected`] has the code `not_found` if the command was not admitted.
     pub async fn outcome(&mut self, id: &str) -> Result<Outcome, ClientError> {
         loop {
-            let reply = self
-                .request("outcome.read", "outcome", json!({ "command_id": id }))
-                .await?;
+            let reply =
+                self.request("outcome.read", "outcome", json!({ "command_id": id })).await?;
             if let Some(outcome) = decode(&reply["outcome"])? {
                 return Ok(outcome);
             }
@@ -92,10 +91,7 @@ impl Session {
         };
         loop {
             let event = events.pop_front();
-            match event
-                .map(|event| cursor.check(&self.profile, &event))
-                .transpose()?
-            {
+            match event.map(|event| cursor.check(&self.profile, &event)).transpose()? {
                 Some(Verdict::Apply(update)) => {
                     self.read_ahead = Some((update.cursor.clone(), events));
                     return Ok(update);
@@ -157,13 +153,9 @@ impl Session {
     ) -> Result<Value, RequestError> {
         // The flag stays false if this attempt fails or is dropped.
         if !std::mem::take(&mut self.is_open) {
-            let Profile {
-                actor, id, version, ..
-            } = &self.profile;
+            let Profile { actor, id, version, .. } = &self.profile;
             let open = json!({ "session_id": self.id, "actor_id": actor, "profile": { "id": id, "version": version } });
-            self.client
-                .request("session.open", "session.opened", &open)
-                .await?;
+            self.client.request("session.open", "session.opened", &open).await?;
         }
         let reply = self.client.request(kind, reply_kind, data).await?;
         self.is_open = true;

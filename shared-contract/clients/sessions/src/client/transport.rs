@@ -76,10 +76,8 @@ impl Client {
         });
         let mut reply = self.post(&request).await?;
         // The cursor validates each update, so that those before a malformed one can be applied.
-        let events = reply
-            .pointer_mut("/data/events")
-            .and_then(Value::as_array_mut)
-            .map(std::mem::take);
+        let events =
+            reply.pointer_mut("/data/events").and_then(Value::as_array_mut).map(std::mem::take);
         validate(&reply)?;
         if reply["requestid"] != id {
             return Err(Violation::Malformed.into());

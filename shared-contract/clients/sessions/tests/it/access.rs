@@ -21,17 +21,9 @@ async fn only_the_creator_has_access_by_default() {
         (open_request("new", "carts", "1"), "not_found"),
         (open_request("operators", "orders", "1"), "not_found"),
     ] {
-        assert_eq!(
-            ada.ask("session.open", opening).await["error"]["code"],
-            code
-        );
+        assert_eq!(ada.ask("session.open", opening).await["error"]["code"], code);
     }
-    assert_eq!(
-        database
-            .count("countersign.command_session WHERE session = 'new'")
-            .await,
-        0
-    );
+    assert_eq!(database.count("countersign.command_session WHERE session = 'new'").await, 0);
 
     let server = listen(&shop.service, "grace").await;
     let mut grace = Client::connect(server.address()).await;
@@ -43,20 +35,10 @@ async fn only_the_creator_has_access_by_default() {
             json!({ "session_id": "c1", "command_id": "c1", "name": "place", "input": order(100, "") }),
         ),
         ("view.read", json!({ "session_id": "c1" })),
-        (
-            "updates.read",
-            json!({ "session_id": "c1", "after": 0, "limit": 1 }),
-        ),
-        (
-            "outcome.read",
-            json!({ "session_id": "c1", "command_id": "c1" }),
-        ),
+        ("updates.read", json!({ "session_id": "c1", "after": 0, "limit": 1 })),
+        ("outcome.read", json!({ "session_id": "c1", "command_id": "c1" })),
     ] {
-        assert_eq!(
-            grace.ask(kind, data).await["error"]["code"],
-            "not_found",
-            "{kind}"
-        );
+        assert_eq!(grace.ask(kind, data).await["error"]["code"], "not_found", "{kind}");
     }
     database.remove().await;
 }
@@ -79,18 +61,10 @@ async fn an_authorizer_shares_and_protects_sessions() {
     ada.open("order-1").await;
 
     let server = listen(&shop.service, "grace").await;
-    Client::connect(server.address())
-        .await
-        .start("order-1", "place", "")
-        .await;
+    Client::connect(server.address()).await.start("order-1", "place", "").await;
     assert_eq!(ada.outcome("order-1").await["status"], "completed");
     assert_eq!(database.count("orders WHERE customer = 'grace'").await, 1);
-    assert_eq!(
-        database
-            .count("countersign.command_session WHERE creator IS NOT NULL")
-            .await,
-        1
-    );
+    assert_eq!(database.count("countersign.command_session WHERE creator IS NOT NULL").await, 1);
     database.remove().await;
 }
 

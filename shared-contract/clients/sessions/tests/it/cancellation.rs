@@ -11,10 +11,7 @@ use serde_json::{Value, json};
 async fn cancel(client: &mut Client, session: &str, id: &str, target: &str) -> Value {
     for disposition in ["accepted", "duplicate"] {
         let input = json!({ "command_id": target });
-        assert_eq!(
-            client.submit(session, id, "cancel", input).await,
-            disposition
-        );
+        assert_eq!(client.submit(session, id, "cancel", input).await, disposition);
     }
     client.outcome(id).await["output"]["result"].take()
 }
@@ -38,10 +35,7 @@ async fn cancels_queued_and_running_commands_without_effect() {
         assert_eq!(client.outcome(id).await["status"], "cancelled");
     }
     assert_eq!(client.outcome("last").await["output"]["total"], 7);
-    assert_eq!(
-        cancel(&mut client, "s", "x3", "last").await,
-        "already_settled"
-    );
+    assert_eq!(cancel(&mut client, "s", "x3", "last").await, "already_settled");
     assert_eq!(database.orders_and_events().await, (1, 1));
     assert_eq!(database.count("external WHERE kind = 'charged'").await, 0);
     database.remove().await;
@@ -70,10 +64,7 @@ async fn a_transactional_command_never_commits_after_a_request() {
     let mut client = Client::connect(shop.server.address()).await;
     // The `wait` fault blocks the handler on this lock.
     let mut lock = database.owner.begin().await.unwrap();
-    sqlx::query("SELECT pg_advisory_xact_lock(1)")
-        .execute(&mut *lock)
-        .await
-        .unwrap();
+    sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
     client.start("s", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
     assert_eq!(cancel(&mut client, "s", "x", "s").await, "requested");
@@ -90,13 +81,8 @@ async fn an_external_handler_decides_whether_it_can_stop() {
     let mut client = Client::connect(shop.server.address()).await;
     for (fault, status) in [("refund", "cancelled"), ("too_late", "completed")] {
         client.start(fault, "charge", fault).await;
-        database
-            .wait_for(&format!("external WHERE command = '{fault}'"))
-            .await;
-        assert_eq!(
-            cancel(&mut client, fault, &format!("stop-{fault}"), fault).await,
-            "requested"
-        );
+        database.wait_for(&format!("external WHERE command = '{fault}'")).await;
+        assert_eq!(cancel(&mut client, fault, &format!("stop-{fault}"), fault).await, "requested");
         assert_eq!(client.outcome(fault).await["status"], status);
     }
     assert_eq!(database.count("external WHERE kind = 'refunded'").await, 1);

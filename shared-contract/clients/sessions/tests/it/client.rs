@@ -29,9 +29,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        let mut request = format!("ws://{address}{PATH}")
-            .into_client_request()
-            .unwrap();
+        let mut request = format!("ws://{address}{PATH}").into_client_request().unwrap();
         let token = format!("Bearer {TOKEN}").parse().unwrap();
         request.headers_mut().insert("authorization", token);
         let stream = TcpStream::connect(address).await.unwrap();
@@ -52,10 +50,7 @@ impl Client {
             "specversion": "1.0", "id": id, "source": "urn:test", "type": format!("dasp.v1.{kind}"),
             "datacontenttype": "application/json", "requestid": id, "data": data,
         });
-        self.socket
-            .send(Message::text(request.to_string()))
-            .await
-            .unwrap();
+        self.socket.send(Message::text(request.to_string())).await.unwrap();
         loop {
             let mut message = self.receive().await;
             if message["requestid"] == *id {
@@ -65,8 +60,7 @@ impl Client {
     }
 
     pub(crate) async fn open(&mut self, session: &str) -> Value {
-        self.ask("session.open", open_request(session, "orders", "1"))
-            .await
+        self.ask("session.open", open_request(session, "orders", "1")).await
     }
 
     /// Returns the receipt's disposition, or the error's code.
@@ -89,10 +83,7 @@ impl Client {
     /// Opens a session with the command's id and submits the command there.
     pub(crate) async fn start(&mut self, id: &str, name: &str, fault: &str) {
         self.open(id).await;
-        assert_eq!(
-            self.submit(id, id, name, order(100, fault)).await,
-            "accepted"
-        );
+        assert_eq!(self.submit(id, id, name, order(100, fault)).await, "accepted");
     }
 
     /// Waits for the push of a command's outcome.
@@ -108,8 +99,7 @@ impl Client {
     }
 
     pub(crate) async fn view(&mut self, session: &str) -> Value {
-        self.ask("view.read", json!({ "session_id": session }))
-            .await
+        self.ask("view.read", json!({ "session_id": session })).await
     }
 
     pub(crate) async fn updates(&mut self, session: &str, after: u64) -> Vec<Value> {
@@ -125,19 +115,12 @@ impl Client {
         REPLY.check(&message).unwrap();
         let source = self.source.get_or_insert_with(|| message["source"].clone());
         let data = &message["data"];
-        for event in data["events"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .chain([&message])
-        {
+        for event in data["events"].as_array().into_iter().flatten().chain([&message]) {
             assert_eq!(event["source"], *source);
         }
         let session = data["session_id"].as_str().unwrap_or_default().to_owned();
         if message["type"] == "dasp.v1.session.opened" {
-            self.cursors
-                .entry(session)
-                .or_insert(data["cursor"].as_u64().unwrap());
+            self.cursors.entry(session).or_insert(data["cursor"].as_u64().unwrap());
         } else if message["type"] == "dasp.v1.update" {
             let cursor = self.cursors.get_mut(&session).unwrap();
             *cursor += 1;

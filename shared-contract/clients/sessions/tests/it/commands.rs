@@ -16,22 +16,11 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
     let mut client = Client::connect(shop.server.address()).await;
     assert_eq!(client.open("order-17").await["cursor"], 0);
     for disposition in ["accepted", "duplicate"] {
-        assert_eq!(
-            client
-                .submit("order-17", "c1", "place", order(250, ""))
-                .await,
-            disposition
-        );
+        assert_eq!(client.submit("order-17", "c1", "place", order(250, "")).await, disposition);
     }
-    assert_eq!(
-        client.submit("order-17", "c1", "place", order(1, "")).await,
-        "conflict"
-    );
+    assert_eq!(client.submit("order-17", "c1", "place", order(1, "")).await, "conflict");
 
-    assert_eq!(
-        client.outcome("c1").await["output"],
-        json!({ "total": 250 })
-    );
+    assert_eq!(client.outcome("c1").await["output"], json!({ "total": 250 }));
     let history = client.updates("order-17", 0).await;
     assert_eq!(history, client.pushed);
     assert_eq!(
@@ -39,14 +28,8 @@ async fn commits_the_write_the_event_and_the_outcome_together() {
         json!({ "name": "order.added", "data": { "cents": 250 } })
     );
     let view = client.view("order-17").await;
-    assert_eq!(
-        (&view["cursor"], &view["state"]),
-        (&json!(3), &json!({ "cents": 250 }))
-    );
-    assert_eq!(
-        client.source,
-        Some(json!(shop.service.source().await.unwrap()))
-    );
+    assert_eq!((&view["cursor"], &view["state"]), (&json!(3), &json!({ "cents": 250 })));
+    assert_eq!(client.source, Some(json!(shop.service.source().await.unwrap())));
     // Rows with the same `xmin` were written by one transaction.
     let one_transaction = "orders o, countersign.outbox_event e, countersign.command_update u \
         WHERE o.customer = 'ada' AND u.kind = 'COMPLETED' AND o.xmin = e.xmin AND o.xmin = u.xmin";
@@ -77,11 +60,7 @@ async fn a_failed_command_leaves_only_its_outcome() {
             (&json!("failed"), &json!(code))
         );
         let view = client.view(fault).await;
-        assert_eq!(
-            (&view["cursor"], &view["state"]),
-            (&json!(2), &json!({})),
-            "{fault}"
-        );
+        assert_eq!((&view["cursor"], &view["state"]), (&json!(2), &json!({})), "{fault}");
     }
     assert_eq!(database.orders_and_events().await, (0, 0));
     database.remove().await;
@@ -90,18 +69,12 @@ async fn a_failed_command_leaves_only_its_outcome() {
 #[tokio::test]
 async fn waits_out_unavailable_dependencies_and_frozen_appends() {
     let database = SessionDatabase::create().await;
-    database
-        .execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'")
-        .await;
+    database.execute("UPDATE countersign.outbox_gate SET admission = 'FROZEN'").await;
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "later").await;
-    database
-        .wait_for("countersign.command_pending WHERE attempts > 1 AND failures = 0")
-        .await;
-    database
-        .execute("UPDATE countersign.outbox_gate SET admission = DEFAULT")
-        .await;
+    database.wait_for("countersign.command_pending WHERE attempts > 1 AND failures = 0").await;
+    database.execute("UPDATE countersign.outbox_gate SET admission = DEFAULT").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
     assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
@@ -112,9 +85,7 @@ async fn retries_a_handler_that_timed_out() {
     let database = SessionDatabase::create().await;
     let pool = service_pool(&database.name);
     let builder = Service::builder(&pool).timeout(Duration::from_secs(3));
-    let shop = Shop::of(builder.actor(orders(&pool)).build().unwrap())
-        .await
-        .with_worker();
+    let shop = Shop::of(builder.actor(orders(&pool)).build().unwrap()).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
     client.start("c1", "place", "hang").await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -132,14 +103,7 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
         client.open(&session).await;
         let mut views = Vec::new();
         for cents in 1..=10 {
-            client
-                .submit(
-                    &session,
-                    &format!("{session}.{cents}"),
-                    "place",
-                    order(cents, ""),
-                )
-                .await;
+            client.submit(&session, &format!("{session}.{cents}"), "place", order(cents, "")).await;
             views.push(client.view(&session).await);
         }
         for cents in 1..=10 {
@@ -147,16 +111,10 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
             assert_eq!(outcome["output"]["total"], cents * (cents + 1) / 2);
         }
         for view in views {
-            let included = client
-                .pushed
-                .iter()
-                .take(view["cursor"].as_u64().unwrap() as usize);
+            let included = client.pushed.iter().take(view["cursor"].as_u64().unwrap() as usize);
             let added =
                 included.filter_map(|event| event["data"]["payload"]["data"]["cents"].as_i64());
-            assert_eq!(
-                view["state"]["cents"].as_i64().unwrap_or(0),
-                added.sum::<i64>()
-            );
+            assert_eq!(view["state"]["cents"].as_i64().unwrap_or(0), added.sum::<i64>());
         }
     };
     futures_util::future::join_all((0..4).map(customer)).await;
@@ -168,19 +126,14 @@ async fn two_hosts_run_each_session_in_order_with_coherent_views() {
 async fn rejected_commands_keep_their_id_free() {
     let database = SessionDatabase::create().await;
     let limited = |actor: Actor| {
-        actor
-            .capacity(2)
-            .validate(|_, _, input| match input["cents"].as_i64() {
-                Some(1_000..) => Err(Failure::new("over_limit", "too expensive")),
-                _ => Ok(()),
-            })
+        actor.capacity(2).validate(|_, _, input| match input["cents"].as_i64() {
+            Some(1_000..) => Err(Failure::new("over_limit", "too expensive")),
+            _ => Ok(()),
+        })
     };
     let shop = Shop::idle(&database.name, limited).await.with_worker();
     let mut client = Client::connect(shop.server.address()).await;
-    assert_eq!(
-        client.submit("s", "c1", "place", order(1, "")).await,
-        "not_found"
-    );
+    assert_eq!(client.submit("s", "c1", "place", order(1, "")).await, "not_found");
     client.open("s").await;
     for (name, input, answer) in [
         ("steal", order(1, ""), "unsupported_command"),
@@ -194,18 +147,9 @@ async fn rejected_commands_keep_their_id_free() {
         assert_eq!(client.submit("s", "c1", name, input).await, answer);
     }
     // The session has room for the outcome, but not for the application update.
-    assert_eq!(
-        client.outcome("c1").await["error"]["code"],
-        "limit_exceeded"
-    );
-    assert_eq!(
-        client.submit("s", "c2", "place", order(1, "")).await,
-        "limit_exceeded"
-    );
-    assert_eq!(
-        client.submit("s", "c1", "place", order(1, "")).await,
-        "duplicate"
-    );
+    assert_eq!(client.outcome("c1").await["error"]["code"], "limit_exceeded");
+    assert_eq!(client.submit("s", "c2", "place", order(1, "")).await, "limit_exceeded");
+    assert_eq!(client.submit("s", "c1", "place", order(1, "")).await, "duplicate");
     assert_eq!(database.orders_and_events().await, (0, 0));
     database.remove().await;
 }
@@ -218,20 +162,10 @@ async fn reports_every_configuration_error() {
         .on("cancel", nothing)
         .on("add", nothing)
         .on("add", nothing)
-        .reconcile("add", |_, _: Command<Value>| async {
-            Ok(Evidence::<Value>::Unknown)
-        });
-    let builder = Service::builder(&service_pool("unused"))
-        .concurrency(0)
-        .actor(actor);
+        .reconcile("add", |_, _: Command<Value>| async { Ok(Evidence::<Value>::Unknown) });
+    let builder = Service::builder(&service_pool("unused")).concurrency(0).actor(actor);
     let twice = || Actor::new("carts", PROFILE, "1");
-    let error = builder
-        .actor(twice())
-        .actor(twice())
-        .build()
-        .err()
-        .unwrap()
-        .to_string();
+    let error = builder.actor(twice()).actor(twice()).build().err().unwrap().to_string();
     for part in [
         "concurrency",
         "absolute URI",

@@ -20,9 +20,7 @@ async fn history() -> Vec<Value> {
     let mut client = Client::connect(shop.server.address()).await;
     client.open("s").await;
     for number in 1..=10 {
-        client
-            .submit("s", &format!("c{number}"), "place", order(number, ""))
-            .await;
+        client.submit("s", &format!("c{number}"), "place", order(number, "")).await;
     }
     client.outcome("c10").await;
     database.remove().await;
@@ -37,10 +35,9 @@ fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
     let (pointers, violation): (&[&str], _) = match way {
         0 if is_remembered => (&["/data/command_id"], Violation::ChangedDuplicate(sequence)),
         1 if is_remembered => (&["/id"], Violation::ChangedDuplicate(sequence)),
-        2 if is_next_application => (
-            &["/data/payload/name"],
-            Violation::UnknownUpdate(sequence, "other".into()),
-        ),
+        2 if is_next_application => {
+            (&["/data/payload/name"], Violation::UnknownUpdate(sequence, "other".into()))
+        }
         3 if sequence > applied => (&["/id"], Violation::Malformed),
         4 => (&["/data/kind"], Violation::Malformed),
         5 => (&["/data/payload"], Violation::Malformed),
@@ -60,11 +57,8 @@ fn damage(event: &mut Value, way: usize, applied: u64) -> Option<Violation> {
 #[tokio::test]
 async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
     let (history, profile) = (history().await, profile());
-    let commands = Vec::from_iter(
-        history
-            .iter()
-            .map(|event| event["data"]["command_id"].as_str().unwrap()),
-    );
+    let commands =
+        Vec::from_iter(history.iter().map(|event| event["data"]["command_id"].as_str().unwrap()));
     let mut met = BTreeSet::new();
     for seed in 0..60 {
         let mut state = DefaultHasher::new();
@@ -101,11 +95,7 @@ async fn applies_each_update_once_in_order_and_stops_at_every_damaged_one() {
                 wrong => panic!("seed {seed}, update {}: {wrong:?}", index + 1),
             };
             // The channel continues from this update, unless the client asks for a replay.
-            sent = if situation == "repeated" {
-                index + 1
-            } else {
-                applied.len()
-            };
+            sent = if situation == "repeated" { index + 1 } else { applied.len() };
             met.insert(situation);
         }
         assert_eq!(applied, commands, "seed {seed}");

@@ -62,10 +62,7 @@ impl SessionDatabase {
 
     /// The committed orders and outbox events.
     pub(crate) async fn orders_and_events(&self) -> (i64, i64) {
-        (
-            self.count("orders").await,
-            self.count("countersign.outbox_event").await,
-        )
+        (self.count("orders").await, self.count("countersign.outbox_event").await)
     }
 
     pub(crate) async fn expire_leases(&self) {
@@ -93,9 +90,7 @@ async fn administer(sql: String) {
 }
 
 fn pool(options: PgConnectOptions) -> PgPool {
-    PgPoolOptions::new()
-        .max_connections(2)
-        .connect_lazy_with(options)
+    PgPoolOptions::new().max_connections(2).connect_lazy_with(options)
 }
 
 fn server() -> PgConnectOptions {

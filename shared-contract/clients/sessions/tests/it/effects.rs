@@ -36,10 +36,7 @@ impl Provider {
     }
 
     async fn await_call(&self) {
-        eventually("the handler runs", async || {
-            (self.calls.load(SeqCst) > 0).then_some(())
-        })
-        .await;
+        eventually("the handler runs", async || (self.calls.load(SeqCst) > 0).then_some(())).await;
     }
 
     fn calls_and_lookups(&self) -> [u32; 2] {
@@ -81,9 +78,7 @@ async fn a_payment_that_lands_after_its_timeout_is_not_reported_as_cancelled() {
     let (database, provider, shop, mut client) = admit(short_timeout).await;
     let _shop = shop.with_worker();
     provider.await_call().await;
-    client
-        .submit("c1", "stop", "cancel", json!({ "command_id": "c1" }))
-        .await;
+    client.submit("c1", "stop", "cancel", json!({ "command_id": "c1" })).await;
     pass(Duration::from_secs(4)).await;
     provider.release();
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -109,9 +104,7 @@ async fn a_process_that_claims_its_own_expired_lease_waits_for_the_first_call() 
     database
         .execute("UPDATE countersign.command_pending SET owner = 'lost', owned_until = now()")
         .await;
-    database
-        .wait_for("countersign.command_pending WHERE attempts > 1")
-        .await;
+    database.wait_for("countersign.command_pending WHERE attempts > 1").await;
     pass(Duration::from_secs(1)).await;
     provider.release();
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -125,12 +118,7 @@ async fn a_call_that_outlasts_a_shutdown_is_not_left_to_another_process() {
         admit(|service| service.drain_timeout(Duration::ZERO)).await;
     shop.service.run(provider.await_call()).await;
     provider.release();
-    assert_eq!(
-        database
-            .count("countersign.command_update WHERE kind = 'UNCERTAIN'")
-            .await,
-        1
-    );
+    assert_eq!(database.count("countersign.command_update WHERE kind = 'UNCERTAIN'").await, 1);
     database.remove().await;
 }
 

@@ -52,18 +52,12 @@ async fn run_client(mut session: Session, database: &str) {
     let pool = service_pool(database);
     // The lock waits for the last statement of a client that was killed.
     let mut connection = pool.acquire().await.unwrap();
-    sqlx::query("SELECT pg_advisory_lock(2)")
-        .execute(&mut *connection)
-        .await
-        .unwrap();
+    sqlx::query("SELECT pg_advisory_lock(2)").execute(&mut *connection).await.unwrap();
     let saved = sqlx::query_scalar("SELECT cursor FROM applied ORDER BY number DESC LIMIT 1");
     let saved: Option<String> = saved.fetch_optional(&mut *connection).await.unwrap();
     let mut cursor = saved.map_or(session.start(), |text| serde_json::from_str(&text).unwrap());
     while let number @ ..=COMMANDS = cursor.sequence().cast_signed() / 3 + 1 {
-        session
-            .submit(&format!("c{number}"), "place", order(number, ""))
-            .await
-            .unwrap();
+        session.submit(&format!("c{number}"), "place", order(number, "")).await.unwrap();
         let update = session.next(&cursor).await.unwrap();
         let cents = match update.change {
             Change::Application { data, .. } => data["cents"].as_i64(),
@@ -71,10 +65,7 @@ async fn run_client(mut session: Session, database: &str) {
         };
         cursor = update.cursor;
         let save = sqlx::query("INSERT INTO applied SELECT count(*) + 1, $1, $2, $3 FROM applied");
-        let save = save
-            .bind(update.command_id)
-            .bind(cents)
-            .bind(json!(cursor).to_string());
+        let save = save.bind(update.command_id).bind(cents).bind(json!(cursor).to_string());
         save.execute(&mut *connection).await.unwrap();
     }
 }
@@ -86,55 +77,35 @@ async fn survives_kills_of_both_sides() {
         let address = address.parse().unwrap();
         if role == "client" {
             let session = client(address, source).session("s", profile());
-            return timeout(DEADLINE, run_client(session, database))
-                .await
-                .unwrap();
+            return timeout(DEADLINE, run_client(session, database)).await.unwrap();
         }
         let shop = Shop::idle(database, |actor| actor).await.with_worker();
-        let _server = shop
-            .service
-            .listen(address, authenticator("ada"))
-            .await
-            .unwrap();
+        let _server = shop.service.listen(address, authenticator("ada")).await.unwrap();
         return testkit::wait::pass(DEADLINE).await;
     }
     let (database, [port]) = (SessionDatabase::create().await, testkit::ports::reserve());
     let table = "CREATE TABLE applied (number bigint, command_id text, cents bigint, cursor text); \
                  GRANT ALL ON applied TO countersign_business";
     database.execute(table).await;
-    let source = Shop::idle(&database.name, |actor| actor)
-        .await
-        .service
-        .source()
-        .await
-        .unwrap();
+    let source = Shop::idle(&database.name, |actor| actor).await.service.source().await.unwrap();
     let start = |role| {
         let role = format!("{role} {} 127.0.0.1:{port} {source}", database.name);
         Process::start("following::survives_kills_of_both_sides", ROLE, &role)
     };
     let (mut host, mut follower) = (start("host"), start("client"));
     for number in [1, 10, 19] {
-        database
-            .wait_for(&format!("applied WHERE number >= {number}"))
-            .await;
+        database.wait_for(&format!("applied WHERE number >= {number}")).await;
         drop(host);
         database.expire_leases().await;
         host = start("host");
-        database
-            .wait_for(&format!("applied WHERE number >= {number} + 5"))
-            .await;
+        database.wait_for(&format!("applied WHERE number >= {number} + 5")).await;
         drop(follower);
         follower = start("client");
     }
-    database
-        .wait_for(&format!("applied WHERE number = 3 * {COMMANDS}"))
-        .await;
+    database.wait_for(&format!("applied WHERE number = 3 * {COMMANDS}")).await;
     let matching = "applied a JOIN countersign.command_update u ON (u.sequence, u.command_id) = (a.number, a.command_id)";
     assert_eq!(database.count(matching).await, 3 * COMMANDS);
-    assert_eq!(
-        database.count("applied JOIN orders USING (cents)").await,
-        COMMANDS
-    );
+    assert_eq!(database.count("applied JOIN orders USING (cents)").await, COMMANDS);
     assert_eq!(database.orders_and_events().await, (COMMANDS, COMMANDS));
     drop((host, follower));
     database.remove().await;
@@ -161,24 +132,16 @@ async fn retries_a_lost_receipt_and_replays_a_gap() {
         }
     });
     let routes = shop.service.router(authenticator("ada")).layer(proxy);
-    let server = Server::start(([127, 0, 0, 1], 0).into(), routes)
-        .await
-        .unwrap();
+    let server = Server::start(([127, 0, 0, 1], 0).into(), routes).await.unwrap();
     let mut session =
         client(server.address(), &shop.service.source().await.unwrap()).session("s", profile());
     let receipt = session.submit("c1", "place", order(5, "")).await.unwrap();
     assert_eq!((receipt.sequence, receipt.is_duplicate), (1, true));
-    assert_eq!(
-        session.outcome("c1").await.unwrap().status,
-        Status::Completed
-    );
+    assert_eq!(session.outcome("c1").await.unwrap().status, Status::Completed);
     read_to(&mut session, 3).await;
     assert_eq!(injected.load(SeqCst), 2);
     // An application that failed to save an update gets it again.
-    assert_eq!(
-        read_to(&mut session, 1).await,
-        read_to(&mut session, 1).await
-    );
+    assert_eq!(read_to(&mut session, 1).await, read_to(&mut session, 1).await);
     assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }

@@ -17,9 +17,7 @@ fn actor() -> Actor {
 }
 
 async fn start(builder: Builder, actor: Actor) -> (Shop, Client) {
-    let shop = Shop::of(builder.actor(actor).build().unwrap())
-        .await
-        .with_worker();
+    let shop = Shop::of(builder.actor(actor).build().unwrap()).await.with_worker();
     let client = Client::connect(shop.server.address()).await;
     (shop, client)
 }
@@ -45,9 +43,7 @@ async fn errors_keep_their_meanings_through_anyhow() {
         }
         Ok(json!({}))
     };
-    let actor = actor()
-        .handle("place", handler)
-        .handle_external("charge", handler);
+    let actor = actor().handle("place", handler).handle_external("charge", handler);
     let (shop, mut client) = start(Service::with_pool(&service_pool(&database.name)), actor).await;
     let cases = [
         ("charge", "later", "completed", Value::Null),
@@ -100,18 +96,12 @@ async fn a_slow_command_completes_in_the_pools_serializable_session() {
 
     // An admission changes the session under a running command. Its attempt is repeated, and does not count as failed.
     let mut lock = database.owner.begin().await.unwrap();
-    lock.execute("SELECT pg_advisory_xact_lock(1)")
-        .await
-        .unwrap();
+    lock.execute("SELECT pg_advisory_xact_lock(1)").await.unwrap();
     client.start("first", "place", "").await;
     let waiting = "pg_locks JOIN pg_database ON oid = database WHERE locktype = 'advisory' AND NOT granted AND datname = current_database()";
     database.wait_for(waiting).await;
-    client
-        .submit("first", "second", "place", order(1, ""))
-        .await;
-    database
-        .execute("UPDATE countersign.command_pending SET failures = 4")
-        .await;
+    client.submit("first", "second", "place", order(1, "")).await;
+    database.execute("UPDATE countersign.command_pending SET failures = 4").await;
     lock.rollback().await.unwrap();
     assert_eq!(client.outcome("first").await["output"]["attempt"], 2);
     assert_eq!(client.outcome("second").await["status"], "completed");
@@ -181,10 +171,7 @@ async fn a_faulty_authorizer_or_validator_fails_only_its_request() {
         assert_eq!(client.open(session).await["error"]["code"], "unavailable");
     }
     client.start("a", "place", "").await;
-    assert_eq!(
-        client.submit("a", "b", "place", order(1, "panics")).await,
-        "unavailable"
-    );
+    assert_eq!(client.submit("a", "b", "place", order(1, "panics")).await, "unavailable");
     assert_eq!(client.outcome("a").await["status"], "completed");
     drop(shop);
     database.remove().await;

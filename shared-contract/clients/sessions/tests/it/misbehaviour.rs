@@ -11,14 +11,8 @@ use std::time::Duration;
 use testkit::misbehaviour::Misbehaviour;
 
 /// Each is a command. The handlers of the last two fail, so that their hooks run.
-const PLACES: [&str; 6] = [
-    "on",
-    "handle",
-    "on_external",
-    "handle_external",
-    "reconcile",
-    "check_effect",
-];
+const PLACES: [&str; 6] =
+    ["on", "handle", "on_external", "handle_external", "reconcile", "check_effect"];
 
 async fn perform(
     tx: &mut Transaction,
@@ -40,11 +34,7 @@ fn actor(pool: PgPool) -> Actor {
     let [a, b, c] = [(); 3].map(|()| pool.clone());
     let owning = move |mut tx, command| {
         let pool = a.clone();
-        async move {
-            perform(&mut tx, command, &pool)
-                .await
-                .map(|output| (tx, output))
-        }
+        async move { perform(&mut tx, command, &pool).await.map(|output| (tx, output)) }
     };
     let borrowing = async move |tx: &mut Transaction, command| perform(tx, command, &b).await;
     let interrupted =
@@ -88,17 +78,13 @@ async fn every_outcome_is_true() {
     let pool =
         || PgPool::connect_lazy_with((*service_pool(&database.name).connect_options()).clone());
     let service = Service::with_pool(&pool()).timeout(Duration::from_secs(5));
-    let shop = Shop::of(service.actor(actor(pool())).build().unwrap())
-        .await
-        .with_worker();
+    let shop = Shop::of(service.actor(actor(pool())).build().unwrap()).await.with_worker();
     let mut wrong = Vec::new();
     let mut clients = Vec::new();
     for place in PLACES {
         let mut client = Client::connect(shop.server.address()).await;
         for misbehaviour in Misbehaviour::ALL {
-            client
-                .start(&format!("{place}-{}", misbehaviour.name()), place, "")
-                .await;
+            client.start(&format!("{place}-{}", misbehaviour.name()), place, "").await;
         }
         clients.push(client);
     }
@@ -106,9 +92,7 @@ async fn every_outcome_is_true() {
         for misbehaviour in Misbehaviour::ALL {
             let id = format!("{place}-{}", misbehaviour.name());
             let outcome = client.outcome(&id).await;
-            let effects = database
-                .count(&format!("external WHERE command = '{id}'"))
-                .await;
+            let effects = database.count(&format!("external WHERE command = '{id}'")).await;
             let possible = match expected(place, misbehaviour) {
                 "completed" => 1..=1,
                 "failed" => 0..=0,

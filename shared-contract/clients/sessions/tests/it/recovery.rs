@@ -65,26 +65,13 @@ async fn run_restart() {
     ];
     for (id, name, fault, ..) in cases {
         before.start(id, name, fault).await;
-        database
-            .wait_for(&format!(
-                "external WHERE kind = 'hanging' AND command = '{id}'"
-            ))
-            .await;
+        database.wait_for(&format!("external WHERE kind = 'hanging' AND command = '{id}'")).await;
     }
-    before
-        .submit("rolled-back", "queued", "place", order(5, ""))
-        .await;
+    before.submit("rolled-back", "queued", "place", order(5, "")).await;
     before.start("cancelled-late", "charge", "hang").await;
-    database
-        .wait_for("external WHERE kind = 'hanging' AND command = 'cancelled-late'")
-        .await;
+    database.wait_for("external WHERE kind = 'hanging' AND command = 'cancelled-late'").await;
     before
-        .submit(
-            "cancelled-late",
-            "stop",
-            "cancel",
-            json!({ "command_id": "cancelled-late" }),
-        )
+        .submit("cancelled-late", "stop", "cancel", json!({ "command_id": "cancelled-late" }))
         .await;
     let saved = before.updates("done", 0).await;
     drop(host);
@@ -97,10 +84,7 @@ async fn run_restart() {
     assert_eq!(after.updates("done", 0).await, saved);
     for (id, name, fault, ..) in cases {
         after.open(id).await;
-        assert_eq!(
-            after.submit(id, id, name, order(100, fault)).await,
-            "duplicate"
-        );
+        assert_eq!(after.submit(id, id, name, order(100, fault)).await, "duplicate");
     }
     after.open("cancelled-late").await;
     database.expire_leases().await;
@@ -143,10 +127,7 @@ async fn run_outcome() {
     let shop = Shop::start(&database).await;
     let mut client = Client::connect(shop.server.address()).await;
     let mut lock = database.owner.begin().await.unwrap();
-    sqlx::query("SELECT pg_advisory_xact_lock(1)")
-        .execute(&mut *lock)
-        .await
-        .unwrap();
+    sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
     client.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
     database
@@ -156,9 +137,7 @@ async fn run_outcome() {
         .await;
     lock.commit().await.unwrap();
     // This insert waits until the stale worker's transaction has ended, and fails if that committed.
-    database
-        .execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK")
-        .await;
+    database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK").await;
 
     database.expire_leases().await;
     assert_eq!(client.outcome("c1").await["status"], "completed");
@@ -171,10 +150,7 @@ async fn run_outcome() {
 async fn stops_a_handler_whose_lease_was_taken() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
-    Client::connect(shop.server.address())
-        .await
-        .start("c1", "charge", "hang")
-        .await;
+    Client::connect(shop.server.address()).await.start("c1", "charge", "hang").await;
     database.wait_for("external WHERE kind = 'hanging'").await;
     database
         .execute(
@@ -184,12 +160,7 @@ async fn stops_a_handler_whose_lease_was_taken() {
     // This insert waits for the transaction of the handler, which never returns by itself.
     let insert = database.execute("BEGIN; INSERT INTO orders (command) VALUES ('c1'); ROLLBACK");
     tokio::time::timeout(DEADLINE, insert).await.unwrap();
-    assert_eq!(
-        database
-            .count("countersign.command_pending WHERE owner = 'another'")
-            .await,
-        1
-    );
+    assert_eq!(database.count("countersign.command_pending WHERE owner = 'another'").await, 1);
     database.remove().await;
 }
 
@@ -198,22 +169,14 @@ async fn resumes_after_losing_its_connections() {
     let database = SessionDatabase::create().await;
     let shop = Shop::start(&database).await;
     let mut lock = database.owner.begin().await.unwrap();
-    sqlx::query("SELECT pg_advisory_xact_lock(1)")
-        .execute(&mut *lock)
-        .await
-        .unwrap();
-    Client::connect(shop.server.address())
-        .await
-        .start("c1", "place", "wait")
-        .await;
+    sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *lock).await.unwrap();
+    Client::connect(shop.server.address()).await.start("c1", "place", "wait").await;
     database.wait_for("external WHERE kind = 'waiting'").await;
     let terminate =
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = current_database()";
     database.execute(terminate).await;
     lock.commit().await.unwrap();
-    database
-        .wait_for("countersign.command_update WHERE kind = 'COMPLETED'")
-        .await;
+    database.wait_for("countersign.command_update WHERE kind = 'COMPLETED'").await;
     assert_eq!(database.orders_and_events().await, (1, 1));
     database.remove().await;
 }
@@ -237,9 +200,7 @@ async fn a_recreated_database_is_another_host() {
     assert_ne!(recreated, source);
 
     // A schema-only restore has the table without its row.
-    database
-        .execute("DELETE FROM countersign.command_host")
-        .await;
+    database.execute("DELETE FROM countersign.command_host").await;
     let error = shop.service.source().await.unwrap_err().to_string();
     assert!(error.contains("countersign migrate"), "{error}");
     database.migrate().await;

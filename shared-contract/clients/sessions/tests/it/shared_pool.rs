@@ -14,17 +14,12 @@ async fn a_cancelled_command_leaves_the_pool_clean() {
 
     let cancelled = at_each_message(&database.owner.connect_options(), async |pool, attempt| {
         // Recovering the earlier attempts would add messages to this one.
-        database
-            .execute("DELETE FROM countersign.command_pending")
-            .await;
+        database.execute("DELETE FROM countersign.command_pending").await;
         let id = format!("c{attempt}");
         let mut client = Client::connect(admitting.server.address()).await;
         client.start(&id, "place", "").await;
 
-        let service = Service::with_pool(pool)
-            .actor(orders(pool))
-            .build()
-            .unwrap();
+        let service = Service::with_pool(pool).actor(orders(pool)).build().unwrap();
         tokio::select! {
             () = service.run(pending()) => unreachable!("the service was not asked to stop"),
             outcome = client.outcome(&id) => assert_eq!(outcome["status"], "completed"),
@@ -33,9 +28,7 @@ async fn a_cancelled_command_leaves_the_pool_clean() {
     .await;
     assert!(cancelled >= 12, "{cancelled}");
 
-    let outcomes = database
-        .count("countersign.command_update WHERE kind = 'COMPLETED'")
-        .await;
+    let outcomes = database.count("countersign.command_update WHERE kind = 'COMPLETED'").await;
     assert_eq!(database.orders_and_events().await, (outcomes, outcomes));
     database.remove().await;
 }

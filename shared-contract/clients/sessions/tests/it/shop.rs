@@ -48,9 +48,7 @@ pub(crate) fn orders(pool: &PgPool) -> Actor {
         .on("place", move |tx, command| place(tx, command, a.clone()))
         .on_external("charge", move |tx, command| charge(tx, command, b.clone()))
         .on_external("ship", move |tx, command| charge(tx, command, c.clone()))
-        .reconcile("charge", move |tx, command| {
-            find_charge(tx, command, d.clone())
-        })
+        .reconcile("charge", move |tx, command| find_charge(tx, command, d.clone()))
 }
 
 async fn record(tx: &mut Transaction, command: &Command<Order>) -> Result<Value, Error> {
@@ -62,9 +60,7 @@ async fn record(tx: &mut Transaction, command: &Command<Order>) -> Result<Value,
         .bind(cents)
         .execute(&mut **tx)
         .await?;
-    Outbox::new()
-        .append(tx, command.session_id(), None, &OrderPlaced { cents })
-        .await?;
+    Outbox::new().append(tx, command.session_id(), None, &OrderPlaced { cents }).await?;
     let mut total: Total = command.state()?;
     total.cents += cents;
     command.emit("order.added", json!({ "cents": cents }))?;
@@ -88,9 +84,7 @@ async fn place(
         ("hang", 1) => hang(&pool, &command).await,
         ("wait", 1) => {
             note(&pool, "waiting", &command).await;
-            sqlx::query("SELECT pg_advisory_xact_lock(1)")
-                .execute(&mut *tx)
-                .await?;
+            sqlx::query("SELECT pg_advisory_xact_lock(1)").execute(&mut *tx).await?;
         }
         _ => {}
     }
@@ -133,12 +127,7 @@ async fn find_charge(
         _ => {}
     }
     let charged = sqlx::query("SELECT FROM external WHERE kind = 'charged' AND command = $1");
-    if charged
-        .bind(command.id())
-        .fetch_optional(&pool)
-        .await?
-        .is_none()
-    {
+    if charged.bind(command.id()).fetch_optional(&pool).await?.is_none() {
         return Ok(Evidence::NoEffect);
     }
     let output = record(&mut tx, &command).await?;
@@ -147,11 +136,7 @@ async fn find_charge(
 
 async fn note(pool: &PgPool, kind: &str, command: &Command<Order>) {
     let note = sqlx::query("INSERT INTO external VALUES ($1, $2)");
-    note.bind(kind)
-        .bind(command.id())
-        .execute(pool)
-        .await
-        .unwrap();
+    note.bind(kind).bind(command.id()).execute(pool).await.unwrap();
 }
 
 async fn hang(pool: &PgPool, command: &Command<Order>) {
@@ -168,9 +153,7 @@ pub(crate) struct Shop {
 
 impl Shop {
     pub(crate) async fn start(database: &SessionDatabase) -> Self {
-        Self::idle(&database.name, |actor| actor)
-            .await
-            .with_worker()
+        Self::idle(&database.name, |actor| actor).await.with_worker()
     }
 
     /// Admits commands without running them.
@@ -181,17 +164,12 @@ impl Shop {
     }
 
     pub(crate) async fn of(service: Service) -> Self {
-        Self {
-            server: listen(&service, "ada").await,
-            service,
-            workers: Vec::new(),
-        }
+        Self { server: listen(&service, "ada").await, service, workers: Vec::new() }
     }
 
     pub(crate) fn with_worker(mut self) -> Self {
         let service = self.service.clone();
-        self.workers
-            .push(tokio::spawn(async move { service.run(pending()).await }));
+        self.workers.push(tokio::spawn(async move { service.run(pending()).await }));
         self
     }
 }
@@ -207,8 +185,5 @@ pub(crate) fn authenticator(customer: &str) -> Authenticator {
 }
 
 pub(crate) async fn listen(service: &Service, customer: &str) -> Server {
-    service
-        .listen(([127, 0, 0, 1], 0).into(), authenticator(customer))
-        .await
-        .unwrap()
+    service.listen(([127, 0, 0, 1], 0).into(), authenticator(customer)).await.unwrap()
 }

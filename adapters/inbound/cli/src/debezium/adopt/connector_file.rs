@@ -27,9 +27,8 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
     let is_resource = text.lines().any(|line| line.starts_with("kind:"));
     let mut settings = if name.ends_with(".yaml") || name.ends_with(".yml") || is_resource {
         select(serde_saphyr::from_multiple(text).map_err(|error| {
-            let place = error
-                .location()
-                .map(|at| format!(" at line {} column {}", at.line(), at.column()));
+            let place =
+                error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
             anyhow!(
                 "invalid YAML{}; check the indentation, quotes and duplicate keys, \
                      and render a template first",
@@ -58,10 +57,7 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
         }
         false => (settings, Syntax::Connect),
     };
-    ensure!(
-        settings.contains_key(CLASS),
-        "it has no {CLASS}; {EXPECTED}"
-    );
+    ensure!(settings.contains_key(CLASS), "it has no {CLASS}; {EXPECTED}");
     Ok((ConnectorConfig(settings), syntax))
 }
 
@@ -83,11 +79,7 @@ fn select(documents: Vec<Value>) -> anyhow::Result<Properties> {
     };
     let mut found: Vec<_> = documents.iter().filter_map(settings).collect();
     if found.len() > 1 {
-        found.retain(|settings| {
-            settings
-                .values()
-                .any(|value| value.ends_with(".EventRouter"))
-        });
+        found.retain(|settings| settings.values().any(|value| value.ends_with(".EventRouter")));
         ensure!(
             found.len() == 1,
             "it has {} connectors with the outbox event router; pass a file with the one for this table",
@@ -107,9 +99,7 @@ fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
     let worker = documents
         .iter()
         .find(|other| other["kind"] == "KafkaConnect" && other["metadata"]["name"] == *cluster);
-    let worker = worker
-        .map(|worker| flatten(&worker["spec"]["config"]))
-        .unwrap_or_default();
+    let worker = worker.map(|worker| flatten(&worker["spec"]["config"])).unwrap_or_default();
     for converter in ["key.converter", "value.converter", "header.converter"] {
         if worker.contains_key(converter) && !settings.contains_key(converter) {
             // Kafka Connect takes a converter's options from where it takes its class.
@@ -122,27 +112,17 @@ fn from_strimzi(connector: &Value, documents: &[Value]) -> Properties {
 
 /// The Kafka Connect settings that give the same records as Debezium Server's Kafka sink.
 fn from_server(server: &Properties) -> anyhow::Result<Properties> {
-    if server
-        .get("debezium.sink.type")
-        .is_some_and(|sink| sink.trim() != "kafka")
-    {
+    if server.get("debezium.sink.type").is_some_and(|sink| sink.trim() != "kafka") {
         bail!("debezium.sink.type must be kafka, because an adopted table is published to Kafka");
     }
     let mut settings = moved(server, "debezium.source.", "");
     settings.extend(moved(server, "debezium.transforms", "transforms"));
-    settings.extend(moved(
-        server,
-        "debezium.sink.kafka.producer.",
-        "producer.override.",
-    ));
+    settings.extend(moved(server, "debezium.sink.kafka.producer.", "producer.override."));
     let parts = ["key", "value", "header"];
     let mut shared = moved(server, "debezium.format.", "");
     shared.retain(|key, _| !parts.iter().any(|part| key.starts_with(part)));
     for part in parts {
-        let (format, options) = (
-            format!("debezium.format.{part}"),
-            format!("{part}.converter."),
-        );
+        let (format, options) = (format!("debezium.format.{part}"), format!("{part}.converter."));
         for (key, value) in moved(&settings, "converter.", &options) {
             settings.entry(key).or_insert(value);
         }
@@ -157,9 +137,7 @@ fn from_server(server: &Properties) -> anyhow::Result<Properties> {
             "binary" => "BinaryDataConverter",
             other => other,
         };
-        let class = settings
-            .remove(&format!("{options}class"))
-            .unwrap_or_else(|| class.to_owned());
+        let class = settings.remove(&format!("{options}class")).unwrap_or_else(|| class.to_owned());
         settings.insert(format!("{part}.converter"), class);
     }
     // The sink does not pass the router's timestamp on.
@@ -179,20 +157,14 @@ fn moved(properties: &Properties, from: &str, to: &str) -> Properties {
 
 /// An object's members as properties. Nested names are joined with dots, and lists with commas.
 fn flatten(object: &Value) -> Properties {
-    let text = |value: &Value| {
-        value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned)
-    };
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let mut properties = Properties::new();
     for (key, value) in object.as_object().into_iter().flatten() {
         match value {
             Value::Null => {}
             Value::Object(_) => properties.extend(moved(&flatten(value), "", &format!("{key}."))),
-            Value::Array(items) => properties.extend([(
-                key.clone(),
-                items.iter().map(text).collect::<Vec<_>>().join(","),
-            )]),
+            Value::Array(items) => properties
+                .extend([(key.clone(), items.iter().map(text).collect::<Vec<_>>().join(","))]),
             _ => properties.extend([(key.clone(), text(value))]),
         }
     }

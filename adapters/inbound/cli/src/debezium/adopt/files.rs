@@ -53,12 +53,7 @@ impl AdoptFiles {
         let Some(plan) = read::<Plan>(&file)? else {
             return Ok(None);
         };
-        ensure!(
-            plan.table == table,
-            "{} is the plan of table {}",
-            file.display(),
-            plan.table
-        );
+        ensure!(plan.table == table, "{} is the plan of table {}", file.display(), plan.table);
         Ok(Some(plan))
     }
 
@@ -83,10 +78,9 @@ impl AdoptFiles {
         for (topic, contract) in &plan.mapping.topics {
             let destination = destination_of(contract);
             let terms = format!("destination = \"{destination}\"\naggregate = \"row\"\n");
-            for (extension, text) in [
-                ("toml", terms.as_str()),
-                ("schema.json", include_str!("record.schema.json")),
-            ] {
+            for (extension, text) in
+                [("toml", terms.as_str()), ("schema.json", include_str!("record.schema.json"))]
+            {
                 let file = self.contracts.join(format!("{contract}.v1.{extension}"));
                 if !file.exists() {
                     write(&file, text, false)?;
@@ -142,10 +136,7 @@ impl AdoptFiles {
 
     fn plan_file(&self, table: &str) -> PathBuf {
         let name = table.replace('"', "");
-        let name = name.replace(
-            |letter: char| !letter.is_alphanumeric() && letter != '.',
-            "_",
-        );
+        let name = name.replace(|letter: char| !letter.is_alphanumeric() && letter != '.', "_");
         self.profile.with_file_name(PLANS).join(name + ".json")
     }
 }
@@ -171,10 +162,7 @@ fn read<T: serde::de::DeserializeOwned>(file: &Path) -> anyhow::Result<Option<T>
         text => text.with_context(|| format!("cannot read {}", file.display()))?,
     };
     let value = serde_json::from_slice(&contracts::to_utf8(&text)).with_context(|| {
-        format!(
-            "{} is not a valid plan; delete it and plan again",
-            file.display()
-        )
+        format!("{} is not a valid plan; delete it and plan again", file.display())
     })?;
     Ok(Some(value))
 }
@@ -183,11 +171,7 @@ fn write(file: &Path, text: &str, append: bool) -> anyhow::Result<()> {
     let write = || {
         fs::create_dir_all(file.parent().unwrap_or(Path::new("")))?;
         let mut options = fs::OpenOptions::new();
-        options
-            .create(true)
-            .write(true)
-            .append(append)
-            .truncate(!append);
+        options.create(true).write(true).append(append).truncate(!append);
         options.open(file)?.write_all(text.as_bytes())
     };
     write().with_context(|| format!("cannot write {}", file.display()))

@@ -100,13 +100,8 @@ pub struct AdoptHandover {
 }
 
 fn parse_deadline(text: &str) -> Result<Duration, &'static str> {
-    let seconds = text
-        .parse()
-        .ok()
-        .filter(|seconds| (1..=3600).contains(seconds));
-    seconds
-        .map(Duration::from_secs)
-        .ok_or("must be from 1 to 3600")
+    let seconds = text.parse().ok().filter(|seconds| (1..=3600).contains(seconds));
+    seconds.map(Duration::from_secs).ok_or("must be from 1 to 3600")
 }
 
 fn parse_offset(text: &str) -> Result<Map<String, Value>, &'static str> {

@@ -55,12 +55,7 @@ pub struct AdoptPlan {
     #[arg(long, value_name = "NAME", value_parser = PossibleValuesParser::new(Partitioner::ALL.iter().map(|one| one.as_str())))]
     partitioner: Option<String>,
     /// Bootstrap servers for a new profile, separated by commas
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        value_delimiter = ',',
-        default_value = "localhost:9092"
-    )]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "localhost:9092")]
     brokers: Vec<String>,
 }
 
@@ -130,10 +125,7 @@ impl AdoptPlan {
             quiet_seconds: self.quiet_seconds,
         });
         // New settings for a polled table apply to the view that it has.
-        let previous = request
-            .previous
-            .as_ref()
-            .filter(|_| !request.config.0.is_empty());
+        let previous = request.previous.as_ref().filter(|_| !request.config.0.is_empty());
         let mut draft = match view.or_else(|| previous?.mapping.view.clone()) {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
             None => Planner { tables }.plan(request).await?,
@@ -152,11 +144,7 @@ impl AdoptPlan {
                 &NewProfile { database, brokers },
                 self.partitioner.as_deref(),
             )?;
-            written.extend(
-                lists
-                    .map(|lists| files.write_lists(&plan.table, &lists))
-                    .transpose()?,
-            );
+            written.extend(lists.map(|lists| files.write_lists(&plan.table, &lists)).transpose()?);
         }
         providers::annotate(resolved, &mut draft.remarks);
         if json {
@@ -190,10 +178,9 @@ async fn follow_rename(
     if let Some(list) = request.config.0.get_mut("table.include.list") {
         *list += &format!(
             ",{}",
-            current.replace('"', "").replace(
-                |letter: char| !letter.is_alphanumeric() && letter != '_',
-                "."
-            )
+            current
+                .replace('"', "")
+                .replace(|letter: char| !letter.is_alphanumeric() && letter != '_', ".")
         );
     }
     request.table = current;
@@ -207,12 +194,7 @@ fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow
             .as_mut()
             .context("--rename-column changes an existing plan, and this table has none")?;
         // A view keeps its own column names when the table's change.
-        match plan
-            .mapping
-            .view
-            .as_mut()
-            .filter(|view| view.table_column == *old)
-        {
+        match plan.mapping.view.as_mut().filter(|view| view.table_column == *old) {
             Some(view) => view.table_column.clone_from(new),
             None => ensure!(
                 plan.mapping.rename_column(old, new),
@@ -225,11 +207,7 @@ fn rename_columns(request: &mut Request, renames: &[(String, String)]) -> anyhow
 
 fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::io::Result<()> {
     if let Some(Plan { table, mapping, .. }) = plan {
-        let headers: Vec<_> = mapping
-            .headers
-            .iter()
-            .map(|header| header.name.as_str())
-            .collect();
+        let headers: Vec<_> = mapping.headers.iter().map(|header| header.name.as_str()).collect();
         print_line(format_args!("table    {table}"))?;
         print_line(format_args!("key      column {}", mapping.key.column))?;
         print_line(format_args!("value    column {}", mapping.payload.column))?;
@@ -249,11 +227,7 @@ fn print(plan: Option<&Plan>, remarks: &[Remark], written: &[PathBuf]) -> std::i
         return Ok(());
     };
     print_line("\nRows for any other topic will be quarantined; add it with --topic.")?;
-    if plan
-        .source
-        .as_ref()
-        .is_some_and(|source| source.connector.is_none())
-    {
+    if plan.source.as_ref().is_some_and(|source| source.connector.is_none()) {
         print_line(
             "The plan has no REST address, so `adopt apply` will ask you to stop the connector.",
         )?;
@@ -292,8 +266,5 @@ fn parse_address(address: &str) -> anyhow::Result<Connector> {
         bail!("--connector: the address must end in /connectors/NAME");
     };
     let name = name.strip_suffix("/config").unwrap_or(name);
-    Ok(Connector {
-        url: url.to_owned(),
-        name: name.replace("%20", " "),
-    })
+    Ok(Connector { url: url.to_owned(), name: name.replace("%20", " ") })
 }

@@ -14,10 +14,7 @@ pub(super) fn decode(file: &[u8]) -> String {
 /// The last of two equal keys wins. An error never quotes the text.
 pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
     let text = text.replace("\r\n", "\n");
-    let mut lines = text
-        .split(['\n', '\r'])
-        .map(|line| line.trim_start_matches(BLANKS))
-        .zip(1..);
+    let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(BLANKS)).zip(1..);
     let mut properties = BTreeMap::new();
     while let Some((first, number)) = lines.next() {
         if first.is_empty() || first.starts_with(['#', '!']) {
@@ -36,10 +33,7 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
         });
         let (key, rest) = line.split_at(end.unwrap_or(line.len()));
         let rest = rest.trim_start_matches(BLANKS);
-        let value = rest
-            .strip_prefix(['=', ':'])
-            .unwrap_or(rest)
-            .trim_start_matches(BLANKS);
+        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS);
         let (key, value) = unescape(key).zip(unescape(value)).with_context(|| {
             format!(r"line {number}: \u needs four hexadecimal digits; write a backslash as \\")
         })?;

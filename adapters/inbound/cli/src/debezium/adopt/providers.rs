@@ -34,10 +34,7 @@ pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Reso
     for (key, text) in config.0.iter_mut().filter(|(key, _)| is_planned(key)) {
         let mut values = Vec::new();
         *text = expand(key, text, syntax, &mut values);
-        resolved.extend(values.into_iter().map(|value| Resolved {
-            setting: key.clone(),
-            value,
-        }));
+        resolved.extend(values.into_iter().map(|value| Resolved { setting: key.clone(), value }));
     }
     resolved
 }
@@ -77,18 +74,13 @@ fn split_at_closing_brace(text: &str) -> Option<(&str, &str)> {
 pub(super) fn annotate(resolved: Vec<Resolved>, remarks: &mut Vec<Remark>) {
     let mut notes = Vec::new();
     for Resolved { setting, value } in resolved {
-        for remark in remarks
-            .iter_mut()
-            .filter(|remark| remark.setting == setting && !value.is_empty())
+        for remark in
+            remarks.iter_mut().filter(|remark| remark.setting == setting && !value.is_empty())
         {
             remark.text = remark.text.replace(&value, "${...}");
         }
         let text = "its placeholder was resolved on this machine; check that the connector gets the same value";
-        notes.push(Remark {
-            setting,
-            blocking: false,
-            text: text.to_owned(),
-        });
+        notes.push(Remark { setting, blocking: false, text: text.to_owned() });
     }
     notes.dedup();
     remarks.extend(notes);
@@ -109,22 +101,16 @@ fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
         (Syntax::Server(file), parts) => {
             let name = parts.map_or(reference, |(name, _)| name);
             let plain = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-            let value = [name, &plain, &plain.to_uppercase()]
-                .into_iter()
-                .find_map(variable);
+            let value = [name, &plain, &plain.to_uppercase()].into_iter().find_map(variable);
             let value = value.or_else(|| file.get(name).cloned());
-            value
-                .filter(|value| !value.is_empty())
-                .or_else(|| Some(parts?.1.to_owned()))
+            value.filter(|value| !value.is_empty()).or_else(|| Some(parts?.1.to_owned()))
         }
         (_, None) => variable(reference),
         (_, Some(("env" | "strimzienv", name))) => variable(name.trim_start_matches(':')),
         (_, Some(("file" | "strimzifile", place))) => {
             let (path, key) = place.split_once(':')?;
             let file = library_input::CONNECTOR.read(path).ok()?;
-            properties::parse(&properties::decode(&file))
-                .ok()?
-                .remove(key)
+            properties::parse(&properties::decode(&file)).ok()?.remove(key)
         }
         _ => None,
     }

@@ -78,9 +78,9 @@ impl AdoptRepair {
                         json!({ "updated": table, "captureMode": mode }),
                         format!("the capture mode of {table} is {mode}"),
                     )),
-                    Lock::Busy => Err(format!(
-                        "an open transaction holds a lock on {table}; try again"
-                    )),
+                    Lock::Busy => {
+                        Err(format!("an open transaction holds a lock on {table}; try again"))
+                    }
                 }
             }
             Self::UndoRename { from, to, .. } => {

@@ -19,11 +19,7 @@ pub async fn adopt_status(
 ) -> anyhow::Result<Exit> {
     let (tables, findings) = inspect_adoptions(store).await?;
     let rows = store.list(limit).await?;
-    let exit = if findings.is_empty() {
-        Exit::Done
-    } else {
-        Exit::NotReady
-    };
+    let exit = if findings.is_empty() { Exit::Done } else { Exit::NotReady };
     if json {
         print_line(json!({ "tables": tables, "quarantine": rows, "findings": findings }))?;
         return Ok(exit);
@@ -43,10 +39,7 @@ pub async fn adopt_status(
         ))?;
         for row in rows.iter().filter(|row| row.table == table.table) {
             let (id, reason) = (row.id.escape_debug(), row.reason.replace('\n', "; "));
-            print_line(format_args!(
-                "  {id}  {}  blocks {}  {reason}",
-                row.queued_at, row.blocks
-            ))?;
+            print_line(format_args!("  {id}  {}  blocks {}  {reason}", row.queued_at, row.blocks))?;
         }
     }
     for finding in findings {
@@ -100,11 +93,7 @@ pub async fn discard_quarantined(
     let mut exit = Exit::Done;
     for id in ids.iter().filter(|id| !discarded.contains(id)) {
         print_stderr(format_args!("row {id} of {table} is not quarantined"));
-        exit = if discarded.is_empty() {
-            Exit::Rejected
-        } else {
-            Exit::PartlyApplied
-        };
+        exit = if discarded.is_empty() { Exit::Rejected } else { Exit::PartlyApplied };
     }
     Ok(exit)
 }

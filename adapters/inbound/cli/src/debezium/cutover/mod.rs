@@ -100,9 +100,7 @@ impl<S: SecretRef> CutoverCommand<S> {
         let unfinished = async || {
             let latest = runner.store.find(None).await?;
             match latest.filter(|cutover| !cutover.state.is_finished()) {
-                Some(Cutover {
-                    kind, parameters, ..
-                }) => open(&kind, &parameters).await.map(Some),
+                Some(Cutover { kind, parameters, .. }) => open(&kind, &parameters).await.map(Some),
                 None => {
                     print_stderr(
                         "there is no unfinished cutover; see `countersign cutover status`",

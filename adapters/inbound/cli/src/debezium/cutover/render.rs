@@ -17,12 +17,9 @@ impl Observer for CutoverPrinter {
     fn observe(&self, event: Event<'_>) {
         let line = match event {
             _ if self.json => serde_json::json!(event).to_string(),
-            Event::Started {
-                number,
-                total,
-                step,
-                description,
-            } => format!("[{number}/{total}] {step}: {description}"),
+            Event::Started { number, total, step, description } => {
+                format!("[{number}/{total}] {step}: {description}")
+            }
             Event::Progress(text) => format!("      {text}"),
             Event::NeedsPlatform(text) => {
                 format!(
@@ -77,9 +74,7 @@ pub(super) fn status(cutover: &Cutover) -> String {
 
 /// The state, its effect on appends, and the next command.
 pub(super) fn summary(cutover: &Cutover) -> String {
-    let Cutover {
-        id, kind, state, ..
-    } = cutover;
+    let Cutover { id, kind, state, .. } = cutover;
     let mut text = format!("cutover {id} ({kind}) is {state}");
     if cutover.is_stalled() {
         text += ", but no process is running it";
@@ -101,15 +96,10 @@ pub(super) fn summary(cutover: &Cutover) -> String {
             "Finish the abort with {}; --force skips steps that cannot be undone.",
             command("abort")
         ),
-        _ if cutover.committed => format!(
-            "It has passed its point of no return. Resume it with {}.",
-            command("run")
-        ),
-        _ => format!(
-            "Resume it with {}, or undo it with {}.",
-            command("run"),
-            command("abort")
-        ),
+        _ if cutover.committed => {
+            format!("It has passed its point of no return. Resume it with {}.", command("run"))
+        }
+        _ => format!("Resume it with {}, or undo it with {}.", command("run"), command("abort")),
     };
     format!("{text}\n{next}")
 }

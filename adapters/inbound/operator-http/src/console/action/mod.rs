@@ -106,11 +106,7 @@ pub(crate) fn number(
     Field {
         optional: true,
         // Other input is passed on for the API to reject.
-        read: |input| {
-            input
-                .parse::<u64>()
-                .map_or_else(|_| input.into(), Value::from)
-        },
+        read: |input| input.parse::<u64>().map_or_else(|_| input.into(), Value::from),
         ..field(name, label, hint, option)
     }
 }
@@ -128,12 +124,7 @@ impl Action {
             "The ticket for this action, such as INC-4711.",
             "--reference",
         ));
-        fields.push(field(
-            "reason",
-            "Reason",
-            "Recorded in the audit log.",
-            "--reason",
-        ));
+        fields.push(field("reason", "Reason", "Recorded in the audit log.", "--reason"));
         if self.approval {
             fields.push(field(
                 "approval",
@@ -172,9 +163,7 @@ impl Action {
             if field.choices == FLAG {
                 return format!("{command} {}", field.option);
             }
-            let text = params
-                .get(field.name)
-                .map_or_else(|| field.name.to_uppercase(), quoted);
+            let text = params.get(field.name).map_or_else(|| field.name.to_uppercase(), quoted);
             format!("{command} {} {text}", field.option)
         })
     }

@@ -49,17 +49,13 @@ impl Steps<'_> {
         let (word, name, effect) = match step {
             BulkStep::Approve => ("approve", "Approve", self.approve),
             BulkStep::Apply => (self.begin.0, "Start", &*self.begin.1),
-            BulkStep::Pause => (
-                "pause",
-                "Pause",
-                "Suspends processing. Changes already made are kept.",
-            ),
+            BulkStep::Pause => {
+                ("pause", "Pause", "Suspends processing. Changes already made are kept.")
+            }
             BulkStep::Resume => ("resume", "Resume", "Processes the remaining items."),
-            BulkStep::Cancel => (
-                "cancel",
-                "Cancel",
-                "Stops processing permanently. Changes already made are kept.",
-            ),
+            BulkStep::Cancel => {
+                ("cancel", "Cancel", "Stops processing permanently. Changes already made are kept.")
+            }
         };
         let blocked = match step {
             BulkStep::Approve => self.uncounted.clone(),
@@ -68,14 +64,12 @@ impl Steps<'_> {
             _ => None,
         };
         let (earlier, why) = match step {
-            BulkStep::Approve => (
-                self.requester,
-                "you requested it, so another operator must approve",
-            ),
-            BulkStep::Apply => (
-                self.approver,
-                "you approved it, so another operator must start it",
-            ),
+            BulkStep::Approve => {
+                (self.requester, "you requested it, so another operator must approve")
+            }
+            BulkStep::Apply => {
+                (self.approver, "you approved it, so another operator must start it")
+            }
             _ => (None, ""),
         };
         let same_person =

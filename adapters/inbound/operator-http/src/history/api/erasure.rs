@@ -30,10 +30,7 @@ pub(crate) async fn request_erasure(
     Body(request): Body<EraseRequest>,
 ) -> Result<Response, ApiError> {
     let subject = subject(request.clone())?;
-    Ok(respond(
-        api.request_erasure(&who, &key, request.why()?, &subject)
-            .await?,
-    ))
+    Ok(respond(api.request_erasure(&who, &key, request.why()?, &subject).await?))
 }
 
 /// Approve, apply or cancel an erasure
@@ -53,9 +50,7 @@ pub(crate) async fn step_erasure(
 ) -> Result<Response, ApiError> {
     let step = variant("step", ErasureStep::ALL, &request.step)?;
     let command = ErasureStepCommand { erasure, step };
-    let outcome = api
-        .step_erasure(&who, &key, request.why()?, &command)
-        .await?;
+    let outcome = api.step_erasure(&who, &key, request.why()?, &command).await?;
     outcome.map(respond).map_err(rejection)
 }
 
@@ -102,24 +97,17 @@ pub(crate) async fn erasure_offsets(
 
 fn subject(request: EraseRequest) -> Result<ErasureSubject, ApiError> {
     let aggregate = optional("aggregate", request.aggregate.map(AggregateId::parse))?;
-    let aggregate_type = optional(
-        "aggregateType",
-        request.aggregate_type.map(AggregateType::parse),
-    )?;
-    let tenant = optional(
-        "tenant",
-        request.tenant.as_deref().map(TenantScope::from_stored),
-    )?;
+    let aggregate_type =
+        optional("aggregateType", request.aggregate_type.map(AggregateType::parse))?;
+    let tenant = optional("tenant", request.tenant.as_deref().map(TenantScope::from_stored))?;
     match (aggregate, aggregate_type, tenant) {
-        (Some(id), aggregate_type, tenant) => Ok(ErasureSubject::Aggregate {
-            id,
-            aggregate_type,
-            tenant,
-        }),
+        (Some(id), aggregate_type, tenant) => {
+            Ok(ErasureSubject::Aggregate { id, aggregate_type, tenant })
+        }
         (None, Some(_), _) => Err(ApiError::invalid("/aggregateType: requires `aggregate`")),
-        (None, None, None) => Err(ApiError::invalid(
-            "/aggregate: is required unless `tenant` is given",
-        )),
+        (None, None, None) => {
+            Err(ApiError::invalid("/aggregate: is required unless `tenant` is given"))
+        }
         (None, None, Some(tenant)) if tenant.as_str() == SYSTEM_SCOPE => Err(ApiError::invalid(
             "/tenant: `system` stands for all events without a tenant; name an aggregate as well",
         )),

@@ -43,10 +43,7 @@ fn filter(events: RepublishFilter) -> Result<port::RepublishFilter, ApiError> {
     }
     let since = instant("events/since", events.since.as_deref())?;
     let until = instant("events/until", events.until.as_deref())?;
-    if since
-        .zip(until)
-        .is_some_and(|(since, until)| until <= since)
-    {
+    if since.zip(until).is_some_and(|(since, until)| until <= since) {
         return Err(ApiError::invalid("/events/until: must be later than since"));
     }
     let destination = events.destination.map(LogicalDestinationId::parse);

@@ -27,10 +27,7 @@ pub(crate) async fn start_verification(
     Body(body): Body<VerifyRequest>,
 ) -> Result<Response, ApiError> {
     let request = VerificationRequest {
-        destination: field(
-            "destination",
-            LogicalDestinationId::parse(body.destination.clone()),
-        )?,
+        destination: field("destination", LogicalDestinationId::parse(body.destination.clone()))?,
         since: instant("since", body.since.as_deref())?,
     };
     let outcome = api.request_verification(&who, &key, body.why()?, &request);

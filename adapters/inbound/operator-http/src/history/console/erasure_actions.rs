@@ -91,10 +91,7 @@ pub(crate) fn erasure_steps(who: &Principal, erasure: &Erasure) -> Vec<Action> {
     let effect = format!(
         "Permanently deletes {} and {}, and any that were added since the preview.",
         quantity(&count(erasure.preview.events), "events"),
-        quantity(
-            &count(erasure.preview.held_records),
-            "stored consumer records"
-        ),
+        quantity(&count(erasure.preview.held_records), "stored consumer records"),
     );
     let apply = step("apply", "Erase", effect, apply);
     let effect = "Withdraws the request. Nothing is deleted.";

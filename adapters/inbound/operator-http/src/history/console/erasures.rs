@@ -57,10 +57,9 @@ fn target(erasure: &Erasure) -> String {
     let kind = erasure.aggregate_type.as_deref().unwrap_or("aggregate");
     let aggregate = match (&erasure.aggregate, &erasure.aggregate_sha256) {
         (Some(id), _) => Some(format!("{kind} {id}")),
-        (None, Some(hash)) => Some(format!(
-            "{kind} with SHA-256 {}…",
-            hash.get(..12).unwrap_or(hash)
-        )),
+        (None, Some(hash)) => {
+            Some(format!("{kind} with SHA-256 {}…", hash.get(..12).unwrap_or(hash)))
+        }
         (None, None) => None,
     };
     let tenant = erasure.tenant.iter().map(|name| format!("tenant {name}"));

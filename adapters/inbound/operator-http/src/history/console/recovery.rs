@@ -13,10 +13,7 @@ use maud::{Markup, html};
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let reconciliation = super::reconciliation::section(&context, &params).await?;
     let list: VerificationList = context.get("/verifications").await?;
-    let actions = [
-        verification_action(&context.who),
-        republish_preview(&context.who),
-    ];
+    let actions = [verification_action(&context.who), republish_preview(&context.who)];
     let head = html! {
         th { "Destination" } th { "State" } th.number { "Events" } th.number { "Missing" } th.number { "Different" }
         th { "Requested by" } th { "Requested (UTC)" }
@@ -53,10 +50,7 @@ pub(crate) async fn start(
     Path(word): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let actions = vec![
-        verification_action(&context.who),
-        republish_preview(&context.who),
-    ];
+    let actions = vec![verification_action(&context.who), republish_preview(&context.who)];
     let list = match word.as_str() {
         "verify" => "/console/verifications",
         _ => "/console/bulk",
@@ -80,9 +74,7 @@ pub(crate) async fn report(
         let path = format!("{path}/events?{cursor}");
         items = Some(context.get::<VerificationItems>(&path).await?);
     }
-    let next = params
-        .only(&["reference", "reason"])
-        .with("report", Some(&id));
+    let next = params.only(&["reference", "reason"]).with("report", Some(&id));
     let body = html! {
         (summary(&report))
         @if let Some(items) = &items {
@@ -102,10 +94,7 @@ fn summary(report: &Verification) -> Markup {
         ("Deleted by the topic's retention", report.expired),
         ("Deleted by the topic's compaction", report.compacted),
         ("Delivered to an earlier topic", report.other_topic),
-        (
-            "Unknown: lost, or deleted by a tombstone or a former setting",
-            report.unknown(),
-        ),
+        ("Unknown: lost, or deleted by a tombstone or a former setting", report.unknown()),
     ];
     html! {
         p.subject { "Topic " strong { (report.topic) } " of destination " (report.destination) " " (badge(&report.state)) }

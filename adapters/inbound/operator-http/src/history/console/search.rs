@@ -14,15 +14,8 @@ use library_operator_api::history::{ErasureNote, HistoryLine, HistoryPage, Subsc
 use maud::{Markup, html};
 
 /// The filters, as the API and the CLI name them.
-const FILTER: [&str; 7] = [
-    "aggregate",
-    "contract",
-    "state",
-    "destination",
-    "tenant",
-    "since",
-    "until",
-];
+const FILTER: [&str; 7] =
+    ["aggregate", "contract", "state", "destination", "tenant", "since", "until"];
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let aggregate = params.get("aggregate");
@@ -30,14 +23,8 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let first = params.get("first");
     let first = first.unwrap_or(aggregate.map_or("newest", |_| "oldest"));
     let query = params.with("first", Some(first)).query();
-    let found = context
-        .get::<HistoryPage>(&format!("/history?{query}"))
-        .await;
-    let other = if first == "newest" {
-        "oldest"
-    } else {
-        "newest"
-    };
+    let found = context.get::<HistoryPage>(&format!("/history?{query}")).await;
+    let other = if first == "newest" { "oldest" } else { "newest" };
     let reversed = params.with("cursor", None).with("first", Some(other));
     let body = html! {
         p.fine {

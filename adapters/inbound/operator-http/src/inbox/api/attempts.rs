@@ -33,8 +33,7 @@ pub(crate) async fn retries(
     let records = Vec::from_iter(retries.iter().map(|retry| retry.record.clone()));
     let mut details = api.retry_details(&who, &records).await?;
     for one in details.values_mut().filter(|_| search.record.is_none()) {
-        one.failures
-            .drain(..one.failures.len().saturating_sub(LISTED_ATTEMPTS));
+        one.failures.drain(..one.failures.len().saturating_sub(LISTED_ATTEMPTS));
     }
     let mut list = RetryList::from(retries);
     for (line, version) in list.records.iter_mut().zip(versions) {
@@ -57,11 +56,6 @@ pub(crate) async fn attempts(
     Key(key): Key,
     Body(request): Body<ReasonRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let stored = api
-        .failed_attempts(&who, &record, &key, request.why()?)
-        .await?;
-    Ok((
-        [(CACHE_CONTROL, "no-store")],
-        Json(FailedAttempts::from_stored(&stored)),
-    ))
+    let stored = api.failed_attempts(&who, &record, &key, request.why()?).await?;
+    Ok(([(CACHE_CONTROL, "no-store")], Json(FailedAttempts::from_stored(&stored))))
 }

@@ -29,9 +29,7 @@ pub(crate) async fn details(
     let details = bulks.into_iter().map(|bulk| {
         let mut extra = BulkTarget::from(filters.get(bulk.id.as_str()).map(stored_filter));
         extra.republish = republishes.remove(bulk.id.as_str()).map(Into::into);
-        let request = requests
-            .iter()
-            .find(|row| row.entry.subject == bulk.id.as_str());
+        let request = requests.iter().find(|row| row.entry.subject == bulk.id.as_str());
         extra.requested = request.map(Into::into);
         extra.listed = request.and_then(|row| listed(&row.entry.details));
         extra.to_version = request.and_then(|row| {
@@ -79,25 +77,17 @@ pub(crate) async fn select_records(
     let filter = request.records.clone();
     let action = SubscriptionAction::Select(HoldSelection {
         how: variant("disposition", Resume::ALL, &request.disposition)?,
-        consumer: optional(
-            "records/subscription",
-            filter.subscription.map(ConsumerId::parse),
-        )?,
+        consumer: optional("records/subscription", filter.subscription.map(ConsumerId::parse))?,
         topic: filter.topic,
         class: filter
             .failure
             .map(|name| variant("records/failure", TroubleClass::ALL, &name))
             .transpose()?,
         contract: optional("records/contract", filter.contract.map(ContractId::parse))?,
-        tenant: optional(
-            "records/tenant",
-            filter.tenant.as_deref().map(TenantScope::from_stored),
-        )?,
+        tenant: optional("records/tenant", filter.tenant.as_deref().map(TenantScope::from_stored))?,
         before: instant("records/before", filter.before.as_deref())?,
         canary: request.canary,
         rate: request.rate,
     });
-    Ok(respond(
-        api.administer(&who, &key, request.why()?, &action).await?,
-    ))
+    Ok(respond(api.administer(&who, &key, request.why()?, &action).await?))
 }

@@ -9,21 +9,14 @@ use library_operator_api::inbox::HeldRecords;
 use library_operator_api::records::RecordQuery;
 
 pub(super) fn search(query: RecordQuery) -> Result<RecordSearch, ApiError> {
-    optional(
-        "subscription",
-        query.subscription.clone().map(ConsumerId::parse),
-    )?;
+    optional("subscription", query.subscription.clone().map(ConsumerId::parse))?;
     for (name, text) in [("contract", &query.contract), ("record", &query.record)] {
         if text.iter().any(|text| text.contains(char::is_control)) {
-            return Err(ApiError::invalid(format!(
-                "/{name}: must not contain control characters"
-            )));
+            return Err(ApiError::invalid(format!("/{name}: must not contain control characters")));
         }
     }
     if let Some(failure) = &query.failure
-        && failure
-            .strip_prefix("HTTP_")
-            .is_none_or(|status| status.parse::<u16>().is_err())
+        && failure.strip_prefix("HTTP_").is_none_or(|status| status.parse::<u16>().is_err())
     {
         variant("failure", TroubleClass::ALL, failure)?;
     }

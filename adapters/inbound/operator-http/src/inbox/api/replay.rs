@@ -27,11 +27,7 @@ pub(crate) async fn replays(
     Who(who): Who,
 ) -> Result<Json<Replays>, ApiError> {
     let mut replays = api.replays(&who, None, MOST).await?;
-    let mut older = api
-        .view
-        .unstarted_reprocessing(MOST)
-        .await
-        .map_err(Denial::from)?;
+    let mut older = api.view.unstarted_reprocessing(MOST).await.map_err(Denial::from)?;
     older.retain(|one| replays.iter().all(|listed| listed.id != one.id));
     replays.extend(older);
     let replays = replays.into_iter().map(ReplayLine::from).collect();
@@ -48,9 +44,7 @@ pub(crate) async fn standing(
     PathId(replay): PathId<CommandId>,
 ) -> Result<Json<ReplayDetails>, ApiError> {
     let found = api.replays(&who, Some(&replay), 1).await?.pop();
-    found
-        .map(|replay| Json(replay.into()))
-        .ok_or_else(|| Code::NOT_FOUND.into())
+    found.map(|replay| Json(replay.into())).ok_or_else(|| Code::NOT_FOUND.into())
 }
 
 /// Preview a replay
@@ -65,10 +59,7 @@ pub(crate) async fn ask(
     Key(key): Key,
     Body(body): Body<ReplayCount>,
 ) -> Result<Response, ApiError> {
-    let ReplayCount {
-        base: request,
-        extra,
-    } = body;
+    let ReplayCount { base: request, extra } = body;
     if extra.contract.is_none() && extra.payload_version.is_some() {
         let missing = "/contract: missing; payloadVersion requires it";
         return Err(ApiError::invalid(missing));
@@ -96,21 +87,15 @@ pub(crate) async fn ask(
         rate: request.rate,
     };
     let Some(contract) = extra.contract else {
-        return perform(
-            &api,
-            &who,
-            request.into_action(key, OperatorAction::Replay(replay))?,
-        )
-        .await;
+        return perform(&api, &who, request.into_action(key, OperatorAction::Replay(replay))?)
+            .await;
     };
     let filter = ContractFilter {
         contract: field("contract", ContractId::parse(contract))?,
         version: extra.payload_version,
     };
     let action = SubscriptionAction::Replay(replay, filter);
-    Ok(respond(
-        api.administer(&who, &key, request.why()?, &action).await?,
-    ))
+    Ok(respond(api.administer(&who, &key, request.why()?, &action).await?))
 }
 
 /// Approve, start (`APPLY`), pause, resume or cancel a replay
@@ -125,9 +110,7 @@ pub(crate) async fn step(
     Key(key): Key,
     Body(request): Body<StepRequest>,
 ) -> Result<Response, ApiError> {
-    let action = OperatorAction::ReplayStep {
-        replay,
-        step: variant("step", BulkStep::ALL, &request.step)?,
-    };
+    let action =
+        OperatorAction::ReplayStep { replay, step: variant("step", BulkStep::ALL, &request.step)? };
     crate::operator::api::actions::perform_step(&api, &who, request.into_action(key, action)?).await
 }

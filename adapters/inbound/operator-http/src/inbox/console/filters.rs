@@ -24,19 +24,13 @@ pub(crate) const HELD: List = List {
     cursor: "cursor",
     rows: crate::console::table::MAX_SELECTED,
 };
-pub(crate) const RETRYING: List = List {
-    api: "/inbox/retries",
-    anchor: "retrying",
-    cursor: "retries",
-    rows: 10,
-};
+pub(crate) const RETRYING: List =
+    List { api: "/inbox/retries", anchor: "retrying", cursor: "retries", rows: 10 };
 
 impl List {
     /// The API path of the current page.
     pub(crate) fn path(&self, params: &Params) -> String {
-        let query = params
-            .only(&RECORD_FILTER)
-            .with("cursor", params.get(self.cursor));
+        let query = params.only(&RECORD_FILTER).with("cursor", params.get(self.cursor));
         format!("{}?limit={}&{}", self.api, self.rows, query.query())
     }
 
@@ -50,10 +44,7 @@ impl List {
 
     /// The counts by subscription, contract and cause, each of which links to its records.
     pub(crate) fn counts(&self, params: &Params, counts: &RecordCounts) -> Markup {
-        let (filter, labels) = (
-            params.only(&RECORD_FILTER),
-            ["Subscription", "Contract", "Cause"],
-        );
+        let (filter, labels) = (params.only(&RECORD_FILTER), ["Subscription", "Contract", "Cause"]);
         html! { @if counts.total > 0 { dl.facts.counts {
             @for ((name, values), label) in counts.by_filter().into_iter().zip(labels) { @if !values.is_empty() {
                 dt { (label) }
@@ -81,11 +72,8 @@ impl List {
 
 /// The filters that are set, in words.
 pub(crate) fn chosen(params: &Params) -> Option<Markup> {
-    let set = Vec::from_iter(
-        RECORD_FILTER
-            .iter()
-            .filter_map(|name| Some((name, params.get(name)?))),
-    );
+    let set =
+        Vec::from_iter(RECORD_FILTER.iter().filter_map(|name| Some((name, params.get(name)?))));
     (!set.is_empty()).then(|| html! {
         @for (index, (name, value)) in set.iter().enumerate() { @if index > 0 { ", " } (name) " " strong { (value) } }
     })

@@ -38,10 +38,7 @@ pub(crate) fn remedies(
 ) -> Vec<(String, Action)> {
     let mut all = Vec::new();
     if details.is_some_and(responses::exist) {
-        all.push((
-            responses::form_url(record, event),
-            responses::action(who, record),
-        ));
+        all.push((responses::form_url(record, event), responses::action(who, record)));
     }
     if let Ok(parsed) = record.parse::<HeldRecord>()
         && state != RecordState::Held
@@ -64,12 +61,10 @@ pub(crate) fn remedies(
     // A button needs no row version, because its form reads the current one.
     let decisions = actions_on_record(who, record, state, 0, &Params::default()).into_iter();
     let decisions = decisions.filter(|action| action.destructive || state == RecordState::Held);
-    all.extend(decisions.map(|action| {
-        (
-            format!("/console/inbox/{}/{}", segment(record), action.word),
-            action,
-        )
-    }));
+    all.extend(
+        decisions
+            .map(|action| (format!("/console/inbox/{}/{}", segment(record), action.word), action)),
+    );
     all
 }
 
@@ -84,11 +79,9 @@ pub(crate) fn actions_on_record(
     let seen: i64 = seen.unwrap_or(row_version);
     let action = |how: &Resume| {
         let (word, name, effect) = match how {
-            Resume::Retry => (
-                "retry",
-                "Retry",
-                "Retries this record, then the later records with the same key.",
-            ),
+            Resume::Retry => {
+                ("retry", "Retry", "Retries this record, then the later records with the same key.")
+            }
             Resume::Skip => (
                 "skip",
                 "Skip",

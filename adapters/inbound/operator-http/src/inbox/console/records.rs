@@ -94,9 +94,7 @@ struct Failed {
 
 async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     if id.parse::<HeldRecord>().is_ok() {
-        let mut list: RetryList = context
-            .get(&url("/inbox/retries", &[("record", id)]))
-            .await?;
+        let mut list: RetryList = context.get(&url("/inbox/retries", &[("record", id)])).await?;
         if let Some(retry) = list.records.pop() {
             let summary = html! { p.why {
                 (badge("RETRYING")) " "
@@ -113,11 +111,7 @@ async fn find(context: &Context, id: &str) -> Result<Failed, ErrorPage> {
     }
     let held: HeldDetails = context.get(&format!("/inbox/{}", segment(id))).await?;
     Ok(Failed {
-        state: if held.released {
-            RecordState::Retrying
-        } else {
-            RecordState::Held
-        },
+        state: if held.released { RecordState::Retrying } else { RecordState::Held },
         row_version: held.row_version,
         summary: line(&held),
         details: held.extra.details.unwrap_or_default(),
@@ -128,12 +122,7 @@ pub(crate) async fn record(
     context: Context,
     Path(id): Path<String>,
 ) -> Result<Response, ErrorPage> {
-    let Failed {
-        state,
-        summary,
-        details,
-        ..
-    } = find(&context, &id).await?;
+    let Failed { state, summary, details, .. } = find(&context, &id).await?;
     let actions = remedies(&context.who, &id, state, Some(&details), None);
     let body = html! {
         (summary)
@@ -162,23 +151,9 @@ pub(crate) async fn decide(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let failed = find(&context, &id).await?;
-    let actions = actions_on_record(
-        &context.who,
-        &id,
-        failed.state,
-        failed.row_version,
-        &form.params,
-    );
+    let actions =
+        actions_on_record(&context.who, &id, failed.state, failed.row_version, &form.params);
     let back = format!("/console/inbox/{}", segment(&id));
     let subject = html! { p.subject { a href=(back) { (id) } } (failed.summary) };
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        &back,
-        "/console/inbox",
-        &subject,
-    )
-    .await
+    handle(&context, actions, &word, form, &back, "/console/inbox", &subject).await
 }

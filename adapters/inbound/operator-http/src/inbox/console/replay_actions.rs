@@ -55,46 +55,26 @@ pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
             )
             .optional(),
             field("until", "Written before", "Optional.", "--until").optional(),
-            field(
-                "contract",
-                "Contract",
-                "Leave blank for all contracts.",
-                "--contract",
-            )
-            .optional(),
+            field("contract", "Contract", "Leave blank for all contracts.", "--contract")
+                .optional(),
             number(
                 "payloadVersion",
                 "Payload version",
                 "Optional. Requires a contract.",
                 "--payload-version",
             ),
-            number(
-                "partition",
-                "Partition",
-                "Leave blank for all partitions.",
-                "--partition",
-            ),
+            number("partition", "Partition", "Leave blank for all partitions.", "--partition"),
             number(
                 "begin",
                 "Start offset",
                 "Optional and inclusive. Requires a partition.",
                 "--from",
             ),
-            number(
-                "end",
-                "End offset",
-                "Optional and exclusive. Requires a partition.",
-                "--to",
-            ),
+            number("end", "End offset", "Optional and exclusive. Requires a partition.", "--to"),
             Field {
                 read: |ids| ids.split_whitespace().collect::<Vec<_>>().into(),
-                ..field(
-                    "events",
-                    "Event ids",
-                    "Optional. Up to 100, separated by spaces.",
-                    "",
-                )
-                .optional()
+                ..field("events", "Event ids", "Optional. Up to 100, separated by spaces.", "")
+                    .optional()
             },
             Field {
                 choices: vec![

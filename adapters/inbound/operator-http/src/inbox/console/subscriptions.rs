@@ -68,21 +68,9 @@ fn records_url(one: &SubscriptionLine) -> String {
 fn actions(who: &Principal, one: &SubscriptionLine) -> Markup {
     let is_paused = one.paused_seconds.is_some();
     let offers = [
-        (
-            "Retry all now",
-            ActionKind::RetryNow,
-            one.retrying > 0 && !is_paused,
-        ),
-        (
-            "Pause subscription",
-            ActionKind::PauseSubscription,
-            !is_paused,
-        ),
-        (
-            "Unpause subscription",
-            ActionKind::UnpauseSubscription,
-            is_paused,
-        ),
+        ("Retry all now", ActionKind::RetryNow, one.retrying > 0 && !is_paused),
+        ("Pause subscription", ActionKind::PauseSubscription, !is_paused),
+        ("Unpause subscription", ActionKind::UnpauseSubscription, is_paused),
     ];
     html! { p.links { @for (label, kind, suits) in offers {
         @let (form, action) = prefilled(who, kind, &[("name", &one.name)]);

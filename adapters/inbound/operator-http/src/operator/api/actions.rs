@@ -57,12 +57,8 @@ pub(crate) async fn legal_hold(
     Body(request): Body<LegalHoldRequest>,
 ) -> Result<Response, ApiError> {
     let held = request.held;
-    perform(
-        &api,
-        &who,
-        request.into_action(key, OperatorAction::LegalHold { event_id, held })?,
-    )
-    .await
+    perform(&api, &who, request.into_action(key, OperatorAction::LegalHold { event_id, held })?)
+        .await
 }
 
 /// Pause or unpause delivery for an aggregate, a destination or the whole outbox
@@ -83,12 +79,7 @@ pub(crate) async fn fence(
         })
     })?;
     let raised = request.raised;
-    perform(
-        &api,
-        &who,
-        request.into_action(key, OperatorAction::Fence { fence, raised })?,
-    )
-    .await
+    perform(&api, &who, request.into_action(key, OperatorAction::Fence { fence, raised })?).await
 }
 
 /// Reassign pending events to the topic's current partitions
@@ -104,16 +95,9 @@ pub(crate) async fn rebind(
     Key(key): Key,
     Body(request): Body<RebindRequest>,
 ) -> Result<Response, ApiError> {
-    let destination = field(
-        "destination",
-        LogicalDestinationId::parse(request.destination.clone()),
-    )?;
-    perform(
-        &api,
-        &who,
-        request.into_action(key, OperatorAction::Rebind { destination })?,
-    )
-    .await
+    let destination =
+        field("destination", LogicalDestinationId::parse(request.destination.clone()))?;
+    perform(&api, &who, request.into_action(key, OperatorAction::Rebind { destination })?).await
 }
 
 /// Freeze the outbox so that appends fail, or unfreeze it

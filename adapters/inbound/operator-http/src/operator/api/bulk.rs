@@ -106,8 +106,6 @@ pub(crate) async fn progress(
     Who(who): Who,
     PathId(bulk): PathId<CommandId>,
 ) -> Result<Json<BulkDetails>, ApiError> {
-    let found = details(&api, &who, vec![api.bulk(&who, &bulk).await?])
-        .await?
-        .pop();
+    let found = details(&api, &who, vec![api.bulk(&who, &bulk).await?]).await?.pop();
     found.map(Json).ok_or_else(|| Code::NOT_FOUND.into())
 }

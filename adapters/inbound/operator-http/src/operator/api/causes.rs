@@ -27,9 +27,7 @@ pub(crate) async fn causes(
         });
         causes.push(CauseDetails {
             base: group.into(),
-            extra: CauseFields {
-                fields: fields.collect(),
-            },
+            extra: CauseFields { fields: fields.collect() },
         });
     }
     Ok(Json(CauseList { causes, more }))

@@ -65,11 +65,8 @@ async fn handle(kind: ActionKind, api: Api, request: Request) -> Result<Response
 }
 
 fn operation(descriptor: &Descriptor) -> Operation {
-    let json = |schema: &str| {
-        ContentBuilder::new()
-            .schema(Some(Ref::from_schema_name(schema)))
-            .build()
-    };
+    let json =
+        |schema: &str| ContentBuilder::new().schema(Some(Ref::from_schema_name(schema))).build();
     let body = RequestBodyBuilder::new()
         .content("application/json", json(&schema_name(descriptor)))
         .required(Some(Required::True));
@@ -112,9 +109,7 @@ fn schema_name(descriptor: &Descriptor) -> String {
         return ReasonRequest::name().into_owned();
     }
     let words = descriptor.name.split('_').chain(["request"]);
-    words
-        .map(|word| word[..1].to_uppercase() + &word[1..])
-        .collect()
+    words.map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }
 
 /// The schema of `ReasonRequest`, with the action's options.
@@ -123,10 +118,8 @@ fn body_schema(descriptor: &Descriptor) -> RefOr<Schema> {
     if let RefOr::T(Schema::Object(body)) = &mut schema {
         for option in descriptor.options {
             body.description = Some(descriptor.summary.to_owned());
-            body.properties
-                .insert(option.name.to_owned(), option_schema(option));
-            body.required
-                .extend(option.required.then(|| option.name.to_owned()));
+            body.properties.insert(option.name.to_owned(), option_schema(option));
+            body.required.extend(option.required.then(|| option.name.to_owned()));
         }
     }
     schema
@@ -138,10 +131,9 @@ fn option_schema(option: &Parameter) -> RefOr<Schema> {
         Format::Id => ("^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$", None),
         Format::Flag => ("^true$", None),
         Format::Number => ("^[0-9]{1,9}$", None),
-        Format::Text => (
-            r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$",
-            Some(1_000),
-        ),
+        Format::Text => {
+            (r"^[^\x00-\x1f\x7f-\x9f]*[^\x00-\x20\x7f-\xa0][^\x00-\x1f\x7f-\x9f]*$", Some(1_000))
+        }
     };
     ObjectBuilder::new()
         .schema_type(Type::String)

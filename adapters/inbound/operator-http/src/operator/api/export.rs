@@ -22,13 +22,8 @@ pub(crate) async fn export_bulk(
     Key(key): Key,
     Body(request): Body<ExportRequest>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let after = request
-        .cursor
-        .as_ref()
-        .and_then(|cursor| cursor.parse().ok());
-    let page = api
-        .export_bulk(&who, &bulk, after.unwrap_or(0), &key, request.why()?)
-        .await?;
+    let after = request.cursor.as_ref().and_then(|cursor| cursor.parse().ok());
+    let page = api.export_bulk(&who, &bulk, after.unwrap_or(0), &key, request.why()?).await?;
     if page.events.is_empty() && after.is_none() {
         return Err(ApiError::detailed(
             Code::NO_SUCH_STEP,

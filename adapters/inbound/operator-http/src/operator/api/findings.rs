@@ -30,12 +30,7 @@ pub(crate) fn set_cutover(findings: &mut Vec<Finding>, cutover: Option<&Cutover>
     findings.extend(cutover.and_then(|cutover| {
         let found = health::Finding::cutover_stalled(cutover)?;
         let about = About::Whole("outbox");
-        Some(Finding::new(
-            found.code,
-            &about,
-            found.text,
-            cutover.idle_seconds,
-        ))
+        Some(Finding::new(found.code, &about, found.text, cutover.idle_seconds))
     }));
 }
 

@@ -34,9 +34,7 @@ pub(crate) async fn select_listed(
             (ListedItems::HeldRecords(records), &[Disposition::Skip][..])
         }
         _ => {
-            return Err(ApiError::invalid(
-                "request body: must have either `events` or `records`",
-            ));
+            return Err(ApiError::invalid("request body: must have either `events` or `records`"));
         }
     };
     let selection = ListedSelection {
@@ -44,9 +42,7 @@ pub(crate) async fn select_listed(
         disposition: variant("disposition", allowed, &request.disposition)?,
         filter: Filter::default(),
     };
-    let outcome = api
-        .select_listed(&who, &key, request.why()?, selection)
-        .await?;
+    let outcome = api.select_listed(&who, &key, request.why()?, selection).await?;
     outcome.map(respond).map_err(rejected)
 }
 
@@ -66,11 +62,7 @@ fn parse_all<T>(
 fn event(target: &str) -> Option<(EventId, i64, i64)> {
     let (id, version) = target.rsplit_once('@')?;
     let (generation, version) = version.split_once('.')?;
-    Some((
-        id.parse().ok()?,
-        generation.parse().ok()?,
-        version.parse().ok()?,
-    ))
+    Some((id.parse().ok()?, generation.parse().ok()?, version.parse().ok()?))
 }
 
 fn record(target: &str) -> Option<(HeldRecord, i64)> {

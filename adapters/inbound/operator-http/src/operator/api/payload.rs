@@ -49,10 +49,6 @@ pub(crate) async fn scheduled_payload(
 }
 
 fn uncached(event_id: String, sensitivity: String, payload: String) -> impl IntoResponse {
-    let payload = Payload {
-        event_id,
-        sensitivity,
-        payload,
-    };
+    let payload = Payload { event_id, sensitivity, payload };
     ([(CACHE_CONTROL, "no-store")], Json(payload))
 }

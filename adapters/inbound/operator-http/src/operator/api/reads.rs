@@ -24,11 +24,7 @@ pub(crate) async fn events(
     Who(who): Who,
     Query(filter): Query<EventFilter>,
 ) -> Result<Json<Events>, ApiError> {
-    let after = filter
-        .cursor
-        .as_ref()
-        .and_then(|cursor| cursor.parse().ok())
-        .unwrap_or(0);
+    let after = filter.cursor.as_ref().and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
     let limit = filter.limit.unwrap_or(DEFAULT_LIMIT);
     let filter = super::bulk::filter("", filter.into())?;
     Ok(Json(api.events(&who, filter, after, limit).await?.into()))
@@ -75,10 +71,7 @@ pub(crate) async fn story(
         &event_id, story, history, &approvals, &outcomes, notes, records,
     );
     if class == Some(FailureClass::InvalidPayload) && api.view.has_editable_schemas().await? {
-        event.base.advice = event
-            .base
-            .advice
-            .map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
+        event.base.advice = event.base.advice.map(|_| DEVELOPMENT_PAYLOAD_ADVICE.to_owned());
     }
     Ok(Json(event))
 }

@@ -17,11 +17,7 @@ pub(crate) async fn scheduled_events(
     Query(query): Query<ScheduledQuery>,
 ) -> Result<Json<ScheduledList>, ApiError> {
     let limit = query.limit.unwrap_or(100);
-    Ok(Json(
-        api.scheduled_events(&who, query.into(), limit)
-            .await?
-            .into(),
-    ))
+    Ok(Json(api.scheduled_events(&who, query.into(), limit).await?.into()))
 }
 
 /// Get a scheduled event

@@ -17,9 +17,7 @@ pub(crate) async fn throughput(
     Who(who): Who,
 ) -> Result<Json<Throughput>, ApiError> {
     let minutes = api.minutes(&who).await?.map(MinuteLine::from);
-    Ok(Json(Throughput {
-        minutes: minutes.into(),
-    }))
+    Ok(Json(Throughput { minutes: minutes.into() }))
 }
 
 /// Get each subscription's applied and failed deliveries, per minute, for the last hour

@@ -10,10 +10,8 @@ use domain_core::trouble::State;
 use maud::{Markup, html};
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let Events {
-        events,
-        next_cursor,
-    } = context.get(&format!("/scopes?{}", params.query())).await?;
+    let Events { events, next_cursor } =
+        context.get(&format!("/scopes?{}", params.query())).await?;
     let head = html! {
         th { "Aggregate" } th { "State" } th { "Blocked by" } th { "Cause" } th.number { "Undelivered" }
         th { "Since (UTC)" } th { "Next step" }
@@ -59,10 +57,7 @@ pub(crate) fn aggregate_pause_url(word: &str, record_key: &str) -> String {
 
 /// The same for any target.
 pub(crate) fn pause_url(word: &str, kind: &str, name: &str) -> String {
-    url(
-        &format!("/console/outbox/{word}"),
-        &[("kind", kind), ("name", name)],
-    )
+    url(&format!("/console/outbox/{word}"), &[("kind", kind), ("name", name)])
 }
 
 /// The target of a pause, in words.

@@ -10,20 +10,11 @@ use axum::response::Response;
 use library_operator_api::approvals::{Approval, AuditResults};
 use maud::{Markup, html};
 
-const FILTER: [&str; 6] = [
-    "action",
-    "reference",
-    "subject",
-    "operator",
-    "since",
-    "until",
-];
+const FILTER: [&str; 6] = ["action", "reference", "subject", "operator", "since", "until"];
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
     let query = params.with("first", Some("newest")).query();
-    let rows = context
-        .get::<AuditResults>(&format!("/audit?{query}"))
-        .await;
+    let rows = context.get::<AuditResults>(&format!("/audit?{query}")).await;
     let fields = html! {
         (text_filter(&params, "action", "Action"))
         (text_filter(&params, "reference", "Incident or change"))

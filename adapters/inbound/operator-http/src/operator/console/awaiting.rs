@@ -19,12 +19,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
                 super::bulk::verb(bulk),
                 quantity(&count(bulk.matched), bulk.noun())
             );
-            items.push(item(
-                "bulk",
-                &bulk.bulk_id,
-                &title,
-                bulk.approver.as_deref(),
-            ));
+            items.push(item("bulk", &bulk.bulk_id, &title, bulk.approver.as_deref()));
         }
     }
     let erasures: Option<ErasureList> = visible(context, "/erasures").await?;
@@ -43,12 +38,7 @@ pub(super) async fn section(context: &Context) -> Result<Markup, ErrorPage> {
     for replay in replays.map(|list| list.replays).unwrap_or_default() {
         if replay.state == "PREVIEWED" && replay.reprocesses() {
             let title = format!("Reprocess {} in {}", replay.topic, replay.consumer);
-            items.push(item(
-                "replays",
-                &replay.id,
-                &title,
-                replay.approver.as_deref(),
-            ));
+            items.push(item("replays", &replay.id, &title, replay.approver.as_deref()));
         }
     }
     Ok(html! {

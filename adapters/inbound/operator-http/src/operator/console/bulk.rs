@@ -24,9 +24,7 @@ pub(crate) async fn select(
     form: Form,
 ) -> Result<Response, ErrorPage> {
     let actions = actions_on_matching_events(&context.who, &form.params, |_| true);
-    let chosen = FILTER
-        .iter()
-        .filter_map(|name| Some((name, form.params.get(name)?)));
+    let chosen = FILTER.iter().filter_map(|name| Some((name, form.params.get(name)?)));
     let subject = html! {
         p.subject { "All events that need an operator" @for (name, text) in chosen { ", " (name) " " code { (text) } } }
     };
@@ -47,9 +45,8 @@ pub(crate) async fn select_records(
         form.params = form.params.with("seen", Some(&status.at));
     }
     let filter = form.params.only(&RECORD_FILTER);
-    let HeldList { counts, .. } = context
-        .get(&format!("/inbox?limit=1&{}", filter.query()))
-        .await?;
+    let HeldList { counts, .. } =
+        context.get(&format!("/inbox?limit=1&{}", filter.query())).await?;
     let excluded = if word == "retry" { 0 } else { counts.released };
     let subject = html! {
         p.subject {
@@ -72,11 +69,7 @@ pub(crate) async fn select_records(
             "reason": params.get("reason"),
         });
         context
-            .post(
-                &format!("/bulk/{}/steps", segment(&id)),
-                &format!("{id}.start"),
-                &start,
-            )
+            .post(&format!("/bulk/{}/steps", segment(&id)), &format!("{id}.start"), &start)
             .await?;
     }
     Ok(response)

@@ -15,22 +15,13 @@ use domain_core::trouble::Disposition;
 use serde_json::{Map, Value, json};
 
 /// The event filters, as the API and the CLI name them.
-pub(crate) const FILTER: [&str; 7] = [
-    "state",
-    "failure",
-    "destination",
-    "contract",
-    "tenant",
-    "before",
-    "aggregate",
-];
+pub(crate) const FILTER: [&str; 7] =
+    ["state", "failure", "destination", "contract", "tenant", "before", "aggregate"];
 
 /// The filters that are set, as CLI flags.
 pub(crate) fn options(params: &Params, by: &[&str]) -> String {
     let chosen = by.iter().filter_map(|name| Some((name, params.get(name)?)));
-    chosen
-        .map(|(name, text)| format!(" --{name} {}", quoted(text)))
-        .collect()
+    chosen.map(|(name, text)| format!(" --{name} {}", quoted(text))).collect()
 }
 
 /// Whether it is a requeue that would fail in the same way. `failure` starts with the failure class.
@@ -48,12 +39,7 @@ pub(crate) fn pacing() -> Vec<Field> {
             "Pause after this many so that you can check the result. Leave blank for no pause.",
             "--canary",
         ),
-        number(
-            "rate",
-            "Rate limit",
-            "Maximum per second. Leave blank for no limit.",
-            "--rate",
-        ),
+        number("rate", "Rate limit", "Maximum per second. Leave blank for no limit.", "--rate"),
     ]
 }
 
@@ -63,9 +49,7 @@ pub(crate) fn actions_on_matching_events(
     params: &Params,
     offered: impl Fn(Disposition) -> bool,
 ) -> Vec<Action> {
-    let chosen = FILTER
-        .iter()
-        .filter_map(|name| Some((*name, params.get(name)?)));
+    let chosen = FILTER.iter().filter_map(|name| Some((*name, params.get(name)?)));
     let events: Map<String, Value> = chosen
         .map(|(name, text)| match name {
             "destination" | "tenant" => (format!("{name}s"), json!([text])),
@@ -84,10 +68,7 @@ pub(crate) fn actions_on_matching_events(
         path: "/bulk".to_owned(),
         body: json!({ "disposition": disposition.as_str(), "events": events }),
         fields: pacing(),
-        command: format!(
-            "countersign events {word} --all{}",
-            options(params, &FILTER)
-        ),
+        command: format!("countersign events {word} --all{}", options(params, &FILTER)),
         ..Action::default()
     };
     let all = [
@@ -110,22 +91,15 @@ pub(crate) fn actions_on_matching_events(
             Disposition::Skip,
         ),
     ];
-    let all = all
-        .into_iter()
-        .filter(|(.., disposition)| offered(*disposition));
+    let all = all.into_iter().filter(|(.., disposition)| offered(*disposition));
     all.map(action).collect()
 }
 
 /// The bulk actions for the held records that match the filter, and that were held before the time in `seen`.
 pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> Vec<Action> {
-    let filter = params
-        .only(&RECORD_FILTER)
-        .with("before", params.get("seen"));
-    let records = Map::from_iter(
-        filter
-            .with_prefix("")
-            .map(|(name, text)| (name.to_owned(), text.into())),
-    );
+    let filter = params.only(&RECORD_FILTER).with("before", params.get("seen"));
+    let records =
+        Map::from_iter(filter.with_prefix("").map(|(name, text)| (name.to_owned(), text.into())));
     let action = |(word, name, effect, how): (_, _, &str, Resume)| Action {
         word,
         name,
@@ -137,10 +111,7 @@ pub(crate) fn actions_on_matching_records(who: &Principal, params: &Params) -> V
         path: "/inbox/selections".to_owned(),
         body: json!({ "disposition": how.as_str(), "records": records }),
         fields: pacing(),
-        command: format!(
-            "countersign inbox {word} --all{}",
-            options(params, &RECORD_FILTER)
-        ),
+        command: format!("countersign inbox {word} --all{}", options(params, &RECORD_FILTER)),
     };
     let all = [
         (
@@ -203,8 +174,6 @@ pub(crate) fn bulk_steps(who: &Principal, id: &str, progress: &BulkDetails) -> V
         path: format!("/bulk/{id}/steps"),
         command: ("countersign bulk", id),
     };
-    let export = progress
-        .offers_export()
-        .then(|| super::export::action(who, id));
+    let export = progress.offers_export().then(|| super::export::action(who, id));
     export.into_iter().chain(steps.actions(who)).collect()
 }

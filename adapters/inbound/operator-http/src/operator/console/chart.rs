@@ -21,10 +21,7 @@ const LEAST_FAILED: f64 = 0.04;
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let sent = minutes.iter().map(|minute| minute.sent);
     let took = minutes.iter().map(|minute| minute.took_milliseconds);
-    let (peak, longest) = (
-        sent.clone().max().unwrap_or(0),
-        took.clone().flatten().max(),
-    );
+    let (peak, longest) = (sent.clone().max().unwrap_or(0), took.clone().flatten().max());
     let sent = sent.map(|sent| Bar {
         height: sent as f64 / peak.max(1) as f64,
         failed: 0.0,
@@ -72,11 +69,7 @@ fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Mar
             0 => 0.0,
             failed => share(failed).max(LEAST_FAILED),
         },
-        value: format!(
-            "{} applied and {} failed",
-            count(one.applied),
-            count(one.failed)
-        ),
+        value: format!("{} applied and {} failed", count(one.applied), count(one.failed)),
     }));
     let applied = minutes.iter().map(|one| one.applied).sum();
     let failed = minutes.iter().map(|one| one.failed).sum();
@@ -151,10 +144,8 @@ mod tests {
     use super::*;
 
     fn drawn(minutes: &[(u64, Option<u64>)]) -> String {
-        let minutes = minutes.iter().map(|(sent, took)| MinuteLine {
-            sent: *sent,
-            took_milliseconds: *took,
-        });
+        let minutes =
+            minutes.iter().map(|(sent, took)| MinuteLine { sent: *sent, took_milliseconds: *took });
         last_hour(&minutes.collect::<Vec<_>>()).into_string()
     }
 

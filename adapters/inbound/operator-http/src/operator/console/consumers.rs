@@ -15,23 +15,11 @@ use maud::{Markup, html};
 /// The singular and plural wording of each state. The states that need an operator come first.
 const PREDICATES: [(Consumption, &str, &str); 7] = [
     (Consumption::Held, "holds it", "hold it"),
-    (
-        Consumption::DeadLettered,
-        "dead-lettered it",
-        "dead-lettered it",
-    ),
+    (Consumption::DeadLettered, "dead-lettered it", "dead-lettered it"),
     (Consumption::Retrying, "is retrying it", "are retrying it"),
-    (
-        Consumption::Blocked,
-        "has it behind an earlier record",
-        "have it behind an earlier record",
-    ),
+    (Consumption::Blocked, "has it behind an earlier record", "have it behind an earlier record"),
     (Consumption::Skipped, "skipped it", "skipped it"),
-    (
-        Consumption::NotRecorded,
-        "has recorded no outcome",
-        "have recorded no outcome",
-    ),
+    (Consumption::NotRecorded, "has recorded no outcome", "have recorded no outcome"),
     (Consumption::Applied, "applied it", "applied it"),
 ];
 

@@ -16,9 +16,7 @@ pub(crate) const URL: &str = "/console/actions";
 /// The buttons that open these actions' forms.
 pub(crate) fn buttons_of(who: &Principal, kinds: &[ActionKind]) -> Markup {
     let params = Params::default();
-    let actions = kinds
-        .iter()
-        .map(|kind| action(kind.descriptor(), who, &params));
+    let actions = kinds.iter().map(|kind| action(kind.descriptor(), who, &params));
     buttons(URL, "", &actions.collect::<Vec<_>>())
 }
 
@@ -82,19 +80,12 @@ pub(crate) fn action(descriptor: &'static Descriptor, who: &Principal, params: &
     let mut command = format!("countersign {}", descriptor.command.join(" "));
     let mut fields = Vec::new();
     if let Some(subject) = &descriptor.subject {
-        command = format!(
-            "{command} {}",
-            value.map_or_else(|| subject.cli.to_owned(), quoted)
-        );
+        command = format!("{command} {}", value.map_or_else(|| subject.cli.to_owned(), quoted));
         fields.push(field(subject.name, subject.label, subject.help, ""));
     }
     fields.extend(descriptor.options.iter().map(|option| Field {
         optional: !option.required,
-        choices: if option.format == Format::Flag {
-            FLAG.into()
-        } else {
-            Vec::new()
-        },
+        choices: if option.format == Format::Flag { FLAG.into() } else { Vec::new() },
         ..field(option.name, option.label, option.help, option.cli)
     }));
     let format = descriptor.subject.as_ref().map(|subject| subject.format);

@@ -33,16 +33,7 @@ pub(crate) async fn action_form(
     let actions = all_actions(&context, &event, &form.params).await?;
     let back = format!("/console/events/{id}");
     // The fragment highlights the newest history entry.
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        &back,
-        &format!("{back}#latest"),
-        &subject,
-    )
-    .await
+    handle(&context, actions, &word, form, &back, &format!("{back}#latest"), &subject).await
 }
 
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
@@ -58,9 +49,7 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
     let actions = all_actions(&context, &event, &Params::default()).await?;
     let timeline = grouped(&event.extra.timeline);
     // A form returns to `#latest`. The relay may have added entries after the operator's by then.
-    let latest = timeline
-        .iter()
-        .rposition(|group| group[0].stage == "operator");
+    let latest = timeline.iter().rposition(|group| group[0].stage == "operator");
     let body = html! {
         p.subject { (badge(&event.state)) (consumers::summary(&event)) @if let Some(failure) = &event.failure { " " (failure) } }
         @if let Some(advice) = &event.advice { p.advice { (prose(advice)) } }
@@ -96,15 +85,12 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
 fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> Markup {
     let id = &event.event_id;
     let subscriptions = event.extra.subscriptions.iter();
-    let mut groups = Vec::from_iter(subscriptions.map(|one| {
-        (
-            format!("Actions at {}", one.name()),
-            consumers::actions(who, id, one),
-        )
-    }));
-    let own = own
-        .into_iter()
-        .map(|action| (format!("/console/events/{id}/{}", action.word), action));
+    let mut groups = Vec::from_iter(
+        subscriptions
+            .map(|one| (format!("Actions at {}", one.name()), consumers::actions(who, id, one))),
+    );
+    let own =
+        own.into_iter().map(|action| (format!("/console/events/{id}/{}", action.word), action));
     groups.push(("Actions on the event".to_owned(), own.collect()));
     let helps = |action: &Action| {
         action.unavailable.is_none() && !matches!(action.word, "keep" | "release")
@@ -126,10 +112,7 @@ fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> 
 fn grouped(timeline: &[TimelineEntry]) -> Vec<Vec<&TimelineEntry>> {
     let mut groups: Vec<Vec<&TimelineEntry>> = Vec::new();
     for entry in timeline {
-        let mut open = groups
-            .iter_mut()
-            .rev()
-            .take_while(|group| group[0].stage != "operator");
+        let mut open = groups.iter_mut().rev().take_while(|group| group[0].stage != "operator");
         match open.find(|group| (&group[0].stage, &group[0].by) == (&entry.stage, &entry.by)) {
             Some(group) if group[0].what == entry.what => group.push(entry),
             _ => groups.push(vec![entry]),
@@ -174,10 +157,7 @@ async fn all_actions(
 }
 
 fn facts(who: &Principal, event: &EventTimeline) -> Markup {
-    let is_paused = event
-        .kept_back
-        .as_ref()
-        .is_some_and(|pause| pause.kind == "SCOPE");
+    let is_paused = event.kept_back.as_ref().is_some_and(|pause| pause.kind == "SCOPE");
     let has_tenant = event.tenant != "system";
     let can_pause = !is_paused && missing_or_limited(who, &[Permission::Control]).is_none();
     html! {

@@ -28,12 +28,7 @@ pub(crate) fn actions_on_event(
     let decisions = decisions.map(|one| decision(who, event, state, *one, &seen));
     decisions
         .chain([true, false].map(|held| legal_hold(who, event, held)))
-        .chain([payload(
-            who,
-            ("outbox", "events"),
-            &event.event_id,
-            &event.sensitivity,
-        )])
+        .chain([payload(who, ("outbox", "events"), &event.event_id, &event.sensitivity)])
         .collect()
 }
 
@@ -67,10 +62,7 @@ fn decision(
     let behind = match event.blocks {
         0 => String::new(),
         1 => " and releases the event parked behind it".to_owned(),
-        some => format!(
-            " and releases the {} events parked behind it",
-            at_least(some, 1_000)
-        ),
+        some => format!(" and releases the {} events parked behind it", at_least(some, 1_000)),
     };
     let (word, name, effect) = match decision {
         Disposition::Requeue => (
@@ -84,16 +76,10 @@ fn decision(
             "Stops this event and the later events of its aggregate until an operator resolves it."
                 .to_owned(),
         ),
-        Disposition::Skip => (
-            "skip",
-            "Skip",
-            format!("Abandons this event permanently{behind}."),
-        ),
-        Disposition::Compensate => (
-            "compensate",
-            "Compensate",
-            format!("Replaces this event with another{behind}."),
-        ),
+        Disposition::Skip => ("skip", "Skip", format!("Abandons this event permanently{behind}.")),
+        Disposition::Compensate => {
+            ("compensate", "Compensate", format!("Replaces this event with another{behind}."))
+        }
         Disposition::AcceptLegacy => (
             "accept",
             "Accept",
@@ -115,10 +101,7 @@ fn decision(
         effect,
         unavailable: match possible {
             true => missing(who, Permission::of(decision)),
-            false => Some(format!(
-                "the event is {}",
-                label(&event.state).to_lowercase()
-            )),
+            false => Some(format!("the event is {}", label(&event.state).to_lowercase())),
         },
         destructive: decision.is_destructive(),
         approval: decision.is_destructive(),
@@ -139,11 +122,7 @@ fn decision(
 
 fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
     let (word, name, effect) = match held {
-        true => (
-            "keep",
-            "Place legal hold",
-            "Exempts this event from deletion by retention.",
-        ),
+        true => ("keep", "Place legal hold", "Exempts this event from deletion by retention."),
         false => (
             "release",
             "Remove legal hold",

@@ -22,9 +22,7 @@ use maud::{Markup, html};
 const LISTED_TO_COUNT: usize = 100;
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let events = context
-        .get::<Events>(&format!("/outbox?{}", params.query()))
-        .await;
+    let events = context.get::<Events>(&format!("/outbox?{}", params.query())).await;
     let counts = state_counts(&context).await?;
     let body = html! {
         (tabs(&counts, params.get("state")))
@@ -70,11 +68,7 @@ async fn state_counts(context: &Context) -> Result<Vec<StateCount>, ErrorPage> {
                 (page.events.len() as u64, page.next_cursor.is_some())
             }
         };
-        counts.push(StateCount {
-            state,
-            events,
-            more,
-        });
+        counts.push(StateCount { state, events, more });
     }
     Ok(counts)
 }
@@ -138,10 +132,7 @@ fn rows(context: &Context, params: &Params, page: &Events) -> Markup {
     };
     let body = html! { @for event in &page.events { (row(event, selectable)) } };
     let runbooks = distinct(page.events.iter().map(runbook));
-    let failed = page
-        .events
-        .iter()
-        .filter(|event| applies(event, Disposition::Compensate));
+    let failed = page.events.iter().filter(|event| applies(event, Disposition::Compensate));
     let remedies =
         distinct(failed.filter_map(|event| {
             keep_events(&context.who, &event.contract, event.failure.as_deref())

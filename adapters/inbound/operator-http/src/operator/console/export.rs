@@ -34,9 +34,7 @@ pub(crate) async fn form(
     Path(id): Path<String>,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    context
-        .get::<Value>(&format!("/bulk/{}", segment(&id)))
-        .await?;
+    context.get::<Value>(&format!("/bulk/{}", segment(&id))).await?;
     let action = action(&context.who, &id);
     let mut refused = None;
     if form.sent {

@@ -17,10 +17,7 @@ pub(crate) fn actions_on_outbox(
     params: &Params,
 ) -> Vec<Action> {
     let denied = missing(who, &[Permission::Control]);
-    let not_paused = status
-        .fences
-        .is_empty()
-        .then(|| "no operator pause is active".to_owned());
+    let not_paused = status.fences.is_empty().then(|| "no operator pause is active".to_owned());
     let mut actions = vec![
         unless(denied.clone(), set_paused(true, params)),
         unless(denied.or(not_paused), set_paused(false, params)),
@@ -37,10 +34,7 @@ pub(super) fn controls(who: &Principal, status: &OutboxStatus, params: &Params) 
     vec![
         unless(missing(who, &[Permission::Control]), rebind()),
         unless(denied_globally(who), set_frozen(!status.frozen)),
-        unless(
-            denied_globally(who).or(not_frozen),
-            switch_authority(status, params),
-        ),
+        unless(denied_globally(who).or(not_frozen), switch_authority(status, params)),
     ]
 }
 
@@ -49,10 +43,7 @@ fn denied_globally(who: &Principal) -> Option<String> {
 }
 
 fn unless(unavailable: Option<String>, action: Action) -> Action {
-    Action {
-        unavailable,
-        ..action
-    }
+    Action { unavailable, ..action }
 }
 
 fn set_paused(paused: bool, params: &Params) -> Action {
@@ -116,13 +107,7 @@ fn set_frozen(frozen: bool) -> Action {
     };
     Action {
         command: format!("countersign outbox {subcommand}"),
-        ..action(
-            word,
-            name,
-            effect,
-            "/admission",
-            json!({ "frozen": frozen }),
-        )
+        ..action(word, name, effect, "/admission", json!({ "frozen": frozen }))
     }
 }
 
@@ -130,12 +115,8 @@ fn set_frozen(frozen: bool) -> Action {
 fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
     let expected = params.get("seen").and_then(|epoch| epoch.parse().ok());
     let expected = expected.unwrap_or(status.epoch);
-    let authority = params
-        .get("authority")
-        .map_or_else(|| "AUTHORITY".to_owned(), quoted);
-    let choices = Authority::ALL
-        .iter()
-        .map(|one| (one.as_str(), one.as_str()));
+    let authority = params.get("authority").map_or_else(|| "AUTHORITY".to_owned(), quoted);
+    let choices = Authority::ALL.iter().map(|one| (one.as_str(), one.as_str()));
     let effect = "Starts a new epoch in which another system is responsible for publishing.";
     Action {
         seen: expected.to_string(),
@@ -144,13 +125,7 @@ fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
             ..field("authority", "New publishing authority", "", "")
         }],
         command: format!("countersign outbox epoch --expected {expected} {authority}"),
-        ..action(
-            "epoch",
-            "Switch authority",
-            effect,
-            "/epoch",
-            json!({ "expected": expected }),
-        )
+        ..action("epoch", "Switch authority", effect, "/epoch", json!({ "expected": expected }))
     }
 }
 

@@ -66,16 +66,7 @@ pub(crate) async fn action_form(
 ) -> Result<Response, ErrorPage> {
     let status: OutboxStatus = context.get("/standing").await?;
     let actions = actions_on_outbox(&context.who, &status, &form.params);
-    handle(
-        &context,
-        actions,
-        &word,
-        form,
-        "/console",
-        "/console",
-        &html! {},
-    )
-    .await
+    handle(&context, actions, &word, form, "/console", "/console", &html! {}).await
 }
 
 fn figures(status: &OutboxStatus) -> Markup {
@@ -103,11 +94,7 @@ fn cause(cause: &Cause) -> Markup {
         Some(failure) => ("failure", failure.as_str()),
         None => ("state", "HOLD"),
     };
-    let alike = [
-        alike,
-        ("destination", &cause.destination),
-        ("contract", &cause.contract),
-    ];
+    let alike = [alike, ("destination", &cause.destination), ("contract", &cause.contract)];
     let alike = Serializer::new(String::new()).extend_pairs(alike).finish();
     html! {
         div.first {

@@ -21,9 +21,7 @@ const FILTER: [(&str, &str); 4] = [
 ];
 
 pub(crate) async fn list(context: Context, params: Params) -> Result<Response, ErrorPage> {
-    let list: ScheduledList = context
-        .get(&format!("/scheduled?{}", params.query()))
-        .await?;
+    let list: ScheduledList = context.get(&format!("/scheduled?{}", params.query())).await?;
     let fields = html! {
         (text_filter(&params, "event", "Event ID")) (text_filter(&params, "scheduleKey", "Schedule key"))
         (text_filter(&params, "aggregate", "Aggregate ID")) (text_filter(&params, "contract", "Contract"))
@@ -32,10 +30,7 @@ pub(crate) async fn list(context: Context, params: Params) -> Result<Response, E
     let needed = ActionKind::CancelScheduled.descriptor().permissions;
     let may_cancel = missing_or_limited(&context.who, needed).is_none();
     let flags = FILTER.map(|(name, flag)| {
-        params
-            .get(name)
-            .map(|text| format!(" {flag} {}", quoted(text)))
-            .unwrap_or_default()
+        params.get(name).map(|text| format!(" {flag} {}", quoted(text))).unwrap_or_default()
     });
     let body = html! {
         (filter(URL, &params, &FILTER.map(|(name, _)| name), &fields))

@@ -18,9 +18,7 @@ use serde::de::IgnoredAny;
 pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Response, ErrorPage> {
     let Some(event) = find(&context, &id).await? else {
         // It has probably just entered the outbox, so redirect to its event page.
-        let moved = context
-            .find::<IgnoredAny>(&format!("/outbox/{}", segment(&id)))
-            .await?;
+        let moved = context.find::<IgnoredAny>(&format!("/outbox/{}", segment(&id))).await?;
         let to = |_| Redirect::to(&format!("/console/events/{}", segment(&id))).into_response();
         return moved.map(to).ok_or_else(not_scheduled);
     };
@@ -48,11 +46,7 @@ pub(crate) async fn action_form(
     let subject = html! {
         p.subject { a href=(back) { (id) } " " (badge(&event.state)) " " (event.contract) " of " (event.aggregate) ", due " (timestamp(&event.due_at)) }
     };
-    let done = if word == "cancel" {
-        scheduled::URL
-    } else {
-        &back
-    };
+    let done = if word == "cancel" { scheduled::URL } else { &back };
     let actions = actions(&context.who, &event);
     handle(&context, actions, &word, form, &back, done, &subject).await
 }
@@ -92,12 +86,7 @@ fn actions(who: &Principal, event: &ScheduledLine) -> Vec<Action> {
     vec![
         send,
         about(ActionKind::CancelScheduled, "Cancel event"),
-        payload(
-            who,
-            ("scheduled", "scheduled"),
-            &event.event_id,
-            sensitivity,
-        ),
+        payload(who, ("scheduled", "scheduled"), &event.event_id, sensitivity),
     ]
 }
 

@@ -75,10 +75,7 @@ pub(crate) async fn events(
             let own = super::event::actions(&context, event, &Params::default()).await?;
             excluded = match own.into_iter().find(|own| own.word == word) {
                 Some(own) => own.unavailable,
-                None => Some(format!(
-                    "the event is {}",
-                    label(&event.state).to_lowercase()
-                )),
+                None => Some(format!("the event is {}", label(&event.state).to_lowercase())),
             };
         }
         rows.push(Row {
@@ -126,10 +123,7 @@ pub(crate) async fn records(
         });
     }
     let source = Source {
-        url: format!(
-            "/console/inbox?{}",
-            form.params.only(&RECORD_FILTER).query()
-        ),
+        url: format!("/console/inbox?{}", form.params.only(&RECORD_FILTER).query()),
         noun: "records",
         head: html! { th { "Record" } th { "Event" } },
     };
@@ -175,10 +169,7 @@ async fn handle(
         }
     }
     if included.is_empty() && action.unavailable.is_none() {
-        action.unavailable = Some(format!(
-            "it applies to none of the selected {}",
-            source.noun
-        ));
+        action.unavailable = Some(format!("it applies to none of the selected {}", source.noun));
     }
     let mut refused = None;
     if form.sent && !(is_bulk && included.is_empty()) {

@@ -45,168 +45,58 @@ async fn bad_requests_have_their_code_and_change_nothing() {
     let list = |query: &str| get(&format!("{OUTBOX}?{query}"));
     let json = "application/json";
     let mut zipped = raw(json, "{}".to_owned());
-    zipped
-        .headers_mut()
-        .insert("content-encoding", "gzip".parse().unwrap());
+    zipped.headers_mut().insert("content-encoding", "gzip".parse().unwrap());
     let replay = json!({ "consumer": "billing", "topic": "shop.events", "begin": 7, "anew": false, "rate": 0,
                          "reasonCode": "TEST", "reason": "a test", "reference": "INC-1" });
     for (request, code, named) in [
-        (
-            post(&format!("{BASE}/replays"), "k", &replay),
-            Code::INVALID_REQUEST,
-            "/partition",
-        ),
-        (
-            list("before=2026-05-10T23:59:60Z"),
-            Code::INVALID_REQUEST,
-            "/before",
-        ),
-        (
-            act(&without("reference")),
-            Code::INVALID_REQUEST,
-            "reference",
-        ),
-        (
-            act(&without("rowVersion")),
-            Code::INVALID_REQUEST,
-            "rowVersion",
-        ),
-        (
-            act(&without("deliveryGeneration")),
-            Code::INVALID_REQUEST,
-            "deliveryGeneration",
-        ),
-        (
-            act(&with("disposition", json!("DELETE"))),
-            Code::INVALID_REQUEST,
-            "/disposition",
-        ),
-        (
-            act(&with("rowVersion", json!("1"))),
-            Code::INVALID_REQUEST,
-            "/rowVersion",
-        ),
-        (
-            act(&with("rowVersion", json!(-1))),
-            Code::INVALID_REQUEST,
-            "/rowVersion",
-        ),
-        (
-            act(&with("rowVersion", json!(1.5))),
-            Code::INVALID_REQUEST,
-            "/rowVersion",
-        ),
+        (post(&format!("{BASE}/replays"), "k", &replay), Code::INVALID_REQUEST, "/partition"),
+        (list("before=2026-05-10T23:59:60Z"), Code::INVALID_REQUEST, "/before"),
+        (act(&without("reference")), Code::INVALID_REQUEST, "reference"),
+        (act(&without("rowVersion")), Code::INVALID_REQUEST, "rowVersion"),
+        (act(&without("deliveryGeneration")), Code::INVALID_REQUEST, "deliveryGeneration"),
+        (act(&with("disposition", json!("DELETE"))), Code::INVALID_REQUEST, "/disposition"),
+        (act(&with("rowVersion", json!("1"))), Code::INVALID_REQUEST, "/rowVersion"),
+        (act(&with("rowVersion", json!(-1))), Code::INVALID_REQUEST, "/rowVersion"),
+        (act(&with("rowVersion", json!(1.5))), Code::INVALID_REQUEST, "/rowVersion"),
         (
             act(&with("rowVersion", json!(9_223_372_036_854_775_808_u64))),
             Code::INVALID_REQUEST,
             "range",
         ),
-        (
-            act(&with("reason", json!("a\r\nSet-Cookie: b"))),
-            Code::INVALID_REQUEST,
-            "/reason",
-        ),
-        (
-            act(&with("reason", json!("\u{1b}[31mred"))),
-            Code::INVALID_REQUEST,
-            "/reason",
-        ),
-        (
-            act(&with("reason", json!("  "))),
-            Code::INVALID_REQUEST,
-            "/reason",
-        ),
-        (
-            act(&with("reason", json!("x".repeat(1_001)))),
-            Code::INVALID_REQUEST,
-            "/reason",
-        ),
-        (
-            act(&with("reason", json!("ä".repeat(501)))),
-            Code::INVALID_REQUEST,
-            "1002 bytes",
-        ),
-        (
-            act(&with("horizon", json!("9999d"))),
-            Code::INVALID_REQUEST,
-            "horizon",
-        ),
+        (act(&with("reason", json!("a\r\nSet-Cookie: b"))), Code::INVALID_REQUEST, "/reason"),
+        (act(&with("reason", json!("\u{1b}[31mred"))), Code::INVALID_REQUEST, "/reason"),
+        (act(&with("reason", json!("  "))), Code::INVALID_REQUEST, "/reason"),
+        (act(&with("reason", json!("x".repeat(1_001)))), Code::INVALID_REQUEST, "/reason"),
+        (act(&with("reason", json!("ä".repeat(501)))), Code::INVALID_REQUEST, "1002 bytes"),
+        (act(&with("horizon", json!("9999d"))), Code::INVALID_REQUEST, "horizon"),
         (act(&json!([])), Code::INVALID_REQUEST, "object"),
         (raw(json, String::new()), Code::INVALID_REQUEST, "body"),
-        (
-            raw(json, "{\"a\":1,\"\\u0061\":1}".to_owned()),
-            Code::INVALID_REQUEST,
-            "twice",
-        ),
+        (raw(json, "{\"a\":1,\"\\u0061\":1}".to_owned()), Code::INVALID_REQUEST, "twice"),
         (raw(json, "[".repeat(100_000)), Code::TOO_LARGE, ""),
         (raw(json, "[".repeat(10_000)), Code::INVALID_REQUEST, "deep"),
         (raw("text/plain", "{}".to_owned()), Code::NOT_JSON, ""),
         (zipped, Code::NOT_JSON, ""),
-        (
-            post(&dispositions, "", &decision("HOLD")),
-            Code::KEY_MISSING,
-            "",
-        ),
-        (
-            post(&dispositions, "a b", &decision("HOLD")),
-            Code::KEY_MISSING,
-            "",
-        ),
-        (
-            post(&dispositions, &"k".repeat(129), &decision("HOLD")),
-            Code::KEY_MISSING,
-            "",
-        ),
+        (post(&dispositions, "", &decision("HOLD")), Code::KEY_MISSING, ""),
+        (post(&dispositions, "a b", &decision("HOLD")), Code::KEY_MISSING, ""),
+        (post(&dispositions, &"k".repeat(129), &decision("HOLD")), Code::KEY_MISSING, ""),
         (list("limit=-1"), Code::INVALID_REQUEST, "/limit"),
         (list("limit=0"), Code::INVALID_REQUEST, "/limit"),
         (list("state=READY"), Code::INVALID_REQUEST, "/state"),
-        (
-            list("state=DELIVERY_RECORDED"),
-            Code::INVALID_REQUEST,
-            "/state",
-        ),
-        (
-            list("limit=9223372036854775808"),
-            Code::INVALID_REQUEST,
-            "/limit",
-        ),
+        (list("state=DELIVERY_RECORDED"), Code::INVALID_REQUEST, "/state"),
+        (list("limit=9223372036854775808"), Code::INVALID_REQUEST, "/limit"),
         (list("limit=1&limit=2"), Code::INVALID_REQUEST, "twice"),
-        (
-            list("sort=1;DROP%20TABLE%20x"),
-            Code::INVALID_REQUEST,
-            "sort",
-        ),
+        (list("sort=1;DROP%20TABLE%20x"), Code::INVALID_REQUEST, "sort"),
         (list("state=EXHAUSTED'--"), Code::INVALID_REQUEST, "/state"),
         (list("cursor=-1"), Code::INVALID_REQUEST, "/cursor"),
         (list("before=yesterday"), Code::INVALID_REQUEST, "/before"),
         (get(&path("nobody", "")), Code::NOT_FOUND, ""),
-        (
-            get(&path("..%2f..%2fetc%2fpasswd", "")),
-            Code::NOT_FOUND,
-            "",
-        ),
+        (get(&path("..%2f..%2fetc%2fpasswd", "")), Code::NOT_FOUND, ""),
         (get(&path("%ff", "")), Code::NOT_FOUND, ""),
         (get(&path("%00", "")), Code::NOT_FOUND, ""),
-        (
-            get(&format!("{BASE}/inbox/a:b%00:1:1")),
-            Code::NOT_FOUND,
-            "",
-        ),
-        (
-            get(&format!("{BASE}/audit?operator=%00")),
-            Code::INVALID_REQUEST,
-            "/operator",
-        ),
-        (
-            get(&format!("{BASE}/audit?subject=a%1b")),
-            Code::INVALID_REQUEST,
-            "/subject",
-        ),
-        (
-            get("/internal/operations/messaging/other"),
-            Code::NOT_FOUND,
-            "",
-        ),
+        (get(&format!("{BASE}/inbox/a:b%00:1:1")), Code::NOT_FOUND, ""),
+        (get(&format!("{BASE}/audit?operator=%00")), Code::INVALID_REQUEST, "/operator"),
+        (get(&format!("{BASE}/audit?subject=a%1b")), Code::INVALID_REQUEST, "/subject"),
+        (get("/internal/operations/messaging/other"), Code::NOT_FOUND, ""),
         (get("/"), Code::NOT_FOUND, ""),
         (get(&dispositions), Code::NO_SUCH_METHOD, ""),
         (post(OUTBOX, "k", &json!({})), Code::NO_SUCH_METHOD, ""),
@@ -214,15 +104,8 @@ async fn bad_requests_have_their_code_and_change_nothing() {
         let asked = format!("{} {}", request.method(), request.uri());
         let (status, problem) = call(&router, request).await;
         let found = (status, problem["code"].as_str().unwrap_or_default());
-        assert_eq!(
-            found,
-            (code.status(), code.as_str()),
-            "{asked} {named}: {problem}"
-        );
-        assert!(
-            problem["errors"].to_string().contains(named),
-            "{asked} {named}: {problem}"
-        );
+        assert_eq!(found, (code.status(), code.as_str()), "{asked} {named}: {problem}");
+        assert!(problem["errors"].to_string().contains(named), "{asked} {named}: {problem}");
         assert_eq!(problem["request_id"].as_str().unwrap().len(), 32);
     }
     assert_eq!(harness.store.acts(), action_count);
@@ -243,36 +126,21 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         body
     };
     for (body, code, at, value) in [
-        (
-            with("HOLD", "rowVersion", json!(7)),
-            Code::CHANGED,
-            "/current/rowVersion",
-            json!(1),
-        ),
+        (with("HOLD", "rowVersion", json!(7)), Code::CHANGED, "/current/rowVersion", json!(1)),
         (
             with("HOLD", "deliveryGeneration", json!(2)),
             Code::CHANGED,
             "/current/deliveryGeneration",
             json!(1),
         ),
-        (
-            decision("ACCEPT_LEGACY"),
-            Code::NO_SUCH_STEP,
-            "/current/state",
-            json!("EXHAUSTED"),
-        ),
+        (decision("ACCEPT_LEGACY"), Code::NO_SUCH_STEP, "/current/state", json!("EXHAUSTED")),
         (
             with("SKIP_WITH_GAP", "approval", Value::Null),
             Code::NO_APPROVAL,
             "/permission",
             Value::Null,
         ),
-        (
-            decision("COMPENSATE"),
-            Code::NO_COMPENSATION,
-            "/permission",
-            Value::Null,
-        ),
+        (decision("COMPENSATE"), Code::NO_COMPENSATION, "/permission", Value::Null),
         (
             with("COMPENSATE", "compensatingEventId", json!(harness.event)),
             Code::NO_COMPENSATION,
@@ -281,50 +149,27 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
         ),
     ] {
         let (status, problem) = call(&router, post(&dispositions, "k", &body)).await;
-        assert_eq!(
-            (status, &problem["code"]),
-            (code.status(), &json!(code.as_str())),
-            "{problem}"
-        );
-        assert_eq!(
-            *problem.pointer(at).unwrap_or(&Value::Null),
-            value,
-            "{problem}"
-        );
+        assert_eq!((status, &problem["code"]), (code.status(), &json!(code.as_str())), "{problem}");
+        assert_eq!(*problem.pointer(at).unwrap_or(&Value::Null), value, "{problem}");
     }
     // A rejected request does not use up its idempotency key. After a success, the same request gets the stored response,
     // and a different one is rejected.
-    let (status, first) = call(
-        &router,
-        post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
-    )
-    .await;
+    let (status, first) =
+        call(&router, post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE"))).await;
     assert_eq!((status, &first["state"]), (StatusCode::OK, &json!("READY")));
-    let again = respond(
-        &router,
-        post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE")),
-    )
-    .await;
+    let again =
+        respond(&router, post(&dispositions, "k", &decision("REMEDIATE_AND_REQUEUE"))).await;
     assert_eq!(
         (again.body(), &again.headers()["idempotency-replayed"]),
         (&first, &"true".parse().unwrap())
     );
-    let (status, _) = call(
-        &router,
-        post(&dispositions, "k", &decision("SKIP_WITH_GAP")),
-    )
-    .await;
+    let (status, _) = call(&router, post(&dispositions, "k", &decision("SKIP_WITH_GAP"))).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY);
     // An action on an in-flight event conflicts, and the response has the time to retry.
     harness.send(&harness.event).await;
     let body = with("HOLD", "deliveryGeneration", json!(2));
     let response = respond(&router, post(&dispositions, "k2", &body)).await;
-    assert_eq!(
-        response.status(),
-        StatusCode::CONFLICT,
-        "{}",
-        response.body()
-    );
+    assert_eq!(response.status(), StatusCode::CONFLICT, "{}", response.body());
     assert!(response.headers().contains_key("retry-after"));
     assert!(response.body()["current"]["inFlightUntil"].is_string());
 }
@@ -333,10 +178,7 @@ async fn rejects_stale_invalid_and_conflicting_dispositions() {
 async fn concurrent_identical_requests_apply_once_and_get_the_same_response() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
-    let (path, body) = (
-        path(&harness.event, "/dispositions"),
-        decision("SKIP_WITH_GAP"),
-    );
+    let (path, body) = (path(&harness.event, "/dispositions"), decision("SKIP_WITH_GAP"));
     let action_count = harness.store.acts();
     let asked = (0..50).map(|_| {
         let (router, request) = (router.clone(), post(&path, "once", &body));
@@ -433,15 +275,12 @@ fn every_path_declares_its_permission() {
     let mut declared = Vec::new();
     for (path, item) in description["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
-            let requirements = operation["security"]
-                .as_array()
-                .unwrap_or_else(|| panic!("{path} declares none"));
+            let requirements =
+                operation["security"].as_array().unwrap_or_else(|| panic!("{path} declares none"));
             let scopes = requirements.last().unwrap()["token"].as_array().unwrap();
             let scopes: Vec<_> = scopes.iter().map(|scope| scope.as_str().unwrap()).collect();
             assert!(
-                scopes
-                    .iter()
-                    .all(|scope| Permission::from_name(scope).is_some()),
+                scopes.iter().all(|scope| Permission::from_name(scope).is_some()),
                 "{path} {scopes:?}"
             );
             assert!(!scopes.is_empty(), "{path}");
@@ -527,10 +366,7 @@ fn every_path_declares_its_permission() {
 
 #[test]
 fn error_code_reference_is_up_to_date() {
-    let page = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../../../docs/reference/operator-codes.md"
-    );
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/operator-codes.md");
     let mut expected = "# Operator error codes\n\n\
         The operator API, the CLI and the console report these codes. \
         A code never changes its meaning, but the message\n\
@@ -547,12 +383,8 @@ fn error_code_reference_is_up_to_date() {
         | Code | HTTP status | Message |\n|---|---|---|\n"
         .to_owned();
     for code in Code::ALL {
-        expected += &format!(
-            "| `{}` | {} | {} |\n",
-            code.as_str(),
-            code.status().as_u16(),
-            code.about()
-        );
+        expected +=
+            &format!("| `{}` | {} | {} |\n", code.as_str(), code.status().as_u16(), code.about());
     }
     if std::env::var_os("COUNTERSIGN_UPDATE").is_some() {
         return std::fs::write(page, &expected).unwrap();
@@ -568,14 +400,7 @@ async fn record_lists_ignore_unknown_parameters_and_clamp_the_limit() {
     let harness = ApiHarness::new().await;
     let router = harness.authenticated();
     for list in ["inbox", "inbox/retries"] {
-        for query in [
-            "_=1",
-            "_=1&_=2",
-            "limit=5000",
-            "limit=0",
-            "limit=-1",
-            "limit=99999999999",
-        ] {
+        for query in ["_=1", "_=1&_=2", "limit=5000", "limit=0", "limit=-1", "limit=99999999999"] {
             let (status, body) = call(&router, get(&format!("{BASE}/{list}?{query}"))).await;
             assert_eq!(status, StatusCode::OK, "{list}?{query}: {body}");
         }

@@ -16,27 +16,14 @@ use std::sync::Arc;
 
 /// Posts a request, and returns its error code or `OK`.
 async fn code(router: &Router, path: &str, key: &str, members: &Value) -> String {
-    let (_, body) = call(
-        router,
-        post(&format!("{BASE}{path}"), key, &action_body(members)),
-    )
-    .await;
+    let (_, body) = call(router, post(&format!("{BASE}{path}"), key, &action_body(members))).await;
     body["code"].as_str().unwrap_or("OK").to_owned()
 }
 
 /// Takes a step of the bulk action or erasure at `path`.
 async fn step(database: &OperatorDatabase, operator: &str, path: &str, step: &str) -> String {
-    let (router, key) = (
-        database.operator(operator),
-        uuid::Uuid::new_v4().to_string(),
-    );
-    code(
-        &router,
-        &format!("{path}/steps"),
-        &key,
-        &json!({ "step": step }),
-    )
-    .await
+    let (router, key) = (database.operator(operator), uuid::Uuid::new_v4().to_string());
+    code(&router, &format!("{path}/steps"), &key, &json!({ "step": step })).await
 }
 
 async fn state(database: &OperatorDatabase, event: &str) -> Value {
@@ -73,10 +60,7 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         assert!(page.contains("the action applies to 2"), "{page}");
         assert!(!page.contains("name=\"approval\""), "{page}");
         submit_selection(&ada, form).await;
-        assert_eq!(
-            step(database, "ada", "/bulk/k", "APPLY").await,
-            "NO_APPROVAL"
-        );
+        assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "NO_APPROVAL");
         database.finish_bulk_actions().await;
         assert_eq!(state(database, "e-1").await, "HOLD");
 
@@ -87,12 +71,9 @@ async fn skipping_several_selected_events_needs_a_second_operator() {
         assert_eq!(step(database, "bob", "/bulk/k", "APPROVE").await, "OK");
         assert_eq!(step(database, "ada", "/bulk/k", "APPLY").await, "OK");
         database.finish_bulk_actions().await;
-        for (event, expected) in [
-            ("e-1", "SKIPPED"),
-            ("e-2", "SKIPPED"),
-            ("stale", "HOLD"),
-            ("other", "HOLD"),
-        ] {
+        for (event, expected) in
+            [("e-1", "SKIPPED"), ("e-2", "SKIPPED"), ("stale", "HOLD"), ("other", "HOLD")]
+        {
             assert_eq!(state(database, event).await, expected, "{event}");
         }
     })
@@ -136,36 +117,16 @@ async fn rejects_a_list_with_a_changed_hidden_or_malformed_item() {
             ..Principal::owner("grace".parse().unwrap())
         });
         for (router, mut request, expected) in [
-            (
-                &ada,
-                json!({ "events": ["e-1@1.1", "e-2@1.2"] }),
-                "NO_SUCH_STEP",
-            ),
-            (
-                &ada,
-                json!({ "events": ["e-1@1.1", "e-1@1.1"] }),
-                "NO_SUCH_STEP",
-            ),
-            (
-                &ada,
-                json!({ "records": ["revenue:shop.events:0:1@2"] }),
-                "NO_SUCH_STEP",
-            ),
+            (&ada, json!({ "events": ["e-1@1.1", "e-2@1.2"] }), "NO_SUCH_STEP"),
+            (&ada, json!({ "events": ["e-1@1.1", "e-1@1.1"] }), "NO_SUCH_STEP"),
+            (&ada, json!({ "records": ["revenue:shop.events:0:1@2"] }), "NO_SUCH_STEP"),
             (&limited, json!({ "events": ["e-1@1.1"] }), "NO_SUCH_STEP"),
-            (
-                &limited,
-                json!({ "records": ["revenue:shop.events:0:1@1"] }),
-                "BEYOND_ROLE",
-            ),
+            (&limited, json!({ "records": ["revenue:shop.events:0:1@1"] }), "BEYOND_ROLE"),
             (&ada, json!({ "events": ["e-1"] }), "INVALID_REQUEST"),
             (&ada, json!({}), "INVALID_REQUEST"),
         ] {
             request["disposition"] = "SKIP_WITH_GAP".into();
-            assert_eq!(
-                code(router, "/selections", "k", &request).await,
-                expected,
-                "{request}"
-            );
+            assert_eq!(code(router, "/selections", "k", &request).await, expected, "{request}");
         }
         assert_eq!(database.read("/bulk").await["selections"], json!([]));
     })
@@ -177,39 +138,23 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
     with_database(async |database| {
         database.fail_event("e-1").await;
         let (approver, skip) = ("local:ada@one", json!({ "disposition": "SKIP_WITH_GAP" }));
-        assert_eq!(
-            code(&database.operator(approver), "/bulk", "b", &skip).await,
-            "OK"
-        );
+        assert_eq!(code(&database.operator(approver), "/bulk", "b", &skip).await, "OK");
         // A missing approval is not a self-approval, so it is not audited.
-        assert_eq!(
-            step(database, approver, "/bulk/b", "APPLY").await,
-            "NO_APPROVAL"
-        );
+        assert_eq!(step(database, approver, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         assert_eq!(step(database, approver, "/bulk/b", "APPROVE").await, "OK");
         let same = ["local:ada@two", "Ada@example.com"];
         for operator in same {
-            assert_eq!(
-                step(database, operator, "/bulk/b", "APPLY").await,
-                "NO_APPROVAL"
-            );
+            assert_eq!(step(database, operator, "/bulk/b", "APPLY").await, "NO_APPROVAL");
         }
         let denials = same.map(|operator| self_approval(operator, "b", "apply_bulk", approver));
         assert_eq!(database.audited("denied").await, denials);
         for (operator, offered) in [(approver, false), (same[1], false), ("bob", true)] {
             let page = get_page(&database.operator(operator), "/console/bulk/b").await;
-            assert_eq!(
-                page.contains("/console/bulk/b/apply"),
-                offered,
-                "{operator}"
-            );
+            assert_eq!(page.contains("/console/bulk/b/apply"), offered, "{operator}");
             assert_eq!(page.contains("you approved it"), !offered, "{operator}");
         }
 
-        assert_eq!(
-            step(database, "local:bob@one", "/bulk/b", "APPLY").await,
-            "OK"
-        );
+        assert_eq!(step(database, "local:bob@one", "/bulk/b", "APPLY").await, "OK");
         database.finish_bulk_actions().await;
         assert_eq!(state(database, "e-1").await, "SKIPPED");
     })
@@ -220,15 +165,9 @@ async fn a_local_user_on_two_hosts_cannot_approve_and_apply_a_bulk_skip() {
 async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
     with_database(async |database| {
         database.fail_event("e-1").await;
-        let (ada, subject) = (
-            database.operator("local:ada@one"),
-            json!({ "aggregate": "e-1" }),
-        );
+        let (ada, subject) = (database.operator("local:ada@one"), json!({ "aggregate": "e-1" }));
         assert_eq!(code(&ada, "/erasures", "x", &subject).await, "OK");
-        assert_eq!(
-            step(database, "local:ada@two", "/erasures/x", "APPROVE").await,
-            "NO_APPROVAL"
-        );
+        assert_eq!(step(database, "local:ada@two", "/erasures/x", "APPROVE").await, "NO_APPROVAL");
         let denial = self_approval("local:ada@two", "x", "approve_erasure", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
         database
@@ -237,11 +176,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
             .unwrap();
         for (operator, offered) in [("Ada@example.com", false), ("bob", true)] {
             let page = get_page(&database.operator(operator), "/console/erasures/x").await;
-            assert_eq!(
-                page.contains("/console/erasures/x/approve"),
-                offered,
-                "{operator}"
-            );
+            assert_eq!(page.contains("/console/erasures/x/approve"), offered, "{operator}");
         }
 
         for (approver, starter, allowed) in [
@@ -256,9 +191,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
                  SET state = 'RUNNING', approved_by = '{approver}', applied_by = '{starter}'"
             );
             let error = database.execute(&start).await.err();
-            let violated = error
-                .as_ref()
-                .and_then(|error| error.as_database_error()?.constraint());
+            let violated = error.as_ref().and_then(|error| error.as_database_error()?.constraint());
             let expected = (!allowed).then_some("erasure_needs_two_users");
             assert_eq!((error.is_none(), violated), (allowed, expected), "{start}");
         }
@@ -270,10 +203,7 @@ async fn the_api_and_the_database_refuse_a_self_approved_erasure() {
 async fn the_console_offers_a_replays_steps_only_to_operators_who_may_take_them() {
     with_database(async |database| {
         let replay = json!({ "consumer": "billing", "topic": "shop.events", "anew": true });
-        assert_eq!(
-            code(&database.operator("ada"), "/replays", "r", &replay).await,
-            "OK"
-        );
+        assert_eq!(code(&database.operator("ada"), "/replays", "r", &replay).await, "OK");
         let count = "UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
         database.execute(count).await.unwrap();
         let offers = async |operator: &str, word: &str| {
@@ -334,17 +264,10 @@ async fn a_local_user_on_two_hosts_cannot_plan_and_approve_a_cutover() {
         let planned = runner.plan(&Rehearsal, &by("local:ada@one")).await.unwrap();
         let refused = runner.approve(planned.id, &by("local:ada@two")).await;
         assert!(matches!(refused, Err(Error::Rejected(_))), "{refused:?}");
-        let denial = self_approval(
-            "local:ada@two",
-            "cutover-1",
-            "approve_cutover",
-            "local:ada@one",
-        );
+        let denial =
+            self_approval("local:ada@two", "cutover-1", "approve_cutover", "local:ada@one");
         assert_eq!(database.audited("denied").await, [denial]);
-        runner
-            .approve(planned.id, &by("local:bob@two"))
-            .await
-            .unwrap();
+        runner.approve(planned.id, &by("local:bob@two")).await.unwrap();
     })
     .await;
 }

@@ -12,20 +12,12 @@ use serde_json::{Value, json};
 
 /// Previews a bulk action.
 async fn select(router: &Router, id: &str, members: &Value) -> (StatusCode, Value) {
-    call(
-        router,
-        post(&format!("{BASE}/bulk"), id, &action_body(members)),
-    )
-    .await
+    call(router, post(&format!("{BASE}/bulk"), id, &action_body(members))).await
 }
 
 async fn step(router: &Router, id: &str, step: &str, key: &str) -> (StatusCode, Value) {
     let path = format!("{BASE}/bulk/{id}/steps");
-    call(
-        router,
-        post(&path, key, &action_body(&json!({ "step": step }))),
-    )
-    .await
+    call(router, post(&path, key, &action_body(&json!({ "step": step })))).await
 }
 
 async fn get_json(router: &Router, path: &str) -> Value {
@@ -55,33 +47,22 @@ async fn a_cause_has_a_runbook_and_a_filter_for_its_events() {
 #[tokio::test]
 async fn previews_and_applies_a_bulk_requeue() {
     let harness = ApiHarness::new().await;
-    let on_call = harness.with_permissions(
-        &[Permission::Read, Permission::Dispose],
-        Some("shop-events"),
-    );
+    let on_call =
+        harness.with_permissions(&[Permission::Read, Permission::Dispose], Some("shop-events"));
     let requeue = json!({ "disposition": "REMEDIATE_AND_REQUEUE", "events": { "failure": "RECORD_TOO_LARGE" } });
     let (status, selected) = select(&on_call, "one", &requeue).await;
     assert_eq!((status, &selected["matched"]), (StatusCode::OK, &json!(1)));
     let progress = get_json(&on_call, "/bulk/one").await;
     assert_eq!(progress["state"], "PREVIEWED");
-    assert_eq!(
-        get_json(&on_call, "/bulk").await["selections"],
-        json!([progress])
-    );
+    assert_eq!(get_json(&on_call, "/bulk").await["selections"], json!([progress]));
     // The filter is narrowed to the role's destinations.
     assert_eq!(progress["events"]["destinations"], json!(["shop-events"]));
 
     // Another operator sees a bulk action only if their role covers its whole filter.
     let elsewhere = harness.with_permissions(Permission::ALL, Some("mail"));
     assert_eq!(get_json(&elsewhere, "/bulk").await["selections"], json!([]));
-    assert_eq!(
-        step(&elsewhere, "one", "APPLY", "k").await.0,
-        StatusCode::NOT_FOUND
-    );
-    assert_eq!(
-        select(&elsewhere, "none", &requeue).await.0,
-        StatusCode::NOT_FOUND
-    );
+    assert_eq!(step(&elsewhere, "one", "APPLY", "k").await.0, StatusCode::NOT_FOUND);
+    assert_eq!(select(&elsewhere, "none", &requeue).await.0, StatusCode::NOT_FOUND);
     let reader = harness.with_permissions(&[Permission::Read], None);
     let (status, problem) = step(&reader, "one", "APPLY", "k").await;
     assert_eq!(
@@ -89,26 +70,17 @@ async fn previews_and_applies_a_bulk_requeue() {
         (StatusCode::FORBIDDEN, &json!("outbox:disposition"))
     );
 
-    assert_eq!(
-        step(&on_call, "one", "APPLY", "two").await.0,
-        StatusCode::OK
-    );
+    assert_eq!(step(&on_call, "one", "APPLY", "two").await.0, StatusCode::OK);
     assert_eq!(
         step(&on_call, "one", "APPLY", "two").await.0,
         StatusCode::OK,
         "a repeated request is idempotent"
     );
     let (status, problem) = step(&on_call, "one", "APPLY", "three").await;
-    assert_eq!(
-        (status, &problem["current"]["state"]),
-        (StatusCode::CONFLICT, &json!("RUNNING"))
-    );
+    assert_eq!((status, &problem["current"]["state"]), (StatusCode::CONFLICT, &json!("RUNNING")));
     while harness.store.advance(10).await.unwrap() > 0 {}
     let progress = get_json(&on_call, "/bulk/one").await;
-    assert_eq!(
-        (&progress["state"], &progress["applied"]),
-        (&json!("DONE"), &json!(1))
-    );
+    assert_eq!((&progress["state"], &progress["applied"]), (&json!("DONE"), &json!(1)));
 }
 
 #[tokio::test]
@@ -128,25 +100,15 @@ async fn a_bulk_skip_needs_a_second_operators_approval() {
     ] {
         let key = format!("{}{}", step_name, harness.store.acts());
         let (_, response) = step(router, "one", step_name, &key).await;
-        assert_eq!(
-            response["code"].as_str().unwrap_or_default(),
-            code,
-            "{response}"
-        );
+        assert_eq!(response["code"].as_str().unwrap_or_default(), code, "{response}");
     }
     while harness.store.advance(10).await.unwrap() > 0 {}
     let details = get_json(&ada, &format!("/outbox/{}", harness.event)).await;
     assert_eq!(details["state"], "SKIPPED");
-    assert!(
-        details["history"].to_string().contains("approved by eve"),
-        "{details}"
-    );
+    assert!(details["history"].to_string().contains("approved by eve"), "{details}");
     let skips = get_json(&ada, "/audit?action=skip&reference=INC-1").await;
     let number = &skips["rows"][0]["number"];
-    assert_eq!(
-        skips["approvals"],
-        json!([{ "number": number, "approvedBy": "eve" }])
-    );
+    assert_eq!(skips["approvals"], json!([{ "number": number, "approvedBy": "eve" }]));
     for other in ["reference=INC-2", "since=2999-01-01T00:00:00Z"] {
         let none = get_json(&ada, &format!("/audit?action=skip&{other}")).await;
         assert_eq!(none["rows"], json!([]), "{other}");
@@ -161,16 +123,8 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
     let freeze = |frozen: bool| action_body(&json!({ "frozen": frozen }));
     for number in 0..5 {
         let (path, key) = (format!("{BASE}/admission"), format!("k{number}"));
-        assert_eq!(
-            call(&ada, post(&path, &key, &freeze(number % 2 == 0)))
-                .await
-                .0,
-            StatusCode::OK
-        );
-        assert_eq!(
-            call(&reader, post(&path, &key, &freeze(true))).await.0,
-            StatusCode::FORBIDDEN
-        );
+        assert_eq!(call(&ada, post(&path, &key, &freeze(number % 2 == 0))).await.0, StatusCode::OK);
+        assert_eq!(call(&reader, post(&path, &key, &freeze(true))).await.0, StatusCode::FORBIDDEN);
     }
     let (mut check, mut next) = (AuditCheck::default(), Some("0".to_owned()));
     while let Some(cursor) = next {
@@ -182,18 +136,11 @@ async fn the_audit_is_read_page_by_page_and_can_be_verified() {
         next = page.next_cursor;
     }
     assert_eq!(check.end(None), Ok(10), "denials are audited too");
-    let last = get_json(
-        &ada,
-        "/audit?first=newest&operator=ada&subject=outbox&limit=1",
-    )
-    .await;
+    let last = get_json(&ada, "/audit?first=newest&operator=ada&subject=outbox&limit=1").await;
     assert_eq!(last["rows"][0]["number"], 9);
     for (router, code) in [
         (&reader, "MISSING_PERMISSION"),
-        (
-            &harness.with_permissions(Permission::ALL, Some("shop-events")),
-            "BEYOND_ROLE",
-        ),
+        (&harness.with_permissions(Permission::ALL, Some("shop-events")), "BEYOND_ROLE"),
     ] {
         let (_, problem) = call(router, get(&format!("{BASE}/audit"))).await;
         assert_eq!(problem["code"], code);

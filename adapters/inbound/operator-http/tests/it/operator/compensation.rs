@@ -88,9 +88,7 @@ async fn queue(database: &OperatorDatabase) -> Vec<String> {
 }
 
 fn detail(problem: &Value) -> &str {
-    problem["detail"]
-        .as_str()
-        .unwrap_or_else(|| panic!("{problem}"))
+    problem["detail"].as_str().unwrap_or_else(|| panic!("{problem}"))
 }
 
 #[tokio::test]
@@ -121,14 +119,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
                        UPDATE countersign.outbox_delivery SET resent_at = now() \
                        WHERE aggregate_id = 'd'";
         database.execute(changes).await.unwrap();
-        act(
-            database,
-            "ada",
-            "/outbox/a-failed/legal-hold",
-            "hold",
-            json!({ "held": true }),
-        )
-        .await;
+        act(database, "ada", "/outbox/a-failed/legal-hold", "hold", json!({ "held": true })).await;
         let envelope = "SELECT convert_from(envelope_bytes, 'UTF8') \
                         FROM countersign.outbox_event WHERE event_id = 'a-failed'";
         let original = database.texts(envelope).await;
@@ -139,14 +130,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
             ("3", "another destination, aggregate type"),
             ("two", "/toVersion: must be a whole number"),
         ] {
-            let problem = act(
-                database,
-                "ada",
-                PREVIEW,
-                "k",
-                json!({ "toVersion": version }),
-            )
-            .await;
+            let problem = act(database, "ada", PREVIEW, "k", json!({ "toVersion": version })).await;
             assert!(problem.to_string().contains(expected), "{problem}");
         }
         let skip = json!({ "disposition": "SKIP_WITH_GAP", "events": { "tenants": ["acme"] } });
@@ -165,14 +149,7 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
                 "1 of the events, because their stored envelopes are corrupt",
             ])
         );
-        let alone = act(
-            database,
-            "ada",
-            "/bulk/fix/steps",
-            "k",
-            json!({ "step": "APPLY" }),
-        )
-        .await;
+        let alone = act(database, "ada", "/bulk/fix/steps", "k", json!({ "step": "APPLY" })).await;
         assert_eq!(alone["code"], "NO_APPROVAL");
         let page = get_page(&database.operator("bob"), "/console/bulk/fix").await;
         assert!(
@@ -184,18 +161,10 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
         start(database, "fix").await;
         let released = "SELECT bulk_id FROM countersign.outbox_bulk \
                         WHERE state = 'RUNNING' AND NOT filter::jsonb ? 'republish'";
-        assert_eq!(
-            database.texts(released).await,
-            [""; 0],
-            "release b0d819f4 would process it"
-        );
+        assert_eq!(database.texts(released).await, [""; 0], "release b0d819f4 would process it");
         database.finish_bulk_actions().await;
         let bulk = database.read("/bulk/fix").await;
-        assert_eq!(
-            (&bulk["state"], &bulk["applied"]),
-            (&json!("DONE"), &json!(4)),
-            "{bulk}"
-        );
+        assert_eq!((&bulk["state"], &bulk["applied"]), (&json!("DONE"), &json!(4)), "{bulk}");
         assert_eq!(
             queue(database).await,
             [
@@ -232,23 +201,14 @@ async fn replaces_failed_parked_and_pending_invalid_events_in_place() {
 
         // The earlier skip selected version 1.1 of the failed event. The replacement now has that version too.
         let hold = json!({ "disposition": "HOLD", "deliveryGeneration": 1, "rowVersion": 0 });
-        act(
-            database,
-            "ada",
-            &format!("/outbox/{id}/dispositions"),
-            "hold-new",
-            hold,
-        )
-        .await;
+        act(database, "ada", &format!("/outbox/{id}/dispositions"), "hold-new", hold).await;
         let skip = run(database, "skip").await;
         assert_eq!(
             (&skip["applied"], &skip["refusals"][0]["eventId"]),
             (&json!(0), &json!("a-failed")),
             "{skip}"
         );
-        let audit = database
-            .texts("SELECT details FROM countersign.outbox_audit")
-            .await;
+        let audit = database.texts("SELECT details FROM countersign.outbox_audit").await;
         assert!(!audit.concat().contains("SECRET"));
     })
     .await;
@@ -278,13 +238,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
             [1, 1, 1],
             "{bulk}"
         );
-        assert!(
-            bulk["refusals"][0]["why"]
-                .as_str()
-                .unwrap()
-                .contains("erasure"),
-            "{bulk}"
-        );
+        assert!(bulk["refusals"][0]["why"].as_str().unwrap().contains("erasure"), "{bulk}");
         assert_eq!(database.read("/outbox/erasing").await["state"], "HOLD");
 
         let replacement = "SELECT convert_from(envelope_bytes, 'UTF8') \
@@ -298,14 +252,7 @@ async fn leaves_erased_events_out_and_repeats_its_ids_after_a_restore() {
             SELECT position >> 16 & 7, lane, 1, position FROM backup";
         database.execute(restore).await.unwrap();
         assert_eq!(database.texts(replacement).await, [""; 0]);
-        act(
-            database,
-            "ada",
-            PREVIEW,
-            "again",
-            json!({ "toVersion": "2" }),
-        )
-        .await;
+        act(database, "ada", PREVIEW, "again", json!({ "toVersion": "2" })).await;
         run(database, "again").await;
         assert_eq!((first.len(), database.texts(replacement).await), (1, first));
     })
@@ -378,11 +325,7 @@ async fn exports_every_selected_event_with_an_audit_row() {
 
         let mut reader = Principal::owner("eve".parse().unwrap());
         reader.permissions.remove(&Permission::Payload);
-        let request = post(
-            &format!("{BASE}/bulk/skip/export"),
-            "k",
-            &action_body(&json!({})),
-        );
+        let request = post(&format!("{BASE}/bulk/skip/export"), "k", &action_body(&json!({})));
         assert_eq!(
             call(&database.principal(reader), request).await.1["code"],
             "MISSING_PERMISSION"
@@ -392,17 +335,10 @@ async fn exports_every_selected_event_with_an_audit_row() {
         let console = database.operator("ada");
         let url = "/console/bulk/skip/export";
         assert!(get_page(&console, "/console/bulk/skip").await.contains(url));
-        assert!(
-            get_page(&console, url)
-                .await
-                .contains("countersign bulk export skip")
-        );
-        let file = respond(
-            &console,
-            signed_in(Request::post(url)),
-            "key=k&reference=INC-1&reason=copy",
-        )
-        .await;
+        assert!(get_page(&console, url).await.contains("countersign bulk export skip"));
+        let file =
+            respond(&console, signed_in(Request::post(url)), "key=k&reference=INC-1&reason=copy")
+                .await;
         assert_eq!(file.headers()["cache-control"], "no-store");
         let envelopes = file.body().lines().map(|line| {
             let line: Value = serde_json::from_str(line).unwrap();
@@ -412,10 +348,7 @@ async fn exports_every_selected_event_with_an_audit_row() {
                       FROM countersign.outbox_event ORDER BY position";
         assert_eq!(envelopes.collect::<Vec<_>>(), database.texts(stored).await);
         let audited = database.audited("export_payload").await;
-        assert_eq!(
-            (audited.len(), &*audited[200]),
-            (201, r#"ada e-201 {"bulkId":"skip"}"#)
-        );
+        assert_eq!((audited.len(), &*audited[200]), (201, r#"ada e-201 {"bulkId":"skip"}"#));
     })
     .await;
 }
@@ -435,10 +368,7 @@ async fn reports_a_contract_only_when_a_large_share_of_its_events_fails() {
         };
         let shares = async || {
             let failing = database.store.failing_contracts().await.unwrap();
-            failing
-                .iter()
-                .map(|one| (one.failed, one.events))
-                .collect::<Vec<_>>()
+            failing.iter().map(|one| (one.failed, one.events)).collect::<Vec<_>>()
         };
         append("sparse", 200).await;
         park(database, "^sparse-.*0$", "").await;
@@ -546,11 +476,7 @@ async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
         let failures = async |id: &str| {
             let mut event = database.read(&format!("/outbox/{id}")).await;
             let entries: Vec<Value> = serde_json::from_value(event["timeline"].take()).unwrap();
-            Vec::from_iter(
-                entries
-                    .into_iter()
-                    .filter(|entry| entry["stage"] == "publish"),
-            )
+            Vec::from_iter(entries.into_iter().filter(|entry| entry["stage"] == "publish"))
         };
         let before = failures("failed").await;
         assert_eq!(before.len(), 1);
@@ -559,11 +485,7 @@ async fn a_compensated_event_keeps_its_failure_and_its_replacement_has_none() {
         assert_eq!(failures("failed").await, before);
         let replacement =
             "SELECT event_id FROM countersign.outbox_event WHERE event_id <> 'failed'";
-        assert!(
-            failures(&database.texts(replacement).await[0])
-                .await
-                .is_empty()
-        );
+        assert!(failures(&database.texts(replacement).await[0]).await.is_empty());
     })
     .await;
 }

@@ -32,12 +32,7 @@ pub(super) fn signed_in(request: request::Builder) -> request::Builder {
 
 pub(super) async fn get_page(router: &Router, path: &str) -> String {
     let response = respond(router, signed_in(Request::get(path)), "").await;
-    assert_eq!(
-        response.status(),
-        StatusCode::OK,
-        "{path}: {}",
-        response.body()
-    );
+    assert_eq!(response.status(), StatusCode::OK, "{path}: {}", response.body());
     response.into_body()
 }
 
@@ -65,28 +60,14 @@ async fn pages_render_their_expected_content() {
         ),
         (
             "/console/controls".to_owned(),
-            vec![
-                "/console/outbox/freeze",
-                "Switch authority",
-                "/console/actions/force_handover",
-            ],
+            vec!["/console/outbox/freeze", "Switch authority", "/console/actions/force_handover"],
         ),
         (
             "/console/events?state=&limit=1".to_owned(),
-            vec![
-                event,
-                "title=\"EXHAUSTED\">Exhausted<",
-                "/console/runbooks/RECORD_TOO_LARGE",
-            ],
+            vec![event, "title=\"EXHAUSTED\">Exhausted<", "/console/runbooks/RECORD_TOO_LARGE"],
         ),
-        (
-            "/console/events?state=SKIPPED".to_owned(),
-            vec!["No events match."],
-        ),
-        (
-            "/console/events?before=yesterday".to_owned(),
-            vec!["INVALID_REQUEST", "/before"],
-        ),
+        ("/console/events?state=SKIPPED".to_owned(), vec!["No events match."]),
+        ("/console/events?before=yesterday".to_owned(), vec!["INVALID_REQUEST", "/before"]),
         (
             format!("/console/events/{event}"),
             vec![
@@ -98,20 +79,13 @@ async fn pages_render_their_expected_content() {
         ),
         (
             format!("/console/events/{event}/skip"),
-            vec![
-                "Abandons this event permanently.",
-                "value=\"1.1\"",
-                "--approval APPROVAL",
-            ],
+            vec!["Abandons this event permanently.", "value=\"1.1\"", "--approval APPROVAL"],
         ),
         (
             "/console/outbox/fence?kind=SCOPE&name=a%20%3Cb%3E".to_owned(),
             vec!["aggregates pause 'a &lt;b&gt;'"],
         ),
-        (
-            "/console/outbox/epoch".to_owned(),
-            vec!["freeze appends first"],
-        ),
+        ("/console/outbox/epoch".to_owned(), vec!["freeze appends first"]),
         (
             "/console/select/skip?failure=RECORD_TOO_LARGE&tenant=".to_owned(),
             vec!["countersign events skip --all --failure RECORD_TOO_LARGE --reference REFERENCE"],
@@ -119,21 +93,10 @@ async fn pages_render_their_expected_content() {
         ("/console/inbox".to_owned(), vec!["No records are held."]),
         (
             "/console/scopes".to_owned(),
-            vec![
-                event,
-                "EXHAUSTED",
-                "Blocked by",
-                "/console/runbooks/RECORD_TOO_LARGE",
-            ],
+            vec![event, "EXHAUSTED", "Blocked by", "/console/runbooks/RECORD_TOO_LARGE"],
         ),
-        (
-            "/console/bulk".to_owned(),
-            vec!["No bulk actions yet", "countersign bulk list"],
-        ),
-        (
-            "/console/replays".to_owned(),
-            vec!["No replays yet", "/console/replays/count\""],
-        ),
+        ("/console/bulk".to_owned(), vec!["No bulk actions yet", "countersign bulk list"]),
+        ("/console/replays".to_owned(), vec!["No replays yet", "/console/replays/count\""]),
         (
             "/console/replays/count?consumer=billing&anew=true&events=e-1++e-2&partition=3"
                 .to_owned(),
@@ -142,20 +105,14 @@ async fn pages_render_their_expected_content() {
                 "<option value=\"true\" selected>",
             ],
         ),
-        (
-            "/console/audit?operator=nobody".to_owned(),
-            vec!["No audit rows match."],
-        ),
+        ("/console/audit?operator=nobody".to_owned(), vec!["No audit rows match."]),
     ] {
         let page = get_page(&router, &path).await;
         for part in parts {
             assert!(page.contains(part), "{path} lacks {part}\n{page}");
         }
         // The Content Security Policy would block inline styles and scripts.
-        assert!(
-            !page.contains(" style=") && !page.contains("<script>"),
-            "{path}\n{page}"
-        );
+        assert!(!page.contains(" style=") && !page.contains("<script>"), "{path}\n{page}");
     }
     let overview = get_page(&router, "/console").await;
     assert!(!overview.contains("Freeze appends") && !overview.contains("Switch authority"));
@@ -185,13 +142,7 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
     let wanted = "/console/events?state=HOLD";
     let asked = respond(&router, Request::get(wanted), "").await;
     assert_eq!(asked.status(), StatusCode::UNAUTHORIZED);
-    assert!(
-        asked
-            .body()
-            .contains(&format!("name=\"to\" value=\"{wanted}\"")),
-        "{}",
-        asked.body()
-    );
+    assert!(asked.body().contains(&format!("name=\"to\" value=\"{wanted}\"")), "{}", asked.body());
     let policy = asked.headers()["content-security-policy"].to_str().unwrap();
     assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
     let sign_in = |token: &str, to: &str| {
@@ -200,10 +151,7 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
         let router = router.clone();
         async move { respond(&router, request, &form).await }
     };
-    assert_eq!(
-        sign_in("other", wanted).await.status(),
-        StatusCode::UNAUTHORIZED
-    );
+    assert_eq!(sign_in("other", wanted).await.status(), StatusCode::UNAUTHORIZED);
     for (to, location) in [
         ("/console/events?state=HOLD", wanted),
         ("https://elsewhere.example/console", "/console"),
@@ -221,33 +169,17 @@ async fn requires_sign_in_and_returns_to_the_requested_page() {
     let signed_out =
         Request::post("/console/outbox/freeze").header("sec-fetch-site", "same-origin");
     let signed_out = respond(&router, signed_out, FORM).await;
-    assert!(
-        signed_out.body().contains("reason=it+is+a+test"),
-        "{}",
-        signed_out.body()
-    );
+    assert!(signed_out.body().contains("reason=it+is+a+test"), "{}", signed_out.body());
     let filtered = "/console/select/requeue?failure=RECORD_TOO_LARGE";
     let signed_out = Request::post(filtered).header("sec-fetch-site", "same-origin");
     let signed_out = respond(&router, signed_out, FORM).await;
-    assert!(
-        signed_out.body().contains("failure=RECORD_TOO_LARGE"),
-        "{}",
-        signed_out.body()
-    );
+    assert!(signed_out.body().contains("failure=RECORD_TOO_LARGE"), "{}", signed_out.body());
     // A cross-site link arrives without the `SameSite` cookie, so the page reloads itself.
     let link = Request::get(wanted).header("sec-fetch-site", "cross-site");
-    assert!(
-        respond(&router, link, "")
-            .await
-            .body()
-            .contains("http-equiv=\"refresh\"")
-    );
+    assert!(respond(&router, link, "").await.body().contains("http-equiv=\"refresh\""));
     // The API takes no cookie.
     let api = signed_in(Request::get("/internal/operations/messaging/outbox"));
-    assert_eq!(
-        respond(&router, api, "").await.status(),
-        StatusCode::UNAUTHORIZED
-    );
+    assert_eq!(respond(&router, api, "").await.status(), StatusCode::UNAUTHORIZED);
 }
 
 #[tokio::test]
@@ -256,39 +188,21 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
     let router = harness.authenticated();
     let event = EventId::parse(&harness.event).unwrap();
     let act = |word: &str| signed_in(Request::post(format!("/console/events/{event}/{word}")));
-    let state = async || {
-        harness
-            .store
-            .story(&event)
-            .await
-            .unwrap()
-            .unwrap()
-            .standing
-            .state
-    };
+    let state = async || harness.store.story(&event).await.unwrap().unwrap().standing.state;
     // A form from another site or of unknown origin is rejected.
-    for (name, value) in [
-        ("sec-fetch-site", "same-site"),
-        ("origin", "http://other.example"),
-        ("x-no", "site"),
-    ] {
+    for (name, value) in
+        [("sec-fetch-site", "same-site"), ("origin", "http://other.example"), ("x-no", "site")]
+    {
         let other = Request::post(format!("/console/events/{event}/hold"))
             .header("cookie", format!("countersign={TOKEN}"))
             .header("host", "here.example")
             .header(name, value);
-        assert_eq!(
-            respond(&router, other, FORM).await.status(),
-            StatusCode::FORBIDDEN
-        );
+        assert_eq!(respond(&router, other, FORM).await.status(), StatusCode::FORBIDDEN);
     }
     let refused = respond(&router, act("skip"), FORM).await;
     assert_eq!(refused.status(), StatusCode::UNPROCESSABLE_ENTITY);
-    for kept in [
-        "NO_APPROVAL",
-        "value=\"it is a test\"",
-        "value=\"k\"",
-        "--reason 'it is a test'",
-    ] {
+    for kept in ["NO_APPROVAL", "value=\"it is a test\"", "value=\"k\"", "--reason 'it is a test'"]
+    {
         assert!(refused.body().contains(kept), "{kept}\n{}", refused.body());
     }
     let invalid_key = respond(&router, act("hold"), &FORM.replace("key=k", "key=%01")).await;
@@ -298,28 +212,15 @@ async fn a_form_applies_once_and_only_to_the_displayed_version() {
     for _ in 0..2 {
         let done = respond(&router, act("hold"), FORM).await;
         assert_eq!(done.status(), StatusCode::SEE_OTHER, "{}", done.body());
-        assert_eq!(
-            done.headers()["location"],
-            format!("/console/events/{event}#latest")
-        );
+        assert_eq!(done.headers()["location"], format!("/console/events/{event}#latest"));
     }
-    assert_eq!(
-        (state().await, harness.store.acts()),
-        (State::Hold, action_count + 1)
-    );
+    assert_eq!((state().await, harness.store.acts()), (State::Hold, action_count + 1));
     // A form with a stale version is rejected, and the page shows the current version.
     let stale = respond(&router, act("requeue"), &FORM.replace("key=k", "key=other")).await;
     assert_eq!(stale.status(), StatusCode::PRECONDITION_FAILED);
-    assert!(
-        stale.body().contains("generation 1, version 2"),
-        "{}",
-        stale.body()
-    );
+    assert!(stale.body().contains("generation 1, version 2"), "{}", stale.body());
     let page = get_page(&router, &format!("/console/events/{event}")).await;
-    assert!(
-        page.contains("it is a test (INC-1)") && page.contains("id=\"latest\""),
-        "{page}"
-    );
+    assert!(page.contains("it is a test (INC-1)") && page.contains("id=\"latest\""), "{page}");
 }
 
 /// The filter survives a validation error, and the preview shows it.
@@ -336,10 +237,7 @@ async fn a_bulk_form_keeps_its_filter() {
     let selected = respond(&router, signed_in(Request::post(filtered)), FORM).await;
     let selection = selected.headers()["location"].to_str().unwrap();
     let page = get_page(&router, selection).await;
-    assert!(
-        page.contains("1 aggregate: failure RECORD_TOO_LARGE"),
-        "{page}"
-    );
+    assert!(page.contains("1 aggregate: failure RECORD_TOO_LARGE"), "{page}");
 }
 
 #[tokio::test]
@@ -348,20 +246,11 @@ async fn shows_a_payload_only_after_a_reason_is_given() {
     let router = harness.authenticated();
     let event = &harness.event;
     let details = get_page(&router, &format!("/console/events/{event}")).await;
-    assert!(
-        details.contains("Read payload") && !details.contains("<pre"),
-        "{details}"
-    );
-    assert!(
-        details.contains("appended by <strong>shop</strong>"),
-        "{details}"
-    );
+    assert!(details.contains("Read payload") && !details.contains("<pre"), "{details}");
+    assert!(details.contains("appended by <strong>shop</strong>"), "{details}");
     let location = format!("/console/events/{event}/payload");
     let form = get_page(&router, &location).await;
-    assert!(
-        form.contains("classifies as internal") && !form.contains("<pre"),
-        "{form}"
-    );
+    assert!(form.contains("classifies as internal") && !form.contains("<pre"), "{form}");
     let without_reason = respond(&router, signed_in(Request::post(&location)), "key=k").await;
     assert_eq!(without_reason.status(), StatusCode::BAD_REQUEST);
     let shown = respond(&router, signed_in(Request::post(&location)), FORM).await;
@@ -376,12 +265,9 @@ async fn shows_a_payload_only_after_a_reason_is_given() {
 async fn a_form_error_names_and_marks_its_field() {
     let harness = ApiHarness::new().await;
     let form = signed_in(Request::post("/console/select/requeue"));
-    let response = respond(
-        &harness.authenticated(),
-        form,
-        "key=k&reference=INC+1&reason=test&canary=ten",
-    )
-    .await;
+    let response =
+        respond(&harness.authenticated(), form, "key=k&reference=INC+1&reason=test&canary=ten")
+            .await;
     assert_eq!(response.status(), StatusCode::BAD_REQUEST);
     let page = response.body();
     for error in [
@@ -404,15 +290,10 @@ async fn serves_every_runbook_with_working_links() {
         let path = format!("/console/runbooks/{}", file.unwrap().file_name().display());
         let response = respond(&router, Request::get(&path), "").await;
         assert_eq!(response.status(), StatusCode::OK, "{path}");
-        let policy = response.headers()["content-security-policy"]
-            .to_str()
-            .unwrap();
+        let policy = response.headers()["content-security-policy"].to_str().unwrap();
         assert!(policy.starts_with("default-src 'none'"), "{path}");
         let page = response.body();
-        assert!(
-            !page.contains(" style=") && !page.contains("Sign out"),
-            "{page}"
-        );
+        assert!(!page.contains(" style=") && !page.contains("Sign out"), "{page}");
         assert_eq!(page.matches("<h1").count(), 1, "{path}");
         let article = page.split_once("<article").unwrap().1;
         for link in article.split("href=\"").skip(1) {
@@ -422,10 +303,7 @@ async fn serves_every_runbook_with_working_links() {
             }
             let (target, anchor) = link.split_once('#').unwrap_or((link, "main"));
             let target = get_page(&router, if target.is_empty() { &path } else { target }).await;
-            assert!(
-                target.contains(&format!("id=\"{anchor}\"")),
-                "{path} links to {link}"
-            );
+            assert!(target.contains(&format!("id=\"{anchor}\"")), "{path} links to {link}");
         }
     }
 }

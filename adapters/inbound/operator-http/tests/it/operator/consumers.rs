@@ -19,32 +19,15 @@ async fn responses_need_the_payload_permission_and_are_audited() {
     with_database(async |database| {
         database.hold_record(1).await;
         database.execute(ANSWERED).await.unwrap();
-        let (page, form) = (
-            format!("/console/inbox/{RECORD}"),
-            format!("/console/inbox/{RECORD}/responses"),
-        );
-        let (owner, reader) = (
-            database.operator("ada"),
-            database.role(&[Permission::Read], None),
-        );
+        let (page, form) =
+            (format!("/console/inbox/{RECORD}"), format!("/console/inbox/{RECORD}/responses"));
+        let (owner, reader) = (database.operator("ada"), database.role(&[Permission::Read], None));
         for (router, allowed) in [(&owner, true), (&reader, false)] {
             let shown = get_page(router, &page).await;
-            assert_eq!(
-                shown.contains(&format!("href=\"{form}\"")),
-                allowed,
-                "{shown}"
-            );
-            assert!(
-                shown.contains("answered 422") && !shown.contains("hunter2"),
-                "{shown}"
-            );
+            assert_eq!(shown.contains(&format!("href=\"{form}\"")), allowed, "{shown}");
+            assert!(shown.contains("answered 422") && !shown.contains("hunter2"), "{shown}");
             let read = respond(router, signed_in(Request::post(&form)), FORM).await;
-            assert_eq!(
-                read.status() == StatusCode::FORBIDDEN,
-                !allowed,
-                "{}",
-                read.body()
-            );
+            assert_eq!(read.status() == StatusCode::FORBIDDEN, !allowed, "{}", read.body());
             assert_eq!(
                 read.body().contains("<pre>&lt;b&gt;hunter2</pre>"),
                 allowed,
@@ -58,10 +41,7 @@ async fn responses_need_the_payload_permission_and_are_audited() {
             ["ada revenue:shop.events:0:1 {}"]
         );
         for path in ["/inbox", &format!("/inbox/{RECORD}"), "/audit"] {
-            assert!(
-                !database.read(path).await.to_string().contains("hunter2"),
-                "{path}"
-            );
+            assert!(!database.read(path).await.to_string().contains("hunter2"), "{path}");
         }
     })
     .await;
@@ -97,15 +77,9 @@ async fn does_not_offer_to_retry_a_record_that_is_being_retried() {
         let retry = format!("href=\"{page}/retry\"");
         assert!(get_page(&router, &page).await.contains(&retry));
         let request = action_body(&json!({ "disposition": "RETRY", "rowVersion": 1 }));
-        let (status, outcome) = call(
-            &router,
-            post(
-                &format!("{BASE}/inbox/{RECORD}/dispositions"),
-                "k",
-                &request,
-            ),
-        )
-        .await;
+        let (status, outcome) =
+            call(&router, post(&format!("{BASE}/inbox/{RECORD}/dispositions"), "k", &request))
+                .await;
         assert!(status.is_success(), "{outcome}");
         assert!(!get_page(&router, &page).await.contains(&retry));
     })

@@ -86,10 +86,7 @@ impl OperatorDatabase {
     }
 
     pub(super) fn with_authenticator(&self, authenticator: Authenticator) -> Router {
-        let operators = Operators {
-            store: self.store.clone(),
-            view: self.store.clone(),
-        };
+        let operators = Operators { store: self.store.clone(), view: self.store.clone() };
         let sessions = Host::new(self.store.clone(), [sessions::operators()]);
         surface(operators, sessions, authenticator, Arc::new(Vec::new))
     }

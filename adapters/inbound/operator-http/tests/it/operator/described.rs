@@ -20,10 +20,7 @@ async fn the_console_has_a_form_for_every_descriptor() {
         assert!(list.contains(&format!("href=\"{url}\"")), "{url}\n{list}");
         let form = get_page(&router, &url).await;
         for parameter in descriptor.subject.iter().chain(descriptor.options) {
-            assert!(
-                form.contains(&format!("name=\"{}\"", parameter.name)),
-                "{form}"
-            );
+            assert!(form.contains(&format!("name=\"{}\"", parameter.name)), "{form}");
         }
     }
 }
@@ -43,11 +40,8 @@ async fn checks_the_descriptors_permission_and_the_subjects_destination() {
         // Authorized, but the in-memory store has no handovers.
         (&limited, "/handovers/mail/force", "NOT_FOUND"),
     ] {
-        let (_, problem) = call(
-            router,
-            post(&format!("{BASE}{path}"), "k", &action_body(&json!({}))),
-        )
-        .await;
+        let (_, problem) =
+            call(router, post(&format!("{BASE}{path}"), "k", &action_body(&json!({})))).await;
         assert_eq!(problem["code"], code, "{path}: {problem}");
     }
 }
@@ -62,25 +56,16 @@ async fn a_key_from_the_released_call_deduplicates_the_described_action() {
             )
             .await
             .unwrap();
-        let operators = Operators {
-            store: database.store.clone(),
-            view: database.store.clone(),
-        };
+        let operators = Operators { store: database.store.clone(), view: database.store.clone() };
         let why = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
             reason: "retired".parse().unwrap(),
             reference: "INC-1".parse().unwrap(),
             approval: None,
         };
-        let (ada, key) = (
-            Principal::owner("ada".parse().unwrap()),
-            "k".parse().unwrap(),
-        );
+        let (ada, key) = (Principal::owner("ada".parse().unwrap()), "k".parse().unwrap());
         let action = SubscriptionAction::ForceHandover("shop-events".parse().unwrap());
-        operators
-            .administer(&ada, &key, why, &action)
-            .await
-            .unwrap();
+        operators.administer(&ada, &key, why, &action).await.unwrap();
 
         let router = database.operator("ada");
         for (key, expected) in [("k", "no longer waits for consumers"), ("new", "UNCHANGED")] {

@@ -23,20 +23,16 @@ async fn later_actions_hide_neither_a_tenants_own_nor_those_that_await_approval(
     with_database(async |database| {
         database.execute(ACTIONS).await.unwrap();
         let acme = database.role(Permission::ALL, Some("acme"));
-        for (path, list, id) in [
-            ("bulk", "selections", "bulkId"),
-            ("erasures", "erasures", "erasureId"),
-        ] {
+        for (path, list, id) in
+            [("bulk", "selections", "bulkId"), ("erasures", "erasures", "erasureId")]
+        {
             let (_, found) = call(&acme, get(&format!("{BASE}/{path}"))).await;
             assert_eq!(found[list][0][id], "action-1", "{found}");
             assert!(found[list][1].is_null(), "{found}");
         }
         let overview = get_page(&database.operator("grace"), "/console").await;
         for kind in ["bulk", "erasures", "replays"] {
-            assert!(
-                overview.contains(&format!("/console/{kind}/action-0")),
-                "{kind}: {overview}"
-            );
+            assert!(overview.contains(&format!("/console/{kind}/action-0")), "{kind}: {overview}");
         }
     })
     .await;

@@ -41,10 +41,7 @@ impl Provider {
             )
         };
         let routes = Router::new()
-            .route(
-                "/.well-known/openid-configuration",
-                routing::get(Json(metadata)),
-            )
+            .route("/.well-known/openid-configuration", routing::get(Json(metadata)))
             .route("/keys", routing::get(Json(keys)))
             .route("/token", routing::post(token));
         tokio::spawn(axum::serve(listener, routes).into_future());
@@ -58,11 +55,7 @@ impl Provider {
             tenants: Reach::All,
         };
         let limited = role(Reach::Only(["shop-events".parse().unwrap()].into()));
-        let roles = [
-            ("admin", role(Reach::All)),
-            ("shop", limited.clone()),
-            ("other", limited),
-        ];
+        let roles = [("admin", role(Reach::All)), ("shop", limited.clone()), ("other", limited)];
         let issuer = Issuer {
             name: self.0.clone(),
             audience: "cli".to_owned(),
@@ -90,10 +83,7 @@ impl Provider {
         }
         let parts = [json!({ "alg": "EdDSA", "kid": "k" }), claims];
         let message = parts.map(|part| BASE64.encode(part.to_string())).join(".");
-        format!(
-            "{message}.{}",
-            BASE64.encode(key_pair().sign(message.as_bytes()))
-        )
+        format!("{message}.{}", BASE64.encode(key_pair().sign(message.as_bytes())))
     }
 }
 
@@ -105,27 +95,14 @@ async fn send(router: &Router, token: &str, mut request: Request<Body>) -> Value
 
 /// Returns the error's code and detail, or `OK`.
 async fn act(router: &Router, token: &str, path: &str, key: &str, members: Value) -> String {
-    let body = send(
-        router,
-        token,
-        post(&format!("{BASE}{path}"), key, &action_body(&members)),
-    )
-    .await;
-    body["code"]
-        .as_str()
-        .map_or("OK".to_owned(), |code| format!("{code} {}", body["detail"]))
+    let body =
+        send(router, token, post(&format!("{BASE}{path}"), key, &action_body(&members))).await;
+    body["code"].as_str().map_or("OK".to_owned(), |code| format!("{code} {}", body["detail"]))
 }
 
 async fn step(router: &Router, token: &str, path: &str, step: &str) -> String {
     let key = uuid::Uuid::new_v4().to_string();
-    act(
-        router,
-        token,
-        &format!("{path}/steps"),
-        &key,
-        json!({ "step": step }),
-    )
-    .await
+    act(router, token, &format!("{path}/steps"), &key, json!({ "step": step })).await
 }
 
 /// Previews a skip, approves it in the console, and starts it through the API.
@@ -156,16 +133,9 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
         let console = &entra.token(json!({ "aud": "console", "sub": "s1", "oid": "ada" }));
         let cli = &entra.token(json!({ "aud": "cli", "sub": "s2", "oid": "ada" }));
         let bob = &entra.token(json!({ "aud": "cli", "sub": "s3", "oid": "bob" }));
-        assert!(
-            skip(database, router, console, cli)
-                .await
-                .starts_with("NO_APPROVAL")
-        );
+        assert!(skip(database, router, console, cli).await.starts_with("NO_APPROVAL"));
         let denied = database.audited("denied").await.concat();
-        assert!(
-            denied.starts_with("s2 ") && denied.contains("the same person as s1"),
-            "{denied}"
-        );
+        assert!(denied.starts_with("s2 ") && denied.contains("the same person as s1"), "{denied}");
         assert_eq!(skip(database, router, console, bob).await, "OK");
 
         // These subjects are new, so only the requests themselves can record them.
@@ -174,10 +144,7 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
         for (kind, request) in [("erasures", erasure), ("replays", replay)] {
             let ada = &entra.token(json!({ "aud": "console", "sub": kind, "oid": "ada" }));
             let bob_again = &entra.token(json!({ "aud": "console", "sub": "s4", "oid": "bob" }));
-            assert_eq!(
-                act(router, ada, &format!("/{kind}"), kind, request).await,
-                "OK"
-            );
+            assert_eq!(act(router, ada, &format!("/{kind}"), kind, request).await, "OK");
             let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED';
                            UPDATE countersign.inbox_replay SET matched = 1, sha256 = sha256('')";
             database.execute(counted).await.unwrap();
@@ -197,22 +164,10 @@ async fn one_person_with_two_subjects_cannot_take_both_steps() {
         let access = |login: &str, uid: &str| {
             okta.token(json!({ "aud": "cli", "cid": "c", "sub": login, "uid": uid }))
         };
-        let alone = skip(
-            database,
-            router,
-            id_token,
-            &access("ada@example.com", "00u1"),
-        )
-        .await;
+        let alone = skip(database, router, id_token, &access("ada@example.com", "00u1")).await;
         assert!(alone.starts_with("NO_APPROVAL"), "{alone}");
         assert_eq!(
-            skip(
-                database,
-                router,
-                id_token,
-                &access("bob@example.com", "00u2")
-            )
-            .await,
+            skip(database, router, id_token, &access("bob@example.com", "00u2")).await,
             "OK"
         );
     })
@@ -229,33 +184,20 @@ async fn pairwise_subjects_need_one_client_or_a_person_claim() {
     with_database(async |database| {
         let authenticator = provider.authenticator(None);
         assert!(authenticator.approval_warning().await.is_some());
-        let (router, ada) = (
-            &database.with_authenticator(authenticator),
-            &token("console", "ada"),
-        );
+        let (router, ada) = (&database.with_authenticator(authenticator), &token("console", "ada"));
         let refused = skip(database, router, ada, &token("cli", "bob")).await;
         assert!(
             refused.starts_with("NO_APPROVAL") && refused.contains("person-claim"),
             "{refused}"
         );
         assert_eq!(database.audited("denied").await, [""; 0]);
-        assert_eq!(
-            skip(database, router, ada, &token("console", "bob")).await,
-            "OK"
-        );
+        assert_eq!(skip(database, router, ada, &token("console", "bob")).await, "OK");
 
         let authenticator = provider.authenticator(Some("staff"));
         assert_eq!(authenticator.approval_warning().await, None);
         let router = &database.with_authenticator(authenticator);
-        assert_eq!(
-            skip(database, router, ada, &token("cli", "bob")).await,
-            "OK"
-        );
-        assert!(
-            skip(database, router, ada, &token("cli", "ada"))
-                .await
-                .starts_with("NO_APPROVAL")
-        );
+        assert_eq!(skip(database, router, ada, &token("cli", "bob")).await, "OK");
+        assert!(skip(database, router, ada, &token("cli", "ada")).await.starts_with("NO_APPROVAL"));
     })
     .await;
 }
@@ -269,11 +211,7 @@ async fn correcting_the_person_claim_separates_colleagues() {
     with_database(async |database| {
         let (ada, bob) = (&token("console", "ada"), &token("cli", "bob"));
         let router = &database.with_authenticator(provider.authenticator(None));
-        assert!(
-            skip(database, router, ada, bob)
-                .await
-                .starts_with("NO_APPROVAL")
-        );
+        assert!(skip(database, router, ada, bob).await.starts_with("NO_APPROVAL"));
         let request = json!({ "aggregate": "a" });
         assert_eq!(act(router, ada, "/erasures", "e", request).await, "OK");
         let counted = "UPDATE countersign.outbox_erasure SET state = 'PREVIEWED'";
@@ -285,11 +223,7 @@ async fn correcting_the_person_claim_separates_colleagues() {
         let own = step(router, ada_again, "/erasures/e", "APPROVE").await;
         assert_eq!(skip(database, router, ada, bob).await, "OK");
         assert!(own.starts_with("NO_APPROVAL"), "{own}");
-        assert!(
-            skip(database, router, ada, ada_again)
-                .await
-                .starts_with("NO_APPROVAL")
-        );
+        assert!(skip(database, router, ada, ada_again).await.starts_with("NO_APPROVAL"));
     })
     .await;
 }
@@ -300,20 +234,12 @@ async fn accepts_client_id_only_in_an_access_token_without_an_audience() {
     let authenticator = cognito.authenticator(None);
     for (mut claims, accepted) in [
         (json!({ "token_use": "access", "client_id": "cli" }), true),
-        (
-            json!({ "token_use": "access", "client_id": "billing" }),
-            false,
-        ),
-        (
-            json!({ "token_use": "access", "client_id": "cli", "aud": "billing" }),
-            false,
-        ),
+        (json!({ "token_use": "access", "client_id": "billing" }), false),
+        (json!({ "token_use": "access", "client_id": "cli", "aud": "billing" }), false),
         (json!({ "client_id": "cli" }), false),
     ] {
         claims["sub"] = "ada".into();
-        let principal = authenticator
-            .recognize(&cognito.token(claims.clone()))
-            .await;
+        let principal = authenticator.recognize(&cognito.token(claims.clone())).await;
         assert_eq!(principal.is_some(), accepted, "{claims}");
     }
 }
@@ -327,10 +253,7 @@ async fn names_the_role_that_limits_an_operator() {
             provider.token(json!({ "aud": "cli", "sub": "ada", "roles": ["admin", "shop"] }));
         let problem = send(&router, &token, get(&format!("{BASE}/inbox"))).await;
         let detail = problem["detail"].as_str().unwrap();
-        assert!(
-            detail.contains("Your role `shop` limits you to some destinations"),
-            "{problem}"
-        );
+        assert!(detail.contains("Your role `shop` limits you to some destinations"), "{problem}");
         assert_eq!(detail.matches("Your role").count(), 1, "{problem}");
     })
     .await;
@@ -343,17 +266,10 @@ async fn signs_in_when_expires_in_is_a_string() {
         let router = database.with_authenticator(entra.authenticator(None));
         let token = entra.token(json!({ "aud": "console", "sub": "ada", "nonce": "s" }));
         let callback = Request::get(format!("/console/callback?state=s&code={token}"));
-        let response = respond(
-            &router,
-            callback.header("cookie", "countersign-sso.s=verifier=v"),
-            "",
-        )
-        .await;
+        let response =
+            respond(&router, callback.header("cookie", "countersign-sso.s=verifier=v"), "").await;
         let cookie = response.headers()["set-cookie"].to_str().unwrap();
-        assert!(
-            cookie.starts_with(&format!("countersign={token};")),
-            "{response:?}"
-        );
+        assert!(cookie.starts_with(&format!("countersign={token};")), "{response:?}");
     })
     .await;
 }

@@ -21,25 +21,18 @@ const STORED_ROWS: &str = "
 
 async fn assert_matches_recording(database: &OperatorDatabase, responses: Vec<String>) {
     let recorded: Vec<_> = include_str!("released_requests.txt").lines().collect();
-    assert_eq!(
-        [responses, database.texts(STORED_ROWS).await].concat(),
-        recorded
-    );
+    assert_eq!([responses, database.texts(STORED_ROWS).await].concat(), recorded);
 }
 
 #[tokio::test]
 async fn the_routes_return_and_store_the_released_bytes() {
     with_database(async |database| {
-        database
-            .execute(STOPPED_SUBSCRIPTION_AND_HANDOVER)
-            .await
-            .unwrap();
+        database.execute(STOPPED_SUBSCRIPTION_AND_HANDOVER).await.unwrap();
         let body = json!({ "reasonCode": "OPERATOR", "reason": "moved", "reference": "INC-1" });
         let mut responses = Vec::new();
-        for (key, path) in [
-            ("k1", "subscriptions/billing/reset"),
-            ("k2", "handovers/shop-events/force"),
-        ] {
+        for (key, path) in
+            [("k1", "subscriptions/billing/reset"), ("k2", "handovers/shop-events/force")]
+        {
             let request = post(&format!("{BASE}/{path}"), key, &body);
             let (_, response) = call(&database.operator("ada"), request).await;
             responses.push(response.to_string());
@@ -52,14 +45,8 @@ async fn the_routes_return_and_store_the_released_bytes() {
 #[tokio::test]
 async fn the_rust_api_returns_and_stores_the_released_bytes() {
     with_database(async |database| {
-        database
-            .execute(STOPPED_SUBSCRIPTION_AND_HANDOVER)
-            .await
-            .unwrap();
-        let operators = Operators {
-            store: database.store.clone(),
-            view: database.store.clone(),
-        };
+        database.execute(STOPPED_SUBSCRIPTION_AND_HANDOVER).await.unwrap();
+        let operators = Operators { store: database.store.clone(), view: database.store.clone() };
         let ada = Principal::owner("ada".parse().unwrap());
         let why = Justification {
             reason_code: "OPERATOR".parse().unwrap(),
@@ -70,10 +57,7 @@ async fn the_rust_api_returns_and_stores_the_released_bytes() {
         let mut responses = Vec::new();
         for (key, action) in [
             ("k1", SubscriptionAction::Reset("billing".parse().unwrap())),
-            (
-                "k2",
-                SubscriptionAction::ForceHandover("shop-events".parse().unwrap()),
-            ),
+            ("k2", SubscriptionAction::ForceHandover("shop-events".parse().unwrap())),
         ] {
             let key = key.parse().unwrap();
             let done = operators.administer(&ada, &key, why.clone(), &action).await;

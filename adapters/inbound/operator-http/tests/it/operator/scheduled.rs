@@ -20,13 +20,8 @@ async fn schedule(database: &OperatorDatabase, tenant: &str) -> String {
 }
 
 async fn act(router: &Router, id: &str, action: &str) -> Value {
-    let (path, key) = (
-        format!("{BASE}/scheduled/{id}/{action}"),
-        uuid::Uuid::new_v4().to_string(),
-    );
-    call(router, post(&path, &key, &action_body(&json!({}))))
-        .await
-        .1
+    let (path, key) = (format!("{BASE}/scheduled/{id}/{action}"), uuid::Uuid::new_v4().to_string());
+    call(router, post(&path, &key, &action_body(&json!({})))).await.1
 }
 
 #[tokio::test]

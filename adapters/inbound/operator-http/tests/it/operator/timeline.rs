@@ -93,10 +93,8 @@ async fn offers_only_the_change_of_a_legal_hold_that_can_succeed() {
             let offers = |word| page.contains(&format!("href=\"/console/events/e/{word}\""));
             assert_eq!((offers("keep"), offers("release")), (!held, held), "{page}");
             assert_eq!(database.read("/outbox/e").await["legalHold"], held);
-            let (path, change) = (
-                format!("{BASE}/outbox/e/legal-hold"),
-                action_body(&json!({ "held": !held })),
-            );
+            let (path, change) =
+                (format!("{BASE}/outbox/e/legal-hold"), action_body(&json!({ "held": !held })));
             let (status, outcome) = call(&router, post(&path, &held.to_string(), &change)).await;
             assert!(status.is_success(), "{outcome}");
         }

@@ -21,10 +21,7 @@ static REPLY: LazyLock<Schema> = LazyLock::new(|| {
 });
 
 pub(crate) fn caller(address: SocketAddr) -> Caller {
-    Caller::There {
-        server: format!("http://{address}"),
-        token: TOKEN.into(),
-    }
+    Caller::There { server: format!("http://{address}"), token: TOKEN.into() }
 }
 
 pub(crate) fn message(kind: &str, request: &str, data: &Value) -> Value {
@@ -149,18 +146,12 @@ pub(crate) struct WebSocketClient {
 
 impl WebSocketClient {
     pub(crate) async fn connect(address: SocketAddr) -> Self {
-        let mut request = format!("ws://{address}{SESSIONS}")
-            .into_client_request()
-            .unwrap();
+        let mut request = format!("ws://{address}{SESSIONS}").into_client_request().unwrap();
         let token = format!("Bearer {TOKEN}").parse().unwrap();
         request.headers_mut().insert("authorization", token);
         let stream = TcpStream::connect(address).await.unwrap();
         let (socket, _) = client_async(request, stream).await.unwrap();
-        Self {
-            socket,
-            pushed: VecDeque::new(),
-            requests_sent: 0,
-        }
+        Self { socket, pushed: VecDeque::new(), requests_sent: 0 }
     }
 
     pub(crate) async fn call(&mut self, kind: &str, data: Value) -> Value {
@@ -181,9 +172,7 @@ impl WebSocketClient {
     pub(crate) async fn stall(&mut self, kind: &str, data: &Value) {
         let request = Message::text(message(kind, "unread", data).to_string());
         let repeat = async { while self.socket.send(request.clone()).await.is_ok() {} };
-        timeout(LIMIT, repeat)
-            .await
-            .expect("the server closes the connection");
+        timeout(LIMIT, repeat).await.expect("the server closes the connection");
     }
 
     /// The next pushed message, or `None` once the connection is closed.

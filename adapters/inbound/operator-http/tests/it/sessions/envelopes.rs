@@ -20,21 +20,14 @@ async fn replies_and_updates_share_the_source_of_their_store() {
     on_both_stores(async |storage| {
         let (first, second) = (Service::start(storage).await, Service::start(storage).await);
         let opening = message("session.open", "r1", &open("printing"));
-        let reply = caller(first.address())
-            .act(SESSIONS, "unused", &opening)
-            .await
-            .unwrap();
+        let reply = caller(first.address()).act(SESSIONS, "unused", &opening).await.unwrap();
         let source = reply["source"].as_str().unwrap();
         assert!(source.starts_with("urn:countersign:host:"), "{source}");
 
         let address = second.address();
         call(address, "session.open", open("copies")).await;
         for session in ["printing", "copies"] {
-            submit(
-                address,
-                with_member(print(session, 1), "session_id", json!(session)),
-            )
-            .await;
+            submit(address, with_member(print(session, 1), "session_id", json!(session))).await;
             let event = Events::of(address, session, 0).await.next().await.unwrap();
             assert_eq!(event["source"], source);
             assert_eq!(event["id"], format!("{session}:1"));
@@ -53,11 +46,8 @@ async fn a_view_has_the_session_and_its_cursor() {
         call(address, "session.open", open("printing")).await;
         submit(address, print("c1", 1)).await;
         let (kind, view) = call(address, "view.read", json!({ "session_id": "printing" })).await;
-        let expected = with_member(
-            with_member(open("printing"), "cursor", json!(1)),
-            "state",
-            json!({}),
-        );
+        let expected =
+            with_member(with_member(open("printing"), "cursor", json!(1)), "state", json!({}));
         assert_eq!((&*kind, view), ("view", expected));
     })
     .await;
@@ -92,31 +82,16 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
         call(address, "session.open", open("printing")).await;
         let long =
             json!({ "code": "PAPER JAM", "message": "x".repeat(70_000), "retryable": false });
-        let (session, worker) = (
-            "printing".parse().unwrap(),
-            ClaimToken::from_random([1; 16]),
-        );
+        let (session, worker) = ("printing".parse().unwrap(), ClaimToken::from_random([1; 16]));
         for (id, kind, data) in [
             ("c1", UpdateKind::Completed, r#"{"price":1.5}"#.to_owned()),
             ("c2", UpdateKind::Completed, "done".to_owned()),
             ("c3", UpdateKind::Failed, long.to_string()),
         ] {
             submit(address, print(id, 1)).await;
-            service
-                .gate
-                .dispatch(&session, worker, LIMIT)
-                .await
-                .unwrap();
-            let report = Report {
-                kind,
-                name: None,
-                data,
-            };
-            service
-                .gate
-                .report(worker, &id.parse().unwrap(), &report)
-                .await
-                .unwrap();
+            service.gate.dispatch(&session, worker, LIMIT).await.unwrap();
+            let report = Report { kind, name: None, data };
+            service.gate.report(worker, &id.parse().unwrap(), &report).await.unwrap();
         }
         let events = call(address, "updates.read", page(0, 100)).await.1["events"].take();
         let payload = |index: usize| &events[index]["data"]["payload"];
@@ -124,18 +99,8 @@ async fn pages_with_unportable_saved_outcomes_are_readable() {
         assert_eq!(payload(3)["output"], json!({ "unportable_json": "done" }));
         assert_eq!(payload(5)["error"]["code"], "paper_jam");
         assert!(events[5].to_string().len() <= 65_536);
-        assert_eq!(
-            outcome(address, "printing", "c1").await["outcome"],
-            *payload(1)
-        );
-        assert_eq!(
-            Events::of(address, "printing", 1)
-                .await
-                .next()
-                .await
-                .unwrap(),
-            events[1]
-        );
+        assert_eq!(outcome(address, "printing", "c1").await["outcome"], *payload(1));
+        assert_eq!(Events::of(address, "printing", 1).await.next().await.unwrap(), events[1]);
     })
     .await;
 }

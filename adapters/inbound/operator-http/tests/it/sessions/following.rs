@@ -59,16 +59,10 @@ async fn run_replay() {
             seen
         };
         let ((), seen) = join(write, follow).await;
-        let sequences = seen
-            .iter()
-            .map(|event| event["data"]["sequence"].as_u64().unwrap());
+        let sequences = seen.iter().map(|event| event["data"]["sequence"].as_u64().unwrap());
         assert!(sequences.eq(1..=COMMANDS as u64));
         let all = call(address, "updates.read", page(0, 100)).await.1;
-        assert_eq!(
-            all["events"],
-            json!(seen),
-            "live and replayed updates are equal"
-        );
+        assert_eq!(all["events"], json!(seen), "live and replayed updates are equal");
     })
     .await;
 }
@@ -87,16 +81,10 @@ async fn run_cursor() {
             assert_eq!(cursors, (&json!(after), &json!(next), &json!(2)));
             assert_eq!(page["events"].as_array().unwrap().len(), next - after);
         }
-        assert_eq!(
-            failure(address, "updates.read", page(3, 1)).await,
-            "invalid_cursor"
-        );
+        assert_eq!(failure(address, "updates.read", page(3, 1)).await, "invalid_cursor");
         let path = format!("{SESSIONS}/printing");
         for id in ["3", "-1", "x"] {
-            assert_eq!(
-                status(address, &path, &format!("last-event-id: {id}")).await,
-                400
-            );
+            assert_eq!(status(address, &path, &format!("last-event-id: {id}")).await, 400);
         }
     })
     .await;
@@ -108,21 +96,12 @@ async fn run_live_open() {
     on_both_stores(async |storage| {
         let service = Service::start(storage).await;
         let mut client = WebSocketClient::connect(service.address()).await;
-        assert_eq!(
-            client.call("session.open", open("printing")).await["cursor"],
-            0
-        );
+        assert_eq!(client.call("session.open", open("printing")).await["cursor"], 0);
         client.call("command", print("c1", 1)).await;
         service.work().await;
-        assert_eq!(
-            client.call("session.open", open("printing")).await["cursor"],
-            2
-        );
+        assert_eq!(client.call("session.open", open("printing")).await["cursor"], 2);
         let other = with_member(open("printing"), "actor_id", json!("scanner"));
-        assert_eq!(
-            client.call("session.open", other).await["error"]["code"],
-            "conflict"
-        );
+        assert_eq!(client.call("session.open", other).await["error"]["code"], "conflict");
         client.call("command", print("c2", 1)).await;
         for sequence in 1..=3 {
             assert_eq!(client.pushed().await.unwrap()["data"]["sequence"], sequence);
@@ -137,10 +116,8 @@ async fn run_live_scope() {
     on_both_stores(async |storage| {
         let service = Service::start(storage).await;
         let address = service.address();
-        let [mut quick, mut slow] = [
-            WebSocketClient::connect(address).await,
-            WebSocketClient::connect(address).await,
-        ];
+        let [mut quick, mut slow] =
+            [WebSocketClient::connect(address).await, WebSocketClient::connect(address).await];
         for client in [&mut quick, &mut slow] {
             for session in ["printing", "copies"] {
                 client.call("session.open", open(session)).await;
@@ -173,10 +150,7 @@ async fn run_live_polling() {
         // The actor and the profile that the guide documents.
         let profile = json!({ "id": "urn:countersign:operators", "version": "1" });
         let open = json!({ "session_id": "operators", "actor_id": "outbox", "profile": profile });
-        assert_eq!(
-            call(address, "session.open", open).await.0,
-            "session.opened"
-        );
+        assert_eq!(call(address, "session.open", open).await.0, "session.opened");
         let mut events = Events::of(address, "operators", 0).await;
         for (key, raised) in [("k1", true), ("k2", false)] {
             let fence = action_body(&json!({ "kind": "EVERYTHING", "raised": raised }));
@@ -184,11 +158,9 @@ async fn run_live_polling() {
             caller(address).act(&path, key, &fence).await.unwrap();
         }
         let mut live = Vec::new();
-        for (sequence, kind) in [
-            (1, "command.accepted"),
-            (2, "command.outcome"),
-            (3, "command.accepted"),
-        ] {
+        for (sequence, kind) in
+            [(1, "command.accepted"), (2, "command.outcome"), (3, "command.accepted")]
+        {
             let event = events.next().await.unwrap();
             assert_eq!(
                 (&event["data"]["sequence"], &event["data"]["kind"]),
@@ -207,10 +179,7 @@ async fn run_live_polling() {
 #[tokio::test]
 async fn closes_a_connection_that_stops_reading() {
     let folder = tempfile::tempdir().unwrap();
-    let storage = ServiceStorage {
-        folder: folder.path().to_owned(),
-        database: String::new(),
-    };
+    let storage = ServiceStorage { folder: folder.path().to_owned(), database: String::new() };
     let service = Service::start(&storage).await;
     let address = service.address();
     call(address, "session.open", open("printing")).await;
@@ -223,26 +192,14 @@ async fn closes_a_connection_that_stops_reading() {
     };
     let (session, command) = ("printing".parse().unwrap(), "c1".parse().unwrap());
     let worker = ClaimToken::from_random([1; 16]);
-    service
-        .gate
-        .dispatch(&session, worker, LIMIT)
-        .await
-        .unwrap();
+    service.gate.dispatch(&session, worker, LIMIT).await.unwrap();
     service.gate.report(worker, &command, &large).await.unwrap();
 
-    let [mut stalled, mut other] = [
-        WebSocketClient::connect(address).await,
-        WebSocketClient::connect(address).await,
-    ];
+    let [mut stalled, mut other] =
+        [WebSocketClient::connect(address).await, WebSocketClient::connect(address).await];
     let outcome = json!({ "session_id": "printing", "command_id": "c1" });
     let started = Instant::now();
     stalled.stall("outcome.read", &outcome).await;
-    assert!(
-        started.elapsed() >= Duration::from_secs(10),
-        "closed before the send timeout"
-    );
-    assert_eq!(
-        other.call("outcome.read", outcome).await["state"],
-        "settled"
-    );
+    assert!(started.elapsed() >= Duration::from_secs(10), "closed before the send timeout");
+    assert_eq!(other.call("outcome.read", outcome).await["state"], "settled");
 }

@@ -42,9 +42,7 @@ async fn run_retry() {
         };
         let receipts = race(vec![print("c1", 1); 50]).await;
         assert!(receipts.iter().all(|(_, sequence)| *sequence == 1));
-        let accepted = receipts
-            .iter()
-            .filter(|(disposition, _)| disposition == "accepted");
+        let accepted = receipts.iter().filter(|(disposition, _)| disposition == "accepted");
         assert_eq!(accepted.count(), 1);
 
         for (member, value) in [
@@ -55,22 +53,14 @@ async fn run_retry() {
             let command = print(member, 1);
             let intents = [command.clone(), with_member(command, member, value)];
             let first = race(intents.iter().cycle().take(10).cloned().collect()).await;
-            let winner = first
-                .iter()
-                .position(|(disposition, _)| disposition == "accepted")
-                .unwrap();
+            let winner =
+                first.iter().position(|(disposition, _)| disposition == "accepted").unwrap();
             for (number, (disposition, detail)) in first.iter().enumerate() {
                 let equal = number % 2 == winner % 2;
-                let expected = if equal {
-                    &first[winner].1
-                } else {
-                    &json!("conflict")
-                };
+                let expected = if equal { &first[winner].1 } else { &json!("conflict") };
                 assert_eq!(detail, expected, "{member} {disposition}");
             }
-            let accepted = first
-                .iter()
-                .filter(|(disposition, _)| disposition == "accepted");
+            let accepted = first.iter().filter(|(disposition, _)| disposition == "accepted");
             assert_eq!(accepted.count(), 1);
         }
         service.work().await;
@@ -91,11 +81,7 @@ async fn run_conflict() {
         );
         for (member, value, code) in [
             ("actor_id", json!("scanner"), "conflict"),
-            (
-                "profile",
-                json!({ "id": "urn:other", "version": "1" }),
-                "unsupported_profile",
-            ),
+            ("profile", json!({ "id": "urn:other", "version": "1" }), "unsupported_profile"),
         ] {
             let other = with_member(open("printing"), member, value);
             assert_eq!(failure(address, "session.open", other).await, code);
@@ -106,21 +92,12 @@ async fn run_conflict() {
         }
         // A rejected command does not use up its id.
         for (command, code) in [
-            (
-                with_member(print("c1", 1), "name", json!("scan")),
-                "unsupported_command",
-            ),
+            (with_member(print("c1", 1), "name", json!("scan")), "unsupported_command"),
             (with_member(print("c1", 1), "input", json!({})), "no_pages"),
         ] {
-            assert_eq!(
-                submit(address, command).await,
-                ("rejected".to_owned(), json!(code))
-            );
+            assert_eq!(submit(address, command).await, ("rejected".to_owned(), json!(code)));
         }
-        assert_eq!(
-            submit(address, print("c1", 1)).await,
-            ("accepted".to_owned(), json!(1))
-        );
+        assert_eq!(submit(address, print("c1", 1)).await, ("accepted".to_owned(), json!(1)));
         for (member, value) in [
             ("input", json!({ "pages": 2 })),
             ("input", json!({ "pages": 1, "colour": null })),
@@ -129,11 +106,7 @@ async fn run_conflict() {
         ] {
             let (disposition, detail) =
                 submit(address, with_member(print("c1", 1), member, value)).await;
-            assert_eq!(
-                (&*disposition, &detail),
-                ("rejected", &json!("conflict")),
-                "{member}"
-            );
+            assert_eq!((&*disposition, &detail), ("rejected", &json!("conflict")), "{member}");
         }
         assert_eq!(call(address, "updates.read", page(0, 9)).await.1["head"], 1);
     })
@@ -155,15 +128,9 @@ async fn run_disconnect() {
         service.work().await;
         // The printer now rejects new commands, but a retry of the admitted one is still a duplicate.
         std::fs::write(storage.folder.join("empty"), "").unwrap();
-        assert_eq!(
-            submit(address, print("c1", 1)).await,
-            ("duplicate".to_owned(), json!(1))
-        );
+        assert_eq!(submit(address, print("c1", 1)).await, ("duplicate".to_owned(), json!(1)));
         for (command, code) in [(print("c1", 2), "conflict"), (print("c2", 1), "no_paper")] {
-            assert_eq!(
-                submit(address, command).await,
-                ("rejected".to_owned(), json!(code))
-            );
+            assert_eq!(submit(address, command).await, ("rejected".to_owned(), json!(code)));
         }
         assert_eq!(storage.printed("c1"), 1);
     })
@@ -179,10 +146,7 @@ async fn run_outcome() {
         for (id, pages, status) in [("c1", 1, "completed"), ("c2", 0, "failed")] {
             submit(address, print(id, pages)).await;
             let pending = outcome(address, "printing", id).await;
-            assert_eq!(
-                (&pending["state"], &pending["outcome"]),
-                (&json!("pending"), &Value::Null)
-            );
+            assert_eq!((&pending["state"], &pending["outcome"]), (&json!("pending"), &Value::Null));
             service.work().await;
             let settled = outcome(address, "printing", id).await;
             assert_eq!(
@@ -190,20 +154,13 @@ async fn run_outcome() {
                 (&json!("settled"), &json!(status))
             );
             let before = settled["sequence"].as_u64().unwrap() - 1;
-            let (_, saved) = call(
-                address,
-                "updates.read",
-                page(usize::try_from(before).unwrap(), 1),
-            )
-            .await;
+            let (_, saved) =
+                call(address, "updates.read", page(usize::try_from(before).unwrap(), 1)).await;
             assert_eq!(saved["events"][0]["data"]["payload"], settled["outcome"]);
         }
         let error =
             json!({ "code": "jammed", "message": "the paper is jammed", "retryable": false });
-        assert_eq!(
-            outcome(address, "printing", "c2").await["outcome"]["error"],
-            error
-        );
+        assert_eq!(outcome(address, "printing", "c2").await["outcome"]["error"], error);
         assert_eq!(
             outcome(address, "printing", "c3").await["error"]["code"],
             "not_found",
@@ -223,20 +180,12 @@ async fn a_hung_command_ends_as_uncertain() {
             call(address, "session.open", open(session)).await;
         }
         submit(address, print("c1", 14)).await;
-        submit(
-            address,
-            with_member(print("c2", 1), "session_id", json!("copies")),
-        )
-        .await;
+        submit(address, with_member(print("c2", 1), "session_id", json!("copies"))).await;
         let worker = tokio::spawn(work(service.host.clone(), Duration::from_secs(1)));
         for (session, admitted, status) in
             [("copies", 1, "completed"), ("printing", 1, "uncertain")]
         {
-            let ended = Events::of(address, session, admitted)
-                .await
-                .next()
-                .await
-                .unwrap();
+            let ended = Events::of(address, session, admitted).await.next().await.unwrap();
             assert_eq!(ended["data"]["payload"]["status"], status);
         }
         worker.abort();
@@ -258,10 +207,7 @@ async fn run_uncertain() {
         let mut events = Events::of(address, "printing", 2).await;
         for (id, status) in [("c2", "completed"), ("c1", "uncertain")] {
             let ended = events.next().await.unwrap();
-            let ended = (
-                &ended["data"]["command_id"],
-                &ended["data"]["payload"]["status"],
-            );
+            let ended = (&ended["data"]["command_id"], &ended["data"]["payload"]["status"]);
             assert_eq!(ended, (&json!(id), &json!(status)));
         }
         worker.abort();
@@ -282,26 +228,13 @@ async fn run_auth() {
                 ("session.open", open(session)),
                 ("command", command),
                 ("view.read", json!({ "session_id": session })),
-                (
-                    "updates.read",
-                    with_member(page(0, 1), "session_id", json!(session)),
-                ),
-                (
-                    "outcome.read",
-                    json!({ "session_id": session, "command_id": "c1" }),
-                ),
+                ("updates.read", with_member(page(0, 1), "session_id", json!(session))),
+                ("outcome.read", json!({ "session_id": session, "command_id": "c1" })),
             ] {
-                assert_eq!(
-                    failure(address, kind, data).await,
-                    "not_found",
-                    "{kind} {session}"
-                );
+                assert_eq!(failure(address, kind, data).await, "not_found", "{kind} {session}");
             }
             let path = format!("{SESSIONS}/{session}");
-            assert_eq!(
-                status(address, &path, "accept: text/event-stream").await,
-                404
-            );
+            assert_eq!(status(address, &path, "accept: text/event-stream").await, 404);
         };
         call(here, "session.open", open("printing")).await;
         submit(here, print("c1", 1)).await;
@@ -336,10 +269,7 @@ async fn run_capacity() {
             ("c3", "rejected", json!("limit_exceeded")),
             ("c1", "duplicate", json!(1)),
         ] {
-            assert_eq!(
-                submit(address, copy(id)).await,
-                (disposition.to_owned(), detail)
-            );
+            assert_eq!(submit(address, copy(id)).await, (disposition.to_owned(), detail));
         }
         for id in ["c1", "c2"] {
             service.work().await;

@@ -44,10 +44,7 @@ pub(crate) async fn on_both_stores(case: impl AsyncFn(&ServiceStorage)) {
     testkit::postgres::create_empty(&database).await;
     for database in [database.clone(), String::new()] {
         let folder = tempfile::tempdir().unwrap();
-        let storage = ServiceStorage {
-            folder: folder.path().to_owned(),
-            database,
-        };
+        let storage = ServiceStorage { folder: folder.path().to_owned(), database };
         println!("{storage:?}");
         case(&storage).await;
     }
@@ -66,10 +63,7 @@ impl ServiceStorage {
             store: impl CommandStore + OperatorStore + OperatorView + 'static,
         ) -> (Arc<dyn CommandStore>, Operators) {
             let store = Arc::new(store);
-            let operators = Operators {
-                store: store.clone(),
-                view: store.clone(),
-            };
+            let operators = Operators { store: store.clone(), view: store.clone() };
             (store, operators)
         }
         if self.database.is_empty() {
@@ -263,22 +257,13 @@ impl Service {
                 profile: "https://example.org/printing#1".to_owned(),
                 capacity,
             };
-            let printer = Printer {
-                storage: storage.clone(),
-                closed: closed.clone(),
-            };
+            let printer = Printer { storage: storage.clone(), closed: closed.clone() };
             (session, Arc::new(printer) as Arc<dyn Profile>)
         });
         let followed = [sessions::operators()];
         let host = Host::new(gate.clone(), own.into_iter().chain(followed));
         let ada = Principal::owner(OperatorId::parse("ada").unwrap());
-        Self {
-            server: serve(&operators, &host, ada).await,
-            gate,
-            host,
-            closed,
-            operators,
-        }
+        Self { server: serve(&operators, &host, ada).await, gate, host, closed, operators }
     }
 
     /// Starts another listener for this service, whose token has only this permission.

@@ -68,10 +68,7 @@ impl BrokerSubject for Journals {
             let published = EnvelopePublished::read(&record).expect("an envelope");
             let document = std::str::from_utf8(&published.envelope).expect("UTF-8");
             log.push(Arrived {
-                event_id: Envelope::read(document)
-                    .expect("the one layout")
-                    .event_id
-                    .to_owned(),
+                event_id: Envelope::read(document).expect("the one layout").event_id.to_owned(),
                 key: published.partition_key.to_hex(),
                 sha256: *envelope_sha256(&published.envelope).as_bytes(),
             });
@@ -84,9 +81,7 @@ fn run(_: &str, case: BrokerCase) {
     let folder = tempfile::tempdir().expect("a folder");
     let open = |name| JournalBroker::open(&folder.path().join(name)).expect("opened");
     let journals = Journals(["first", "second"].map(open));
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     runtime.expect("a runtime").block_on(case(&journals));
 }
 

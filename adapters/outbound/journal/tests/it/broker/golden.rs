@@ -22,9 +22,7 @@ const MAX_SECONDS: i64 = 31_556_889_864_403_199;
 fn published() -> Vec<EnvelopePublished> {
     let key = |number: u8| *Sha256Digest::of(format!("golden-key-{number}").as_bytes()).as_bytes();
     let patterned = |number: usize, length: usize| -> Vec<u8> {
-        (0..length)
-            .map(|index| (number * 31 + index * 7) as u8)
-            .collect()
+        (0..length).map(|index| (number * 31 + index * 7) as u8).collect()
     };
     let greeting = r#"{"eventId":"e-10","title":"Grüße, 世界"}"#.as_bytes().to_vec();
     [
@@ -39,26 +37,18 @@ fn published() -> Vec<EnvelopePublished> {
         (-257, 65_536, key(9), true, patterned(9, 100)),
         (1_700_000_000, 123_000_000, key(10), true, greeting),
         (MIN_SECONDS, 999_999_999, key(11), true, patterned(11, 818)),
-        (
-            4_294_967_295,
-            16_777_215,
-            key(12),
-            false,
-            patterned(12, 300),
-        ),
+        (4_294_967_295, 16_777_215, key(12), false, patterned(12, 300)),
         (4_294_967_296, 16_777_216, key(13), false, patterned(13, 14)),
         (0, 0, key(14), false, patterned(14, 213)),
         (0, 0, key(15), false, patterned(15, 212)),
     ]
     .into_iter()
-    .map(
-        |(seconds, nanos, key, traced, envelope)| EnvelopePublished {
-            occurrence: Occurrence::at(OccurredAt::new(seconds, nanos).expect("in range")),
-            partition_key: Sha256Digest::from_bytes(key),
-            traceparent: traced.then(|| TRACEPARENT.to_owned()),
-            envelope,
-        },
-    )
+    .map(|(seconds, nanos, key, traced, envelope)| EnvelopePublished {
+        occurrence: Occurrence::at(OccurredAt::new(seconds, nanos).expect("in range")),
+        partition_key: Sha256Digest::from_bytes(key),
+        traceparent: traced.then(|| TRACEPARENT.to_owned()),
+        envelope,
+    })
     .collect()
 }
 
@@ -78,10 +68,7 @@ fn the_golden_records_are_the_golden_bytes() {
     }
     drop(journal);
     let written = fs::read(&path).expect("readable");
-    let difference = written
-        .iter()
-        .zip(GOLDEN)
-        .position(|(ours, golden)| ours != golden);
+    let difference = written.iter().zip(GOLDEN).position(|(ours, golden)| ours != golden);
     assert_eq!(difference, None, "the first differing byte");
     assert_eq!(written.len(), GOLDEN.len());
 }

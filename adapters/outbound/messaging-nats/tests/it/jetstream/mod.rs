@@ -36,11 +36,7 @@ impl DeliveryGenerations for Generations {
 
 /// Lane N belongs to destination `dN`, which is bound to stream `SN` and subject `sN`.
 fn lane(number: i32) -> Lane {
-    Lane {
-        number,
-        destination: format!("d{number}").parse().unwrap(),
-        partition: 0,
-    }
+    Lane { number, destination: format!("d{number}").parse().unwrap(), partition: 0 }
 }
 
 fn binding(number: i32) -> Binding {
@@ -53,10 +49,7 @@ fn binding(number: i32) -> Binding {
 }
 
 fn settings(nats: &Nats) -> Settings {
-    Settings {
-        servers: nats.urls(),
-        ..Settings::default()
-    }
+    Settings { servers: nats.urls(), ..Settings::default() }
 }
 
 async fn connect(nats: &Nats) -> Connection {

@@ -34,10 +34,7 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         let first = publish(&broker, &events).await;
         assert_eq!(first.offsets, [1]);
         // b1 is stored, but it is not in the acknowledged prefix.
-        assert_eq!(
-            failure(&first),
-            (Certainty::Indeterminate, FailureClass::BrokerUnavailable)
-        );
+        assert_eq!(failure(&first), (Certainty::Indeterminate, FailureClass::BrokerUnavailable));
         assert_eq!(stream.event_ids(), ["a1", "b1"]);
         let alone = publish(&broker, &events[1..2]).await;
         assert_eq!(failure(&alone).0, Certainty::NotAccepted);
@@ -45,10 +42,7 @@ async fn a_failed_event_is_not_overtaken_and_retries_are_deduplicated() {
         // Another process takes over.
         stream.update(json!({"max_bytes": -1}));
         let retry = publish(&start(&nats, Arc::default()).await, &events).await;
-        assert_eq!(
-            (retry.offsets, retry.end),
-            (vec![1, 3, 2, 4], BatchOutcome::Complete)
-        );
+        assert_eq!((retry.offsets, retry.end), (vec![1, 3, 2, 4], BatchOutcome::Complete));
         assert_eq!(stream.event_ids(), ["a1", "b1", "a2", "a3"]);
     }
 }
@@ -64,10 +58,7 @@ async fn a_later_delivery_is_not_deduplicated() {
             *generations.0.lock().unwrap() =
                 generation.map(|(number, resent_at)| DeliveryGeneration { number, resent_at });
             for _ in 0..2 {
-                assert_eq!(
-                    publish(&broker, &[event("a1", 0)]).await.offsets,
-                    [sequence]
-                );
+                assert_eq!(publish(&broker, &[event("a1", 0)]).await.offsets, [sequence]);
             }
         }
         // Another outbox's event has the same id.
@@ -97,9 +88,6 @@ async fn a_changed_stream_is_not_the_events_fault() {
         let other = Stream(&nats, "OTHER");
         other.create("s0", json!({}));
         let result = publish(&broker, &events).await;
-        assert!(
-            result.offsets.is_empty() && !failure(&result).1.is_of_a_record(),
-            "{result:?}"
-        );
+        assert!(result.offsets.is_empty() && !failure(&result).1.is_of_a_record(), "{result:?}");
     }
 }

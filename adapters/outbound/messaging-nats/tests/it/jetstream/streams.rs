@@ -38,38 +38,14 @@ async fn rejects_streams_that_can_drop_acknowledged_messages() {
             ..binding(0)
         };
         for (binding, config, expected) in [
-            (
-                &plain,
-                json!({"subjects": ["s0.>"]}),
-                "subjects do not include s0",
-            ),
+            (&plain, json!({"subjects": ["s0.>"]}), "subjects do not include s0"),
             (&plain, json!({"storage": "memory"}), "storage is memory"),
-            (
-                &plain,
-                json!({"retention": "interest"}),
-                "retention is interest",
-            ),
-            (
-                &plain,
-                json!({"retention": "workqueue"}),
-                "retention is workqueue",
-            ),
+            (&plain, json!({"retention": "interest"}), "retention is interest"),
+            (&plain, json!({"retention": "workqueue"}), "retention is workqueue"),
             (&plain, json!({"no_ack": true}), "no_ack"),
-            (
-                &plain,
-                json!({"max_msgs_per_subject": 1}),
-                "max_msgs_per_subject",
-            ),
-            (
-                &plain,
-                json!({"subject_transform": {"src": "s0", "dest": "t"}}),
-                "subject_transform",
-            ),
-            (
-                &plain,
-                json!({"max_msg_size": 9_999}),
-                "max_msg_size is 9999",
-            ),
+            (&plain, json!({"max_msgs_per_subject": 1}), "max_msgs_per_subject"),
+            (&plain, json!({"subject_transform": {"src": "s0", "dest": "t"}}), "subject_transform"),
+            (&plain, json!({"max_msg_size": 9_999}), "max_msg_size is 9999"),
             (&strict, json!({}), "max_payload is 1048576"),
             (&strict, json!({}), "num_replicas is 1"),
             (&strict, json!({"max_age": HOUR_NANOS}), "max_age is 3600s"),
@@ -84,10 +60,7 @@ async fn rejects_streams_that_can_drop_acknowledged_messages() {
             (json!({"max_msgs": 10, "discard": "new"}), None),
         ] {
             let warning = check(&nats, &plain, config).await.unwrap();
-            assert_eq!(
-                warning.as_deref().and_then(|text| text.split(' ').next()),
-                expected
-            );
+            assert_eq!(warning.as_deref().and_then(|text| text.split(' ').next()), expected);
         }
     }
 }
@@ -105,11 +78,7 @@ async fn only_recreation_changes_a_streams_identity() {
         stream.delete();
         assert_eq!(broker.identify("S0/s0").await, None);
         stream.create("s0", json!({}));
-        assert!(
-            first
-                .change_to(&broker.identify("S0/s0").await.unwrap())
-                .is_some()
-        );
+        assert!(first.change_to(&broker.identify("S0/s0").await.unwrap()).is_some());
     }
 }
 
@@ -122,9 +91,8 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         let (broker, mut sequences) = (start(&nats, Arc::default()).await, Vec::new());
         // Another subject's messages and one deleted message leave gaps in the sequences.
         for (round, count) in [1, 1_100, 3].into_iter().enumerate() {
-            let events: Vec<_> = (0..count)
-                .map(|n| event(&format!("{}-{round}-{n}", n % 10), 0))
-                .collect();
+            let events: Vec<_> =
+                (0..count).map(|n| event(&format!("{}-{round}-{n}", n % 10), 0)).collect();
             sequences.extend(publish(&broker, &events).await.offsets);
             for _ in 0..40 {
                 nats.request("other", "").unwrap();
@@ -132,10 +100,7 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         }
         sequences.sort_unstable();
         assert_eq!(sequences.len(), 1_104);
-        nats.answer(
-            "STREAM.MSG.DELETE.S0",
-            &json!({"seq": sequences.remove(500)}),
-        );
+        nats.answer("STREAM.MSG.DELETE.S0", &json!({"seq": sequences.remove(500)}));
 
         let reader = StreamReader::new(settings(&nats));
         let read = async |from| {
@@ -151,18 +116,11 @@ async fn reads_one_subject_of_a_stream_with_gaps() {
         assert_eq!(all[0].key.as_deref(), Some(first.key.as_bytes()));
         assert_eq!(all[0].value, Some(first.envelope));
 
-        assert_eq!(
-            read(ReadFrom::Offsets([(0, sequences[1_100])].into())).await,
-            all[1_100..]
-        );
+        assert_eq!(read(ReadFrom::Offsets([(0, sequences[1_100])].into())).await, all[1_100..]);
         let time = all[1_100].timestamp;
         let since = all.iter().position(|one| one.timestamp >= time).unwrap();
         assert_eq!(read(ReadFrom::Time(time.unwrap())).await, all[since..]);
-        assert!(
-            read(ReadFrom::Time(time.unwrap() + 3_600_000))
-                .await
-                .is_empty()
-        );
+        assert!(read(ReadFrom::Time(time.unwrap() + 3_600_000)).await.is_empty());
         let missing = reader.describe("S1/s1").await;
         assert_eq!(missing, Err(TopicReadError::Missing("S1/s1".to_owned())));
     }

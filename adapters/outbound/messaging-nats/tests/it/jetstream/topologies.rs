@@ -31,20 +31,11 @@ async fn only_the_configured_domain_acknowledges() {
             leaf.request("$JS.hub.API.STREAM.INFO.S0", "")
                 .filter(|response| response.headers.is_empty())
         });
-        let settings = Settings {
-            domain: Some("hub".to_owned()),
-            ..settings(&leaf)
-        };
-        let (connection, bindings) = (
-            Connection::open(&settings).await.unwrap(),
-            [(lane(0).destination, binding(0))],
-        );
-        let broker = JetStream::start(
-            connection,
-            bindings.into(),
-            Arc::new(Generations::default()),
-        )
-        .await;
+        let settings = Settings { domain: Some("hub".to_owned()), ..settings(&leaf) };
+        let (connection, bindings) =
+            (Connection::open(&settings).await.unwrap(), [(lane(0).destination, binding(0))]);
+        let broker =
+            JetStream::start(connection, bindings.into(), Arc::new(Generations::default())).await;
 
         // The first response from the leaf's stream costs one retry.
         let events = ["a1", "a2", "a3"].map(|id| event(id, 0));
@@ -69,16 +60,11 @@ async fn republished_and_mirrored_streams_get_every_event() {
         let nats = Nats::start(version, 1);
         Stream(&nats, "S0").create("s0", json!({"republish": {"src": "s0", "dest": "copy"}}));
         Stream(&nats, "COPY").create("copy", json!({}));
-        Stream(&nats, "MIRROR").call(
-            "CREATE",
-            json!({"name": "MIRROR", "mirror": {"name": "S0"}}),
-        );
+        Stream(&nats, "MIRROR").call("CREATE", json!({"name": "MIRROR", "mirror": {"name": "S0"}}));
         let broker = start(&nats, Arc::default()).await;
         publish(&broker, &[event("a1", 0), event("a2", 0)]).await;
         for name in ["COPY", "MIRROR"] {
-            until(name, || {
-                (Stream(&nats, name).event_ids() == ["a1", "a2"]).then_some(())
-            });
+            until(name, || (Stream(&nats, name).event_ids() == ["a1", "a2"]).then_some(()));
         }
     }
 }

@@ -60,8 +60,7 @@ impl Capture for PostgresStore {
                 return busy(tx).await;
             };
             // The connector may have run since an earlier attempt, so the slot is the only record of what it missed.
-            tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table))
-                .await?;
+            tx.execute(sqlx::query(DISCARD_HELD).bind(&plan.table)).await?;
             let adopt = sqlx::query(
                 "INSERT INTO countersign.outbox_adoption \
                  VALUES ($1, CASE WHEN $3::jsonb IS NULL THEN 'ACTIVE' ELSE 'HOLDING' END, \
@@ -79,8 +78,7 @@ impl Capture for PostgresStore {
                 // There is no slot from which to recover the rows that were written without a trigger.
                 let missed = "UPDATE countersign.outbox_adoption SET missed_rows = true \
                               WHERE name = $1 AND $2";
-                tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported))
-                    .await?;
+                tx.execute(sqlx::query(missed).bind(&plan.table).bind(was_reported)).await?;
                 cutover::commit(&mut tx, ticket).await?;
             }
             tx.commit().await.map(|()| Lock::Acquired)
@@ -153,8 +151,7 @@ impl Capture for PostgresStore {
             let retire = "UPDATE countersign.outbox_adoption \
                           SET state = 'RETURNING', barrier = $2::pg_lsn \
                            WHERE name = $1 AND state = 'ACTIVE'";
-            tx.execute(sqlx::query(retire).bind(table).bind(barrier))
-                .await?;
+            tx.execute(sqlx::query(retire).bind(table).bind(barrier)).await?;
             cutover::commit(&mut tx, ticket).await?;
             tx.commit().await.map(|()| Lock::Acquired)
         })
@@ -168,9 +165,7 @@ impl Capture for PostgresStore {
     }
 
     async fn forget(&self, table: &str) -> Result<(), StoreError> {
-        self.statement(|| sqlx::query(DELETE_IF_EMPTY).bind(table))
-            .await
-            .map(drop)
+        self.statement(|| sqlx::query(DELETE_IF_EMPTY).bind(table)).await.map(drop)
     }
 }
 
@@ -184,9 +179,7 @@ impl Slots for PostgresStore {
         self.run(async |mut tx| {
             // Managed services grant this through their own roles, so only a call can tell. The privilege is checked
             // before the slot is looked up, and no slot can have this name.
-            let probe = tx
-                .simple("SELECT pg_replication_slot_advance('-', '0/1')")
-                .await;
+            let probe = tx.simple("SELECT pg_replication_slot_advance('-', '0/1')").await;
             let code = match &probe {
                 Err(error) => error.as_database_error().and_then(|error| error.code()),
                 Ok(()) => None,
@@ -227,9 +220,7 @@ impl Slots for PostgresStore {
             );
             let advanced: Option<(i64, bool)> = tx.optional(advance.bind(name).bind(table)).await?;
             let Some((barrier, is_reached)) = advanced else {
-                return Err(Fault::Refused(format!(
-                    "replication slot {name} was dropped"
-                )));
+                return Err(Fault::Refused(format!("replication slot {name} was dropped")));
             };
             tx.commit().await?;
             match is_reached {
@@ -243,9 +234,7 @@ impl Slots for PostgresStore {
     async fn drop_slot(&self, name: &str) -> Result<(), StoreError> {
         let remove = "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
                        WHERE slot_name = $1 AND database = current_database()";
-        self.statement(|| sqlx::query(remove).bind(name))
-            .await
-            .map(drop)
+        self.statement(|| sqlx::query(remove).bind(name)).await.map(drop)
     }
 }
 

@@ -42,8 +42,7 @@ impl TableInspector for PostgresStore {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
             // An empty table would not show that the expression is invalid.
-            tx.execute(sqlx::query("SELECT '' ~ $1").bind(&route.pattern))
-                .await?;
+            tx.execute(sqlx::query("SELECT '' ~ $1").bind(&route.pattern)).await?;
             let topics = sqlx::query(AssertSqlSafe(topics.as_str()))
                 .bind(&route.pattern)
                 .bind(&route.replacement);

@@ -73,13 +73,11 @@ impl PolledRows for PostgresStore {
             enter(&mut tx, ticket).await?;
             // Every lookup is by key, in tables that grow faster than their statistics.
             tx.simple("SET LOCAL enable_seqscan = off").await?;
-            let import = of_plan(
-                "SELECT countersign.import_polled_rows($1::jsonb, $2, $3, $4)",
-                plan,
-            )
-            .bind(pass == Pass::History)
-            .bind(numbers.start().cast_signed())
-            .bind(numbers.end().cast_signed());
+            let import =
+                of_plan("SELECT countersign.import_polled_rows($1::jsonb, $2, $3, $4)", plan)
+                    .bind(pass == Pass::History)
+                    .bind(numbers.start().cast_signed())
+                    .bind(numbers.end().cast_signed());
             tx.execute(import).await?;
             tx.commit().await
         })
@@ -153,8 +151,7 @@ impl PolledRows for PostgresStore {
                                   ORDER BY row_id LIMIT 10000))";
             let dropped: i64 = tx.scalar(sqlx::query(drop_batch)).await?;
             if dropped == 0 {
-                tx.simple("DELETE FROM countersign.outbox_polled_plan")
-                    .await?;
+                tx.simple("DELETE FROM countersign.outbox_polled_plan").await?;
             }
             tx.commit().await.map(|()| dropped.unsigned_abs())
         })
@@ -164,10 +161,7 @@ impl PolledRows for PostgresStore {
 
 /// Installs or repairs the fence and the trigger, and returns the WAL position of the change.
 pub(super) fn install(plan: &Plan) -> Statement<'static> {
-    of_plan(
-        "SELECT countersign.install_polled_capture($1::jsonb)::text",
-        plan,
-    )
+    of_plan("SELECT countersign.install_polled_capture($1::jsonb)::text", plan)
 }
 
 async fn enter(tx: &mut Tx, ticket: Ticket) -> Result<()> {

@@ -68,9 +68,7 @@ impl Quarantine for PostgresStore {
                       FROM countersign.outbox_adoption a \
                       JOIN countersign.outbox_adopted_row q ON q.adoption = a.name \
                      WHERE q.state = 'QUARANTINED' ORDER BY q.adoption, q.number LIMIT $1";
-        let rows = self
-            .run_query(|| sqlx::query(list).bind(i64::from(limit)))
-            .await?;
+        let rows = self.run_query(|| sqlx::query(list).bind(i64::from(limit))).await?;
         let quarantined = |(table, id, reason, queued_at, blocks)| QuarantinedRow {
             table,
             id,

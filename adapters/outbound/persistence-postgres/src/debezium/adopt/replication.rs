@@ -97,9 +97,7 @@ impl Replication for PostgresStore {
         let copy = "SELECT pg_copy_logical_replication_slot(slot_name, $2::name, false) IS NULL FROM pg_replication_slots \
                      WHERE slot_name = $1 AND database = current_database() \
                        AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = $2)";
-        self.statement(|| sqlx::query(copy).bind(from).bind(to))
-            .await
-            .map(drop)
+        self.statement(|| sqlx::query(copy).bind(from).bind(to)).await.map(drop)
     }
 }
 
@@ -123,13 +121,8 @@ impl PostgresStore {
                     ON CONFLICT (adoption) DO UPDATE SET lists = coalesce(excluded.lists, known.lists), failover = known.failover OR excluded.failover \
                     RETURNING ARRAY(SELECT '' ~* (one #>> '{}') FROM jsonb_path_query(lists, '$.*.*') AS one)";
         let lists = lists.map(|lists| serde_json::json!(lists).to_string());
-        self.statement(|| {
-            sqlx::query(save)
-                .bind(&plan.table)
-                .bind(&lists)
-                .bind(&source.slot)
-        })
-        .await
-        .map(drop)
+        self.statement(|| sqlx::query(save).bind(&plan.table).bind(&lists).bind(&source.slot))
+            .await
+            .map(drop)
     }
 }

@@ -38,10 +38,7 @@ impl PostgresStore {
     pub async fn lacks_adoption_trigger(&self, table: &str) -> Result<bool, StoreError> {
         let found =
             "SELECT FROM countersign.adoption_triggers($1) HAVING bool_and(name IS NOT NULL)";
-        Ok(self
-            .statement(|| sqlx::query(found).bind(table))
-            .await?
-            .is_empty())
+        Ok(self.statement(|| sqlx::query(found).bind(table)).await?.is_empty())
     }
 
     /// Counts the rows of an adopted table that the SQL function `uncaptured_rows` lists.
@@ -70,15 +67,13 @@ impl PostgresStore {
     ) -> Result<Lock, StoreError> {
         let trigger = self.run(async |mut tx| {
             let (old, columns) = adopted(&mut tx, &plan.table).await?;
-            old.check_change(&plan.mapping, &columns)
-                .map_err(|reason| {
-                    Fault::Refused(format!("adopted table {}: {reason}", plan.table))
-                })?;
+            old.check_change(&plan.mapping, &columns).map_err(|reason| {
+                Fault::Refused(format!("adopted table {}: {reason}", plan.table))
+            })?;
             let enabled = "SELECT FROM countersign.adoption_triggers($1) \
                            HAVING bool_and(enabled)";
             let repaired = !tx.exists(sqlx::query(enabled).bind(&plan.table)).await?;
-            tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table))
-                .await?;
+            tx.execute(sqlx::query(NOTE_MISSED_ROWS).bind(&plan.table)).await?;
             let changed = old.key.column != plan.mapping.key.column
                 || old.view.as_ref().map(View::source)
                     != plan.mapping.view.as_ref().map(View::source);
@@ -102,21 +97,15 @@ impl PostgresStore {
             let update = sqlx::query(
                 "UPDATE countersign.outbox_adoption SET mapping = $2::jsonb WHERE name = $1",
             );
-            tx.execute(update.bind(&plan.table).bind(mapping.to_string()))
-                .await?;
+            tx.execute(update.bind(&plan.table).bind(mapping.to_string())).await?;
             audit_as(&mut tx, action).await?;
             for (from, to) in old.renames(&plan.mapping, &columns) {
                 let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
-                tx.execute(rename.bind(&plan.table).bind(from).bind(to))
-                    .await?;
+                tx.execute(rename.bind(&plan.table).bind(from).bind(to)).await?;
             }
             let details =
                 json!({ "mapping": mapping, "triggerRepaired": repaired, "retried": retried });
-            audit::write(
-                &mut tx,
-                &action.entry("update_adoption", &plan.table, &details),
-            )
-            .await?;
+            audit::write(&mut tx, &action.entry("update_adoption", &plan.table, &details)).await?;
             tx.commit().await.map(|()| Lock::Acquired)
         })
         .await
@@ -204,9 +193,7 @@ async fn adopted(tx: &mut Tx, table: &str) -> Result<(Mapping, Vec<String>)> {
     );
     let rows = tx.fetch(read.bind(table)).await?;
     let Some((mapping, columns)) = rows.optional()? else {
-        return Err(Fault::Refused(format!(
-            "table {table} is no longer adopted"
-        )));
+        return Err(Fault::Refused(format!("table {table} is no longer adopted")));
     };
     let mapping = serde_json::from_str(mapping).map_err(undecodable)?;
     Ok((mapping, columns))

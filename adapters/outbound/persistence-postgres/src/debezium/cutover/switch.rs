@@ -100,8 +100,7 @@ impl SwitchStore for PostgresStore {
                 return tx.rollback().await.map(|()| false);
             }
             if to == Authority::Cdc {
-                tx.execute(sqlx::query("SELECT countersign.cdc_activate()"))
-                    .await?;
+                tx.execute(sqlx::query("SELECT countersign.cdc_activate()")).await?;
             }
             append(&mut tx, ticket, sentinel).await?;
             commit(&mut tx, ticket).await?;

@@ -33,9 +33,8 @@ impl ErasureStore for PostgresStore {
         subject: &ErasureSubject,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let command = subject.command(id, context);
-        let result = self
-            .run_action(Duration::ZERO, &command, context, id.as_str(), subject)
-            .await?;
+        let result =
+            self.run_action(Duration::ZERO, &command, context, id.as_str(), subject).await?;
         if result.as_ref().is_ok_and(|outcome| !outcome.again) {
             // Most previews need only this step. If it fails, the background job repeats it.
             drop(self.advance_erasure(Some(id), self.deadline).await);
@@ -50,8 +49,7 @@ impl ErasureStore for PostgresStore {
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, StoreError> {
         let (command, subject) = (request.command(id, context), request.erasure.as_str());
-        self.run_action(Duration::ZERO, &command, context, subject, request)
-            .await
+        self.run_action(Duration::ZERO, &command, context, subject, request).await
     }
 
     async fn advance(&self, id: Option<&CommandId>) -> Result<bool, StoreError> {
@@ -97,10 +95,7 @@ impl ErasureStore for PostgresStore {
         let offsets = "SELECT number, topic, topic_id, partition, record_offset, event_id FROM countersign.outbox_erased_offset \
                         WHERE erasure_id = $1 AND number > $2 ORDER BY number LIMIT $3";
         self.run(async |tx| {
-            let query = sqlx::query(offsets)
-                .bind(id.as_str())
-                .bind(after)
-                .bind(i64::from(limit));
+            let query = sqlx::query(offsets).bind(id.as_str()).bind(after).bind(i64::from(limit));
             tx.fetch_and_commit(query).await?.each(|row| {
                 Ok(ErasureOffset {
                     number: row.get("number")?,
@@ -126,19 +121,12 @@ impl PostgresStore {
         periods: &BTreeMap<(String, u32), Option<Duration>>,
     ) -> Result<(), StoreError> {
         let publish = "SELECT countersign.publish_retention($1, $2, ARRAY(SELECT unnest($3::float8[]) * interval '1 second'))";
-        let (contracts, versions): (Vec<_>, Vec<_>) = periods
-            .keys()
-            .map(|(id, version)| (id.as_str(), version.cast_signed()))
-            .unzip();
-        let seconds: Vec<_> = periods
-            .values()
-            .map(|period| period.map(|period| period.as_secs_f64()))
-            .collect();
+        let (contracts, versions): (Vec<_>, Vec<_>) =
+            periods.keys().map(|(id, version)| (id.as_str(), version.cast_signed())).unzip();
+        let seconds: Vec<_> =
+            periods.values().map(|period| period.map(|period| period.as_secs_f64())).collect();
         self.run(async |tx| {
-            let publish = sqlx::query(publish)
-                .bind(&contracts)
-                .bind(&versions)
-                .bind(&seconds);
+            let publish = sqlx::query(publish).bind(&contracts).bind(&versions).bind(&seconds);
             tx.fetch_and_commit(publish).await.map(drop)
         })
         .await
@@ -213,10 +201,7 @@ impl Effect<Tx> for ErasureStepCommand {
             Ok(state) => state.as_str(),
             Err(error) => return Ok(Err(ErasureRefusal::Step(error))),
         };
-        let step = sqlx::query(include_str!("step.sql"))
-            .bind(id)
-            .bind(state)
-            .bind(operator);
+        let step = sqlx::query(include_str!("step.sql")).bind(id).bind(state).bind(operator);
         tx.execute(step).await?;
         Ok(Ok(json!({ "erasureId": id, "state": state })))
     }

@@ -112,17 +112,11 @@ pub(crate) async fn search_audit(
         match values.as_deref() {
             // Only equality lets the index return the rows in order.
             Some([only]) => query.push(format_args!(" AND {column} = ")).push_bind(only),
-            Some(all) => query
-                .push(format_args!(" AND {column} = ANY ("))
-                .push_bind(all)
-                .push(")"),
+            Some(all) => query.push(format_args!(" AND {column} = ANY (")).push_bind(all).push(")"),
             None => continue,
         };
     }
-    for (column, value) in [
-        ("operator", &criteria.operator),
-        ("reference", &criteria.reference),
-    ] {
+    for (column, value) in [("operator", &criteria.operator), ("reference", &criteria.reference)] {
         if let Some(value) = value {
             query.push(format_args!(" AND {column} = "));
             query.push_bind(value);
@@ -130,9 +124,7 @@ pub(crate) async fn search_audit(
     }
     for (comparison, time) in [(">=", criteria.since), ("<", criteria.until)] {
         if let Some(time) = time {
-            query.push(format_args!(
-                " AND acted_at {comparison} timestamptz 'epoch' + CAST("
-            ));
+            query.push(format_args!(" AND acted_at {comparison} timestamptz 'epoch' + CAST("));
             query.push_bind(format!("{} us", time.epoch_micros()));
             query.push(" AS interval)");
         }
@@ -152,31 +144,17 @@ async fn search(mut tx: Tx, query: &EventQuery, page: PageRequest) -> Result<Fou
         .bind(i32::try_from(page.limit).unwrap_or(i32::MAX));
     let found = tx.fetch(find).await?;
     let found = found.row()?;
-    Ok(FoundPage {
-        events: events(tx, found.get("positions")?).await?,
-        next: found.get("next")?,
-    })
+    Ok(FoundPage { events: events(tx, found.get("positions")?).await?, next: found.get("next")? })
 }
 
 async fn start_tail(mut tx: Tx, query: &EventQuery, last: u32) -> Result<TailBatch> {
     let end = sqlx::query("SELECT coalesce(max(position), 0) FROM countersign.outbox_event");
     let after: i64 = tx.scalar(end).await?;
-    let page = PageRequest {
-        cursor: Some(after + 1),
-        newest_first: true,
-        limit: last,
-    };
+    let page = PageRequest { cursor: Some(after + 1), newest_first: true, limit: last };
     let mut events = search(tx, query, page).await?.events;
     events.reverse();
-    let cursor = TailCursor {
-        after,
-        ..TailCursor::default()
-    };
-    Ok(TailBatch {
-        events,
-        cursor,
-        more: false,
-    })
+    let cursor = TailCursor { after, ..TailCursor::default() };
+    Ok(TailBatch { events, cursor, more: false })
 }
 
 /// Reads the events committed since `cursor`, including those in its gaps, because positions commit out of order. Each
@@ -186,10 +164,8 @@ async fn continue_tail(mut tx: Tx, query: &EventQuery, cursor: &TailCursor) -> R
     let writers_ended = tx.scalar(ended).await?;
     let ranges = cursor.gaps.iter().copied();
     let (lows, highs): (Vec<_>, Vec<_>) = ranges.chain([(cursor.after + 1, i64::MAX)]).unzip();
-    let read = sqlx::query(include_str!("poll.sql"))
-        .bind(lows)
-        .bind(highs)
-        .bind(i64::from(TAIL_BATCH));
+    let read =
+        sqlx::query(include_str!("poll.sql")).bind(lows).bind(highs).bind(i64::from(TAIL_BATCH));
     let positions: Vec<i64> = tx.fetch(read).await?.each(|row| row.get("position"))?;
     let open = sqlx::query("SELECT countersign.open_writers()");
     let poll = Poll {
@@ -258,10 +234,7 @@ fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
     let (topic, attempts): (Option<String>, i32) = (row.get("topic")?, row.get("attempts")?);
     let record = match topic {
         Some(topic) => Some(HeldRecord {
-            consumer: Consumer {
-                id: row.id("consumer_id")?,
-                effect_generation,
-            },
+            consumer: Consumer { id: row.id("consumer_id")?, effect_generation },
             topic,
             partition: row.get("record_partition")?,
             offset: row.get("record_offset")?,

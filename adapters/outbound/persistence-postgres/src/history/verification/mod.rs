@@ -30,8 +30,7 @@ impl VerificationReports for PostgresStore {
         request: &VerificationRequest,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
         let (command, destination) = (request.command(id, context), request.destination.as_str());
-        self.run_action(Duration::ZERO, &command, context, destination, request)
-            .await
+        self.run_action(Duration::ZERO, &command, context, destination, request).await
     }
 
     async fn reports(&self, id: Option<&CommandId>) -> Result<Vec<Verification>, StoreError> {
@@ -67,10 +66,7 @@ impl VerificationReports for PostgresStore {
                        FROM countersign.outbox_verification_item \
                       WHERE report_id = $1 AND position > $2 ORDER BY position LIMIT $3";
         self.run(async |tx| {
-            let query = sqlx::query(items)
-                .bind(id.as_str())
-                .bind(after)
-                .bind(i64::from(limit));
+            let query = sqlx::query(items).bind(id.as_str()).bind(after).bind(i64::from(limit));
             tx.fetch_and_commit(query).await?.each(|row| {
                 Ok(VerificationItem {
                     position: row.get("position")?,
@@ -105,9 +101,7 @@ impl Effect<Tx> for VerificationRequest {
             .bind(self.since.map(DatabaseInstant::epoch_micros))
             .bind(context.operator.as_str());
         tx.execute(insert).await?;
-        Ok(Ok(
-            json!({ "reportId": id.as_str(), "destination": destination }),
-        ))
+        Ok(Ok(json!({ "reportId": id.as_str(), "destination": destination })))
     }
 }
 

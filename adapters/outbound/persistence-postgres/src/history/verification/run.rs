@@ -49,8 +49,7 @@ impl VerificationQueue for PostgresStore {
         &self,
         id: Option<&CommandId>,
     ) -> Result<Option<ClaimedVerification>, StoreError> {
-        self.claim_verification(id, None, &AtomicI64::default())
-            .await
+        self.claim_verification(id, None, &AtomicI64::default()).await
     }
 }
 
@@ -76,11 +75,7 @@ impl PostgresStore {
                     unmatched_to: 0,
                     recent_from: row.get("recent_from")?,
                 };
-                Ok((
-                    run,
-                    row.get("topic")?,
-                    row.get("attempts").map(i32::unsigned_abs)?,
-                ))
+                Ok((run, row.get("topic")?, row.get("attempts").map(i32::unsigned_abs)?))
             })
         });
         let Some((run, topic, attempt)) = claimed.await? else {
@@ -89,11 +84,7 @@ impl PostgresStore {
         number.store(run.number, Ordering::Relaxed);
         run.discard().await?;
         let run = Box::new(run);
-        Ok(Some(ClaimedVerification {
-            topic,
-            attempt,
-            run,
-        }))
+        Ok(Some(ClaimedVerification { topic, attempt, run }))
     }
 }
 
@@ -101,9 +92,7 @@ impl PostgresStore {
 impl VerificationRun for Run {
     async fn next_delivered(&mut self) -> Result<Option<Vec<DeliveredEvent>>, StoreError> {
         let page = || {
-            sqlx::query(include_str!("delivered.sql"))
-                .bind(&self.report)
-                .bind(self.delivered_to)
+            sqlx::query(include_str!("delivered.sql")).bind(&self.report).bind(self.delivered_to)
         };
         let (_, page) = self.step(page).await?;
         let Some(last) = page.iter().next_back() else {
@@ -113,9 +102,7 @@ impl VerificationRun for Run {
         let events = self.store.run(async |mut tx| {
             load_layouts(&mut tx, self.store.encoders, &page.0).await?;
             tx.commit().await?;
-            page.iter()
-                .filter_map(|row| delivered(row).transpose())
-                .collect()
+            page.iter().filter_map(|row| delivered(row).transpose()).collect()
         });
         events.await.map(Some)
     }
@@ -140,11 +127,7 @@ impl VerificationRun for Run {
         let mut after: Option<i64> = range.first(|row| row.get("since"))?;
         let until: Option<i64> = range.first(|row| row.get("until"))?;
         while after.is_some() {
-            let page = || {
-                self.query(include_str!("locate.sql"))
-                    .bind(after)
-                    .bind(until)
-            };
+            let page = || self.query(include_str!("locate.sql")).bind(after).bind(until);
             let (_, page) = self.step(page).await?;
             after = page.first(|row| row.get("last"))?.flatten();
         }
@@ -159,9 +142,7 @@ impl VerificationRun for Run {
         let remove = || {
             (self.query(include_str!("match.sql")))
                 .bind(column(records, |one| content_hash(&one.digest)))
-                .bind(column(records, |one| {
-                    one.event_id.as_ref().map(|id| id.as_str())
-                }))
+                .bind(column(records, |one| one.event_id.as_ref().map(|id| id.as_str())))
         };
         self.step(remove).await?;
         if compacted {
@@ -171,9 +152,7 @@ impl VerificationRun for Run {
                     .bind(column(records, |one| one.partition))
                     .bind(column(records, |one| one.offset))
                     .bind(column(records, |one| one.digest.timestamp))
-                    .bind(column(records, |one| {
-                        one.event_id.as_ref().map(|id| id.as_str())
-                    }))
+                    .bind(column(records, |one| one.event_id.as_ref().map(|id| id.as_str())))
             };
             self.step(supersede).await?;
         }
@@ -183,15 +162,10 @@ impl VerificationRun for Run {
     async fn next_unmatched(
         &mut self,
     ) -> Result<(DatabaseInstant, Vec<UnmatchedEvent>), StoreError> {
-        let page = || {
-            self.query(include_str!("unmatched.sql"))
-                .bind(self.unmatched_to)
-        };
+        let page = || self.query(include_str!("unmatched.sql")).bind(self.unmatched_to);
         let (now, page) = self.step(page).await?;
         let events = page.each(unmatched)?;
-        self.unmatched_to = events
-            .last()
-            .map_or(self.unmatched_to, |last| last.position);
+        self.unmatched_to = events.last().map_or(self.unmatched_to, |last| last.position);
         Ok((now, events))
     }
 
@@ -205,11 +179,7 @@ impl VerificationRun for Run {
     }
 
     async fn record_unknown(&mut self, positions: &[i64]) -> Result<(), StoreError> {
-        let remove = || {
-            sqlx::query(include_str!("unknown.sql"))
-                .bind(self.number)
-                .bind(positions)
-        };
+        let remove = || sqlx::query(include_str!("unknown.sql")).bind(self.number).bind(positions);
         self.step(remove).await.map(drop)
     }
 
@@ -219,8 +189,7 @@ impl VerificationRun for Run {
         filled: &[i32],
     ) -> Result<Vec<CleanupRule>, StoreError> {
         if let Some(facts) = facts {
-            self.step(|| cleanup_rules::record_verified(&self.report, facts, filled))
-                .await?;
+            self.step(|| cleanup_rules::record_verified(&self.report, facts, filled)).await?;
         }
         let (_, rules) = self.step(|| cleanup_rules::select(&self.report)).await?;
         Ok(rules.each(cleanup_rules::decode)?)
@@ -293,9 +262,7 @@ impl Run {
                   RETURNING (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS now";
         self.store
             .run_for(PAGE_DEADLINE, async |mut tx| {
-                let renewed = tx
-                    .fetch(self.query(renew).bind(LEASE.as_secs_f64()))
-                    .await?;
+                let renewed = tx.fetch(self.query(renew).bind(LEASE.as_secs_f64())).await?;
                 let Some(now) = renewed.first(|row| row.instant("now"))? else {
                     tx.rollback().await?;
                     let cause = "another process has taken over the verification";
@@ -310,9 +277,7 @@ impl Run {
     async fn discard(&self) -> Result<(), StoreError> {
         loop {
             let deleted = self.store.run_for(PAGE_DEADLINE, async |tx| {
-                let rows = tx
-                    .fetch_and_commit(self.query(include_str!("discard.sql")))
-                    .await?;
+                let rows = tx.fetch_and_commit(self.query(include_str!("discard.sql"))).await?;
                 rows.first(|row| row.get("deleted"))
             });
             if deleted.await? != Some(true) {
@@ -355,10 +320,8 @@ fn delivered(row: Columns<'_>) -> Result<Option<DeliveredEvent>, Fault> {
 
 fn unmatched(row: Columns<'_>) -> Decoded<UnmatchedEvent> {
     let topic: Option<String> = row.get("topic")?;
-    let identity = TopicIdentity {
-        cluster_id: row.get("cluster_id")?,
-        topic_id: row.get("topic_id")?,
-    };
+    let identity =
+        TopicIdentity { cluster_id: row.get("cluster_id")?, topic_id: row.get("topic_id")? };
     Ok(UnmatchedEvent {
         position: row.get("position")?,
         delivered_to: topic.map(|topic| (topic, identity)),

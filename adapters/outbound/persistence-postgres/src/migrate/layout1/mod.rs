@@ -59,10 +59,7 @@ impl PostgresStore {
     ///
     /// # Errors
     /// [`StoreError::Refused`] lists rows that cannot be imported without a guess. Completed steps stay applied.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the old relay can only be polled"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "the old relay can only be polled")]
     pub async fn import_layout1(
         &self,
         from: &Layout1,
@@ -145,10 +142,7 @@ impl Source {
     async fn begin(&self, connection: &mut Connection) -> sqlx::Result<Step> {
         match self.check(connection, "nothing was imported").await? {
             Some(refusal) => Ok(refusal),
-            None => {
-                self.apply(connection, include_str!("stop_claims.sql"))
-                    .await
-            }
+            None => self.apply(connection, include_str!("stop_claims.sql")).await,
         }
     }
 
@@ -186,9 +180,7 @@ impl Source {
         connection: &mut Connection,
         consequence: &str,
     ) -> sqlx::Result<Option<Step>> {
-        let mut problems = connection
-            .texts(&self.sql(include_str!("access.sql")))
-            .await?;
+        let mut problems = connection.texts(&self.sql(include_str!("access.sql"))).await?;
         if problems.is_empty() {
             let unpublished = self.sql(include_str!("unpublished.sql"));
             if let Some(missing) = connection.texts(&unpublished).await?.pop() {
@@ -198,9 +190,7 @@ impl Source {
                     self.name
                 ))));
             }
-            problems = connection
-                .texts(&self.sql(include_str!("mismatch.sql")))
-                .await?;
+            problems = connection.texts(&self.sql(include_str!("mismatch.sql"))).await?;
         }
         Ok((!problems.is_empty()).then(|| self.rejection(consequence, &problems)))
     }
@@ -234,9 +224,7 @@ impl Source {
             .replace("{source}", include_str!("source.sql"))
             .replace("{batch}", BATCH);
         let parts = sql.split("{old}");
-        let parts: Vec<_> = parts
-            .map(|part| part.replace("{name}", &self.literal))
-            .collect();
+        let parts: Vec<_> = parts.map(|part| part.replace("{name}", &self.literal)).collect();
         parts.join(&self.identifier)
     }
 }

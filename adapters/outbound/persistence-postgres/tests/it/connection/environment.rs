@@ -13,9 +13,7 @@ fn with_hostaddr(name: &str, hostaddr: &str, test: impl FnOnce()) {
 
     // The fixtures connect with sqlx alone, so their URL has to override the variable.
     let mut server = url::Url::parse(&testkit::postgres::server()).expect("a URL");
-    server
-        .query_pairs_mut()
-        .append_pair("hostaddr", "127.0.0.1");
+    server.query_pairs_mut().append_pair("hostaddr", "127.0.0.1");
     let output = succeed(
         Command::new(std::env::current_exe().expect("the test binary"))
             .args(["--exact", &format!("connection::environment::{name}")])
@@ -52,19 +50,12 @@ fn the_urls_hosts_override_pghostaddr() {
 /// The URLs are only parsed, so nothing connects to this address.
 #[test]
 fn production_checks_pghostaddr_if_the_url_has_no_host() {
-    with_hostaddr(
-        "production_checks_pghostaddr_if_the_url_has_no_host",
-        "192.0.2.1",
-        || {
-            let error = |url| PostgresStore::at(url, true, 1).err();
+    with_hostaddr("production_checks_pghostaddr_if_the_url_has_no_host", "192.0.2.1", || {
+        let error = |url| PostgresStore::at(url, true, 1).err();
 
-            assert_eq!(
-                error("postgres:///shop?sslmode=disable"),
-                Some(UrlError::Unprotected)
-            );
-            assert_eq!(error("postgres://localhost/shop?sslmode=disable"), None);
-        },
-    );
+        assert_eq!(error("postgres:///shop?sslmode=disable"), Some(UrlError::Unprotected));
+        assert_eq!(error("postgres://localhost/shop?sslmode=disable"), None);
+    });
 }
 
 #[test]
@@ -73,16 +64,11 @@ fn the_default_user_is_the_systems() {
         run(async |test_db| {
             let port = test_db.options(Login::Owner).get_port();
             let url = format!("postgres:///postgres?port={port}&password=wrong");
-            let error = PostgresStore::try_out(&url, false)
-                .await
-                .expect_err("a wrong password");
+            let error = PostgresStore::try_out(&url, false).await.expect_err("a wrong password");
 
             let user = succeed(Command::new("id").arg("-un"));
             let error = message(&*error);
-            assert!(
-                error.contains(&format!("user \"{}\"", user.trim())),
-                "{error}"
-            );
+            assert!(error.contains(&format!("user \"{}\"", user.trim())), "{error}");
         });
     });
 }

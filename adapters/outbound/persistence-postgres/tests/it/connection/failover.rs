@@ -20,18 +20,12 @@ struct Clients {
 impl Clients {
     fn new(url: String) -> Self {
         let store = || PostgresStore::at(&url, false, 4).expect("a URL");
-        Self {
-            worker: Worker::new(store()),
-            inbox: inbox(&store()),
-            url,
-        }
+        Self { worker: Worker::new(store()), inbox: inbox(&store()), url }
     }
 
     /// Asserts that the relay and the inbox write to `primary`, and that a new process can migrate.
     async fn assert_use(&mut self, primary: &Server, id: &str) {
-        primary
-            .run("SELECT countersign.append('shop.order.placed', 'a', '{}')")
-            .await;
+        primary.run("SELECT countersign.append('shop.order.placed', 'a', '{}')").await;
         let applied = eventually(async || match apply(&self.inbox, id).await {
             Err(ApplyError::Store(error)) => Err(error),
             result => Ok(result.expect("an outage is not the event's failure")),
@@ -85,26 +79,14 @@ async fn follows_a_promotion_and_skips_the_demoted_primary() {
 
     wait_for_replay(&a).await;
     a.stop().await;
-    let error = message(
-        &clients
-            .worker
-            .store
-            .store_id()
-            .await
-            .expect_err("no primary"),
-    );
-    for part in [
-        a.address(),
-        format!("{}: the server is a standby", b.address()),
-    ] {
+    let error = message(&clients.worker.store.store_id().await.expect_err("no primary"));
+    for part in [a.address(), format!("{}: the server is a standby", b.address())] {
         assert!(error.contains(&part), "{error}");
     }
     promote(&b).await;
     clients.assert_use(&b, "promoted").await;
     assert_eq!(
-        apply(&clients.inbox, "before")
-            .await
-            .expect("a database response"),
+        apply(&clients.inbox, "before").await.expect("a database response"),
         Answer::Duplicate
     );
 
@@ -125,27 +107,17 @@ async fn leaves_a_primary_that_turns_read_only_without_disconnecting() {
     let mut clients = Clients::new(a.url(&format!("{},{}", a.address(), b.address()), ""));
     clients.assert_use(&a, "before").await;
     wait_for_replay(&a).await;
-    a.run("ALTER SYSTEM SET default_transaction_read_only = on")
-        .await;
+    a.run("ALTER SYSTEM SET default_transaction_read_only = on").await;
     a.run("SELECT pg_reload_conf()").await;
-    wait_for_row(
-        &a,
-        "SELECT WHERE current_setting('transaction_read_only')::boolean",
-    )
-    .await;
+    wait_for_row(&a, "SELECT WHERE current_setting('transaction_read_only')::boolean").await;
     promote(&b).await;
     clients.assert_use(&b, "after").await;
     assert_eq!(a.run(&consumed("after")).await, 0);
 
     // As in libpq, `primary` considers only recovery.
-    let store = PostgresStore::at(
-        &format!("{}target_session_attrs=primary", clients.url),
-        false,
-        1,
-    );
-    apply(&inbox(&store.expect("a URL")), "primary")
-        .await
-        .expect("applied");
+    let store =
+        PostgresStore::at(&format!("{}target_session_attrs=primary", clients.url), false, 1);
+    apply(&inbox(&store.expect("a URL")), "primary").await.expect("applied");
     assert_eq!(a.run(&consumed("primary")).await, 1);
 }
 
@@ -153,11 +125,7 @@ async fn leaves_a_primary_that_turns_read_only_without_disconnecting() {
 async fn leaves_a_host_that_hangs() {
     let (a, b) = cluster("hang").await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
-    let hosts = format!(
-        "{},{}",
-        listener.local_addr().expect("an address"),
-        b.address()
-    );
+    let hosts = format!("{},{}", listener.local_addr().expect("an address"), b.address());
     let (hang, hanging) = watch::channel(false);
     let upstream = a.address();
     tokio::spawn(async move {

@@ -10,17 +10,11 @@ use tokio::task::JoinSet;
 fn callers_share_the_open_connections_if_no_other_can_be_opened() {
     run(async |test_db| {
         let store = PostgresStore::new(test_db.options(Login::Relay), 8);
-        let inbox = std::sync::Arc::new(inbox(&PostgresStore::new(
-            test_db.options(Login::Consumer),
-            8,
-        )));
+        let inbox =
+            std::sync::Arc::new(inbox(&PostgresStore::new(test_db.options(Login::Consumer), 8)));
         store.store_id().await.expect("the first connection");
         apply(&inbox, "first").await.expect("the first connection");
-        let mut owner = test_db
-            .options(Login::Owner)
-            .connect()
-            .await
-            .expect("a session");
+        let mut owner = test_db.options(Login::Owner).connect().await.expect("a session");
         let limit = format!("ALTER DATABASE {} CONNECTION LIMIT 0", store.database());
         owner.execute(AssertSqlSafe(limit)).await.expect("limited");
 
@@ -29,9 +23,7 @@ fn callers_share_the_open_connections_if_no_other_can_be_opened() {
             let (store, inbox) = (store.clone(), inbox.clone());
             callers.spawn(async move { drop(store.store_id().await.expect("a transaction")) });
             callers.spawn(async move {
-                apply(&inbox, &format!("e-{number}"))
-                    .await
-                    .expect("a handler");
+                apply(&inbox, &format!("e-{number}")).await.expect("a handler");
             });
         }
         callers.join_all().await;

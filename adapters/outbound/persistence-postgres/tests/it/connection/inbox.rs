@@ -16,8 +16,7 @@ fn disconnects(times: u32) -> Handler<Transaction<'static, Postgres>> {
         let call = calls.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
             if call < times {
-                tx.execute("SELECT pg_terminate_backend(pg_backend_pid())")
-                    .await?;
+                tx.execute("SELECT pg_terminate_backend(pg_backend_pid())").await?;
             }
             Ok(tx)
         })
@@ -31,9 +30,6 @@ fn retries_a_disconnected_handler_unless_it_always_disconnects() {
         let inbox = |times| store.inbox(consumer("a"), disconnects(times), 1, 100);
         let failed = apply(&inbox(u32::MAX), "e-1").await;
         assert!(matches!(failed, Err(ApplyError::Failed(_))), "{failed:?}");
-        assert_eq!(
-            apply(&inbox(1), "e-1").await.expect("retried"),
-            Answer::Applied
-        );
+        assert_eq!(apply(&inbox(1), "e-1").await.expect("retried"), Answer::Applied);
     });
 }

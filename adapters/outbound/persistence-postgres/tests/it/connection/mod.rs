@@ -20,9 +20,7 @@ use std::time::{Duration, Instant};
 
 /// Runs a command that must succeed and returns its output.
 fn succeed(command: &mut Command) -> String {
-    let output = command
-        .output()
-        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "{command:?}: {stdout}{stderr}");
@@ -44,12 +42,7 @@ async fn eventually<T, E: Debug>(attempt: impl AsyncFn() -> Result<T, E>) -> T {
 
 /// An inbox whose handler does nothing.
 pub(crate) fn inbox(store: &PostgresStore) -> PostgresInbox {
-    store.inbox(
-        consumer("a"),
-        Arc::new(|tx, _| Box::pin(async { Ok(tx) })),
-        2,
-        100,
-    )
+    store.inbox(consumer("a"), Arc::new(|tx, _| Box::pin(async { Ok(tx) })), 2, 100)
 }
 
 pub(crate) async fn apply(inbox: &PostgresInbox, id: &str) -> Result<Answer, ApplyError> {
@@ -58,8 +51,5 @@ pub(crate) async fn apply(inbox: &PostgresInbox, id: &str) -> Result<Answer, App
 
 /// An error's message with those of its sources.
 fn message(error: &dyn std::error::Error) -> String {
-    format!(
-        "{error}: {}",
-        error.source().map(message).unwrap_or_default()
-    )
+    format!("{error}: {}", error.source().map(message).unwrap_or_default())
 }

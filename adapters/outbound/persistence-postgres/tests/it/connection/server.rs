@@ -69,11 +69,7 @@ impl Server {
     /// Runs a statement and returns the number of rows in its result.
     pub(crate) async fn run(&self, sql: &str) -> usize {
         let mut session = self.options().connect().await.expect("a session");
-        session
-            .fetch_all(AssertSqlSafe(sql))
-            .await
-            .expect(sql)
-            .len()
+        session.fetch_all(AssertSqlSafe(sql)).await.expect(sql).len()
     }
 
     async fn start_in(name: &str, prepare: impl FnOnce(&Path)) -> Self {
@@ -84,11 +80,7 @@ impl Server {
         let settings = ["-c", "max_prepared_transactions=4", "-c", &sockets];
         let mut process = testkit::server::Server::start_on(folder.clone(), "postgres", &settings);
         process.url().await;
-        Self {
-            folder,
-            port: process.address().port(),
-            process,
-        }
+        Self { folder, port: process.address().port(), process }
     }
 
     /// Kills the server without a clean shutdown, and restarts it on the same data directory.
@@ -106,10 +98,7 @@ impl Server {
 /// The `psql` of the PostgreSQL version under test.
 pub(crate) fn psql() -> Command {
     static HOME: LazyLock<String> = LazyLock::new(|| {
-        let script = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../../xtask/services/fetch.sh"
-        );
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../xtask/services/fetch.sh");
         succeed(Command::new("bash").args([
             "-c",
             r#"source "$1" && postgres_home"#,

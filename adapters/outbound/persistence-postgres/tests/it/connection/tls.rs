@@ -78,17 +78,12 @@ const CASES: &[(&str, &[Case])] = &[
 fn with_certificates(name: &str, test: impl Future<Output = ()>) {
     const CHILD: &str = "COUNTERSIGN_TEST_TLS_CHILD";
     if std::env::var_os(CHILD).is_some() {
-        return tokio::runtime::Runtime::new()
-            .expect("a runtime")
-            .block_on(test);
+        return tokio::runtime::Runtime::new().expect("a runtime").block_on(test);
     }
     // A download of PostgreSQL needs the real system CAs.
     drop(psql());
     let folder = tempfile::tempdir().expect("a folder");
-    let script = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/it/connection/certificates.sh"
-    );
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/connection/certificates.sh");
     succeed(Command::new(script).current_dir(&folder));
     let output = succeed(
         Command::new(std::env::current_exe().expect("the test binary"))
@@ -114,11 +109,8 @@ async fn present(server: &mut Server, certificate: &str) {
         fs::copy(from, data.join(to)).expect("copied");
         chown(data.join(to), Some(owner), None).expect("owned by the server");
     }
-    fs::write(
-        data.join("postgresql.auto.conf"),
-        "ssl = on\nssl_ca_file = 'clients.crt'\n",
-    )
-    .expect("written");
+    fs::write(data.join("postgresql.auto.conf"), "ssl = on\nssl_ca_file = 'clients.crt'\n")
+        .expect("written");
     let rules =
         "hostssl all certified 127.0.0.1/32 cert\nhostssl all all 127.0.0.1/32 scram-sha-256\n";
     fs::write(data.join("pg_hba.conf"), rules).expect("written");
@@ -127,19 +119,14 @@ async fn present(server: &mut Server, certificate: &str) {
 
 /// Checks every kind of connection.
 async fn assert_outcome(server: &Server, case @ (host, query, expected): Case) -> String {
-    let url = server.url(
-        &format!("{host}:{}", server.port),
-        &format!("connect_timeout=30&sslmode={query}"),
-    );
+    let url = server
+        .url(&format!("{host}:{}", server.port), &format!("connect_timeout=30&sslmode={query}"));
     let store = PostgresStore::at(&url, true, 1).expect("a URL");
     for (kind, error) in [
         ("renewal", PostgresStore::try_out(&url, true).await.err()),
         ("migrate", store.migrate().await.err().map(Into::into)),
         ("store", store.store_id().await.err().map(Into::into)),
-        (
-            "inbox",
-            apply(&inbox(&store), "e-1").await.err().map(Into::into),
-        ),
+        ("inbox", apply(&inbox(&store), "e-1").await.err().map(Into::into)),
     ] {
         match (expected, error.map(|error| message(&*error))) {
             (Ok(()), None) => {}
@@ -158,11 +145,7 @@ fn trusts_the_same_certificates_as_psql() {
         server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
         assert_outcome(
             &server,
-            (
-                "localhost",
-                "require&sslrootcert=bundle.crt",
-                Err("does not support TLS"),
-            ),
+            ("localhost", "require&sslrootcert=bundle.crt", Err("does not support TLS")),
         )
         .await;
         for (certificate, cases) in CASES {
@@ -170,11 +153,7 @@ fn trusts_the_same_certificates_as_psql() {
             for case in *cases {
                 let url = assert_outcome(&server, *case).await;
                 let output = psql().arg(url).output().expect("psql");
-                assert_eq!(
-                    output.status.success(),
-                    case.2.is_ok(),
-                    "{case:?}: {output:?}"
-                );
+                assert_eq!(output.status.success(), case.2.is_ok(), "{case:?}: {output:?}");
             }
         }
         // libpq refuses to try these; the store uses the system CAs.
@@ -196,19 +175,10 @@ fn matches_the_same_names_as_psql() {
             present(&mut server, certificate).await;
             let url = |host: &str| {
                 let query = "connect_timeout=30&sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
-                server.url(
-                    &format!(":{}", server.port),
-                    &format!("{query}&host={host}"),
-                )
+                server.url(&format!(":{}", server.port), &format!("{query}&host={host}"))
             };
-            let psql_accepts = |host: &str| {
-                psql()
-                    .arg(url(host))
-                    .output()
-                    .expect("psql")
-                    .status
-                    .success()
-            };
+            let psql_accepts =
+                |host: &str| psql().arg(url(host)).output().expect("psql").status.success();
             let mut accepted = 0;
             for host in HOSTS.split(' ') {
                 // A final dot that only the host has is the one intended difference.
@@ -228,106 +198,89 @@ fn matches_the_same_names_as_psql() {
 /// The store is built from sqlx options, as in the consumer library.
 #[test]
 fn verifies_each_connection_and_rereads_the_root_file() {
-    with_certificates(
-        "verifies_each_connection_and_rereads_the_root_file",
-        async {
-            let mut server = Server::start("rotation").await;
-            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-            present(&mut server, "chained").await;
-            fs::copy("private-ca.crt", "root.crt").expect("copied");
-            let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=root.crt");
-            let store = PostgresStore::new(url.parse().expect("a URL"), 1);
-            // Larger than every buffer on the way, in both directions.
-            let echo: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
-                Box::pin(async {
-                    let sent = "0123456789".repeat(2_000_000);
-                    let received: String = sqlx::query_scalar("SELECT $1")
-                        .bind(&sent)
-                        .fetch_one(&mut *tx)
-                        .await?;
-                    assert!(received == sent);
-                    Ok(tx)
-                })
-            });
-            let inbox = store.inbox(consumer("a"), echo, 1, 100);
-            apply(&inbox, "e-1").await.expect("applied");
+    with_certificates("verifies_each_connection_and_rereads_the_root_file", async {
+        let mut server = Server::start("rotation").await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+        present(&mut server, "chained").await;
+        fs::copy("private-ca.crt", "root.crt").expect("copied");
+        let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=root.crt");
+        let store = PostgresStore::new(url.parse().expect("a URL"), 1);
+        // Larger than every buffer on the way, in both directions.
+        let echo: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
+            Box::pin(async {
+                let sent = "0123456789".repeat(2_000_000);
+                let received: String =
+                    sqlx::query_scalar("SELECT $1").bind(&sent).fetch_one(&mut *tx).await?;
+                assert!(received == sent);
+                Ok(tx)
+            })
+        });
+        let inbox = store.inbox(consumer("a"), echo, 1, 100);
+        apply(&inbox, "e-1").await.expect("applied");
 
-            present(&mut server, "public").await;
-            let error = message(&apply(&inbox, "e-2").await.expect_err("an untrusted server"));
-            assert!(
-                error.contains("failed verification against sslrootcert"),
-                "{error}"
-            );
-            // The first certificate lacks its final line break.
-            let [old, new] =
-                ["private-ca.crt", "public-ca.crt"].map(|ca| fs::read_to_string(ca).expect("a CA"));
-            fs::write("root.crt", [old.trim_end(), &new].concat()).expect("written");
-            apply(&inbox, "e-2").await.expect("applied");
-        },
-    );
+        present(&mut server, "public").await;
+        let error = message(&apply(&inbox, "e-2").await.expect_err("an untrusted server"));
+        assert!(error.contains("failed verification against sslrootcert"), "{error}");
+        // The first certificate lacks its final line break.
+        let [old, new] =
+            ["private-ca.crt", "public-ca.crt"].map(|ca| fs::read_to_string(ca).expect("a CA"));
+        fs::write("root.crt", [old.trim_end(), &new].concat()).expect("written");
+        apply(&inbox, "e-2").await.expect("applied");
+    });
 }
 
 #[test]
 fn new_connections_present_a_renewed_client_certificate() {
-    with_certificates(
-        "new_connections_present_a_renewed_client_certificate",
-        async {
-            let mut server = Server::start("renewal").await;
-            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-            server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
-            present(&mut server, "public").await;
-            let install = |name: &str| {
-                fs::copy(format!("{name}.crt"), "current.crt").expect("copied");
-                fs::copy(format!("{name}.key"), "current.key").expect("copied");
-            };
+    with_certificates("new_connections_present_a_renewed_client_certificate", async {
+        let mut server = Server::start("renewal").await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+        server.run("CREATE ROLE certified LOGIN SUPERUSER").await;
+        present(&mut server, "public").await;
+        let install = |name: &str| {
+            fs::copy(format!("{name}.crt"), "current.crt").expect("copied");
+            fs::copy(format!("{name}.key"), "current.key").expect("copied");
+        };
 
-            for mode in ["prefer", "require", "verify-ca", "verify-full"] {
-                let login =
-                    "connect_timeout=30&user=certified&sslcert=current.crt&sslkey=current.key";
-                let url = server.url(
-                    &format!("localhost:{}", server.port),
-                    &format!("{login}&sslmode={mode}"),
-                );
+        for mode in ["prefer", "require", "verify-ca", "verify-full"] {
+            let login = "connect_timeout=30&user=certified&sslcert=current.crt&sslkey=current.key";
+            let url = server
+                .url(&format!("localhost:{}", server.port), &format!("{login}&sslmode={mode}"));
 
-                // The server trusts this certificate, but it names another user.
-                install("both");
-                let store = PostgresStore::at(&url, false, 1).expect("a URL");
-                let inbox = inbox(&store);
-                let error = message(&store.store_id().await.expect_err(mode));
-                assert!(error.contains("28000"), "{mode}: {error}");
-                apply(&inbox, "e-1").await.expect_err(mode);
-                store.platform().await.expect_err(mode);
+            // The server trusts this certificate, but it names another user.
+            install("both");
+            let store = PostgresStore::at(&url, false, 1).expect("a URL");
+            let inbox = inbox(&store);
+            let error = message(&store.store_id().await.expect_err(mode));
+            assert!(error.contains("28000"), "{mode}: {error}");
+            apply(&inbox, "e-1").await.expect_err(mode);
+            store.platform().await.expect_err(mode);
 
-                install("client");
-                store.store_id().await.expect(mode);
-                apply(&inbox, "e-1").await.expect(mode);
-                store.platform().await.expect(mode);
-            }
-        },
-    );
+            install("client");
+            store.store_id().await.expect(mode);
+            apply(&inbox, "e-1").await.expect(mode);
+            store.platform().await.expect(mode);
+        }
+    });
 }
 
 #[test]
 fn dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host() {
-    with_certificates(
-        "dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host",
-        async {
-            let mut server = Server::start("hostaddr").await;
-            migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
-            present(&mut server, "chained").await;
-            let connect_beside = async |host: &str| {
-                let query = "sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
-                let url = server.url(&format!("{host}:{}", server.port), query);
-                let pool = sqlx::PgPool::connect_lazy(&url).expect("a URL");
-                PostgresStore::beside(&pool, 1, true).store_id().await
-            };
+    with_certificates("dials_the_hostaddr_of_an_applications_pool_and_verifies_its_host", async {
+        let mut server = Server::start("hostaddr").await;
+        migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
+        present(&mut server, "chained").await;
+        let connect_beside = async |host: &str| {
+            let query = "sslmode=verify-full&sslrootcert=private-ca.crt&hostaddr=127.0.0.1";
+            let url = server.url(&format!("{host}:{}", server.port), query);
+            let pool = sqlx::PgPool::connect_lazy(&url).expect("a URL");
+            PostgresStore::beside(&pool, 1, true).store_id().await
+        };
 
-            connect_beside("a.db.test").await.expect("connected");
+        connect_beside("a.db.test").await.expect("connected");
 
-            let error = message(&connect_beside("localhost").await.expect_err("another name"));
-            assert!(error.contains("hostname mismatch"), "{error}");
-        },
-    );
+        let error = message(&connect_beside("localhost").await.expect_err("another name"));
+        assert!(error.contains("hostname mismatch"), "{error}");
+    });
 }
 
 /// librdkafka leaves such an error on the thread that creates a client with a CA.
@@ -337,10 +290,7 @@ fn ignores_other_libraries_openssl_errors() {
         let mut server = Server::start("stale").await;
         migrate_and_publish(&PostgresStore::new(server.options(), 1)).await;
         present(&mut server, "chained").await;
-        let url = server.url(
-            &server.address(),
-            "sslmode=verify-ca&sslrootcert=private-ca.crt",
-        );
+        let url = server.url(&server.address(), "sslmode=verify-ca&sslrootcert=private-ca.crt");
         let store = PostgresStore::new(url.parse().expect("a URL"), 1);
         let query: Handler<Transaction<'static, Postgres>> = Arc::new(|mut tx, _| {
             Box::pin(async {
@@ -358,8 +308,6 @@ fn ignores_other_libraries_openssl_errors() {
             let runtime = Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime").block_on(requests);
         };
-        tokio::task::spawn_blocking(on_one_thread)
-            .await
-            .expect("the connection stays open");
+        tokio::task::spawn_blocking(on_one_thread).await.expect("the connection stays open");
     });
 }

@@ -11,15 +11,9 @@ async fn production_accepts_unix_sockets_and_loopback() {
     let (directory, port) = (server.folder.display().to_string(), server.port);
     for url in [
         server.url("", &format!("host={directory}&port={port}")),
-        server.url(
-            &format!("{}:{port}", directory.replace('/', "%2F")),
-            "sslmode=require",
-        ),
+        server.url(&format!("{}:{port}", directory.replace('/', "%2F")), "sslmode=require"),
         server.url(&server.address(), "sslmode=disable"),
-        server.url(
-            &format!("localhost:{port}"),
-            "sslmode=prefer&schema=public&pgbouncer=true",
-        ),
+        server.url(&format!("localhost:{port}"), "sslmode=prefer&schema=public&pgbouncer=true"),
     ] {
         let store = PostgresStore::at(&url, true, 1).expect("accepted");
         store.migrate().await.expect("migrated");
@@ -42,10 +36,7 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
     for (query, name) in [
         ("gssencmode=disable", "countersign"),
         ("fallback_application_name=fallback", "fallback"),
-        (
-            "fallback_application_name=fallback&application_name=billing",
-            "billing",
-        ),
+        ("fallback_application_name=fallback&application_name=billing", "billing"),
     ] {
         store.renew(&url(query), false).expect("a URL");
         assert_eq!(store.url_warnings(), [""; 0]);
@@ -54,13 +45,8 @@ async fn renewed_parameters_reach_the_store_and_the_inbox() {
         let sessions = format!("SELECT FROM pg_stat_activity WHERE application_name = '{name}'");
         assert!(server.run(&sessions).await >= 2, "{name}");
     }
-    store
-        .renew(&url("options=-c%20work_mem%3Dlots"), false)
-        .expect("a URL");
-    let error = store
-        .store_id()
-        .await
-        .expect_err("the server rejects the setting");
+    store.renew(&url("options=-c%20work_mem%3Dlots"), false).expect("a URL");
+    let error = store.store_id().await.expect_err("the server rejects the setting");
     // A consumer waits for an unavailable database, but stops at a refusal.
     assert!(matches!(error, StoreError::Unavailable(_)), "{error:?}");
     assert!(message(&error).contains("22023"), "{error:?}");

@@ -61,10 +61,7 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
                 costs.push(buffers(&mut consumer, &step).await);
             }
         }
-        assert!(
-            (0..3).all(|step| costs[step + 3] <= costs[step] + 20),
-            "{costs:?}"
-        );
+        assert!((0..3).all(|step| costs[step + 3] <= costs[step] + 20), "{costs:?}");
         assert_true(&mut owner, COUNTS_ARE_RIGHT).await;
     });
 }
@@ -72,23 +69,15 @@ fn inserts_reports_and_heartbeats_do_not_read_blocked_records() {
 #[test]
 fn counts_concurrent_changes_without_waiting_or_failing() {
     run(async |test_db| {
-        let (mut open, mut other) = (
-            session(test_db, Login::Consumer).await,
-            session(test_db, Login::Consumer).await,
-        );
+        let (mut open, mut other) =
+            (session(test_db, Login::Consumer).await, session(test_db, Login::Consumer).await);
         let digest = async |session: &mut PgConnection| -> String {
-            sqlx::query_scalar(HEARTBEAT)
-                .fetch_one(session)
-                .await
-                .unwrap()
+            sqlx::query_scalar(HEARTBEAT).fetch_one(session).await.unwrap()
         };
         execute(&mut other, "SET lock_timeout = '1s'").await;
         for (round, level) in (0..20).zip(["READ COMMITTED", "REPEATABLE READ"].iter().cycle()) {
-            execute(
-                &mut open,
-                &format!("BEGIN ISOLATION LEVEL {level}; {}", hold(3 * round, 100)),
-            )
-            .await;
+            execute(&mut open, &format!("BEGIN ISOLATION LEVEL {level}; {}", hold(3 * round, 100)))
+                .await;
             execute(&mut other, &hold(3 * round + 1, 100)).await;
             let before = digest(&mut other).await;
             assert_eq!(digest(&mut other).await, before);
@@ -103,25 +92,14 @@ fn counts_concurrent_changes_without_waiting_or_failing() {
             assert_ne!(digest(&mut other).await, before);
         }
         assert_true(&mut other, COUNTS_ARE_RIGHT).await;
-        assert_true(
-            &mut other,
-            "SELECT count(*) <= 8 AND sum(records) = 40 FROM inbox_hold_count",
-        )
-        .await;
+        assert_true(&mut other, "SELECT count(*) <= 8 AND sum(records) = 40 FROM inbox_hold_count")
+            .await;
 
         // TRUNCATE fires none of the triggers.
-        execute(
-            &mut test_db.session(Login::Owner).await,
-            "TRUNCATE countersign.inbox_hold",
-        )
-        .await;
+        execute(&mut test_db.session(Login::Owner).await, "TRUNCATE countersign.inbox_hold").await;
         execute(
             &mut other,
-            &format!(
-                "{}; {}; SELECT recount_holds('a', 't')",
-                hold(1, 1),
-                hold(2, 1)
-            ),
+            &format!("{}; {}; SELECT recount_holds('a', 't')", hold(1, 1), hold(2, 1)),
         )
         .await;
         assert_true(&mut other, "SELECT sum(records) = 1 FROM inbox_hold_count").await;

@@ -65,12 +65,7 @@ async fn seed(test_db: &TestDatabase, events: u32, statistics: Statistics) -> Pg
     let discrepancy = "INSERT INTO outbox_discrepancy (position, destination, consumer_id, kind, event_id) \
                        VALUES (1, 'shop-events', '', 'NOT_PUBLISHED', 'e-1')";
     let dead_rows = format!("BEGIN; {}; {discrepancy}; ROLLBACK", seed(120, ""));
-    for sql in [
-        NO_AUTOVACUUM,
-        &dead_rows,
-        "VACUUM ANALYZE",
-        &seed(events, ""),
-    ] {
+    for sql in [NO_AUTOVACUUM, &dead_rows, "VACUUM ANALYZE", &seed(events, "")] {
         execute(&mut session, sql).await;
     }
     session
@@ -101,10 +96,8 @@ fn lookups() -> String {
     );
     let lookup = |(position, state): (u32, &str)| {
         let status = status.replace("$1", &format!("'e-{position}'"));
-        let attempts = attempts
-            .replace("$1", "s.lane")
-            .replace("$2", "s.position")
-            .replace("$3", "10");
+        let attempts =
+            attempts.replace("$1", "s.lane").replace("$2", "s.position").replace("$3", "10");
         let sends = 1 + u32::from(state == "CLAIMED");
         format!(
             "-- case: looking up a {state} event\n-- step\n\
@@ -182,29 +175,17 @@ fn retention_passes_kept_events_and_returns_for_them() {
         let session = &mut seed(test_db, 600, Statistics::Current).await;
         let relay = test_db.store(Login::Relay);
         // A second process with a longer period shares the cursors.
-        let [short, long] = [10, 100_000].map(|minutes| Retention {
-            older_than: Duration::from_mins(minutes),
-            limit: 50,
-        });
+        let [short, long] = [10, 100_000]
+            .map(|minutes| Retention { older_than: Duration::from_mins(minutes), limit: 50 });
         let round = async || {
             while relay.retention_step(&short).await.expect("a step").more {
-                assert_eq!(
-                    relay.retention_step(&long).await.expect("a step").removed,
-                    0
-                );
+                assert_eq!(relay.retention_step(&long).await.expect("a step").removed, 0);
             }
         };
-        execute(
-            session,
-            "INSERT INTO outbox_legal_hold SELECT generate_series(1, 400)",
-        )
-        .await;
+        execute(session, "INSERT INTO outbox_legal_hold SELECT generate_series(1, 400)").await;
         round().await;
-        assert_true(
-            session,
-            "SELECT (count(*), max(position)) = (400, 400) FROM outbox_event",
-        )
-        .await;
+        assert_true(session, "SELECT (count(*), max(position)) = (400, 400) FROM outbox_event")
+            .await;
 
         execute(session, "DELETE FROM outbox_legal_hold").await;
         for _ in 0..10 {

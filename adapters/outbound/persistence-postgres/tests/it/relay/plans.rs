@@ -23,18 +23,10 @@ fn plans_do_not_depend_on_statistics() {
             if statistics == "SELECT 1" {
                 owner.execute("ANALYZE").await.expect("analyzed");
             }
-            owner
-                .execute("SELECT pg_stat_reset()")
-                .await
-                .expect("reset");
+            owner.execute("SELECT pg_stat_reset()").await.expect("reset");
             let mut delivered = 0;
             while delivered < 5_000 {
-                delivered += worker
-                    .deliver_once()
-                    .await
-                    .iter()
-                    .map(Vec::len)
-                    .sum::<usize>();
+                delivered += worker.deliver_once().await.iter().map(Vec::len).sum::<usize>();
             }
             // Closing the sessions flushes their statistics.
             worker.store.close().await;
@@ -70,10 +62,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
         for size in [small, large] {
             append(test_db, 10).await;
             owner.execute(size).await.expect("prepared");
-            let reads = worker
-                .read(&worker.lanes().await)
-                .await
-                .expect("a database response");
+            let reads = worker.read(&worker.lanes().await).await.expect("a database response");
             let again = FetchRequest {
                 lane: reads[0].lane,
                 under_way: vec![reads[0].revision.last.0],
@@ -81,11 +70,7 @@ fn plans_cached_for_a_small_outbox_do_not_scan_a_large_one() {
                 records: 1_000,
                 ..FetchRequest::default()
             };
-            worker
-                .store
-                .read(&[again])
-                .await
-                .expect("a database response");
+            worker.store.read(&[again]).await.expect("a database response");
             assert_eq!(worker.deliver_once().await.concat().len(), 10);
         }
         // Closing the session flushes its statistics.

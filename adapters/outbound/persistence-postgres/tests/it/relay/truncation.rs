@@ -27,11 +27,7 @@ fn truncation_does_not_block_open_transactions() {
         ] {
             let mut session = test_db.session(Login::Owner).await;
             session.execute(other).await.expect("locked");
-            worker
-                .store
-                .tidy()
-                .await
-                .expect("maintenance does not block");
+            worker.store.tidy().await.expect("maintenance does not block");
             assert!(scalar::<i64>(&mut owner, size).await > 0, "{other}");
             session.execute("ROLLBACK").await.expect("gone");
             let again =
@@ -44,14 +40,8 @@ fn truncation_does_not_block_open_transactions() {
             .await
             .expect("queued");
         worker.store.tidy().await.expect("maintenance");
-        assert!(
-            scalar::<i64>(&mut owner, size).await > 0,
-            "a pending event prevents truncation"
-        );
-        owner
-            .execute("DELETE FROM countersign.outbox_waiting")
-            .await
-            .expect("gone");
+        assert!(scalar::<i64>(&mut owner, size).await > 0, "a pending event prevents truncation");
+        owner.execute("DELETE FROM countersign.outbox_waiting").await.expect("gone");
         append(test_db, 10).await;
         worker.store.tidy().await.expect("maintenance");
         assert_eq!(scalar::<i64>(&mut owner, size).await, 0);
@@ -68,20 +58,12 @@ fn truncation_does_not_block_open_transactions() {
 fn truncates_dead_rows_despite_an_old_snapshot() {
     run(async |test_db| {
         let mut snapshot = test_db.session(Login::Owner).await;
-        snapshot
-            .execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-            .await
-            .expect("held");
+        snapshot.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await.expect("held");
         let mut worker = Worker::new(test_db.store(Login::Relay));
         append(test_db, 6_000).await;
         let mut delivered = 0;
         while delivered < 6_000 {
-            delivered += worker
-                .deliver_once()
-                .await
-                .iter()
-                .map(Vec::len)
-                .sum::<usize>();
+            delivered += worker.deliver_once().await.iter().map(Vec::len).sum::<usize>();
         }
         // The first run moves appends to the next partition, and the second truncates this one.
         for _ in 0..2 {
@@ -128,18 +110,12 @@ fn rotation_leaves_the_partition_of_an_open_writer() {
     run(async |test_db| {
         append(test_db, 6_000).await;
         let mut slow = test_db.session(Login::Business).await;
-        slow.execute("BEGIN; SELECT pg_current_xact_id()")
-            .await
-            .expect("begun");
+        slow.execute("BEGIN; SELECT pg_current_xact_id()").await.expect("begun");
         let mut owner = test_db.session(Login::Owner).await;
         let others = "DO $$ BEGIN FOR n IN 1..1000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
         owner.execute(others).await.expect("committed");
         let mut parts = async || {
-            test_db
-                .store(Login::Relay)
-                .tidy()
-                .await
-                .expect("maintenance");
+            test_db.store(Login::Relay).tidy().await.expect("maintenance");
             append(test_db, 1).await;
             let parts = "SELECT ARRAY(SELECT count(*) FROM countersign.outbox_waiting GROUP BY part ORDER BY part)";
             scalar::<Vec<i64>>(&mut owner, parts).await

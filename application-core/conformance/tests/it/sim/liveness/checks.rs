@@ -42,9 +42,7 @@ impl Check<'_> {
         let own = &state.processes[partition.process];
         let is_past = |at: Duration| at + CHECK_INTERVAL < now;
         // The adaptive rate limit lasts a minute.
-        let is_throttled = own
-            .throttled_at
-            .is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
+        let is_throttled = own.throttled_at.is_some_and(|at| now < at + MINUTE + RETRY_AFTER);
         if own.slots.contains_key(&key) || !is_past(own.busy_at) || is_throttled {
             return None;
         }
@@ -69,12 +67,7 @@ impl Check<'_> {
         }
         if own.streak.open_since.is_some() && is_at_hand {
             let interval = (plan.timeout / plan.concurrency as u32).max(SECOND * 10);
-            self.waiting.push((
-                Rule::Recovery {
-                    process: partition.process,
-                },
-                interval * 2,
-            ));
+            self.waiting.push((Rule::Recovery { process: partition.process }, interval * 2));
         }
         Some(())
     }
@@ -95,9 +88,7 @@ impl Check<'_> {
             is_due && rows.len() > 1 && answer(rows[0].event) == Some(Failure::Status(422))
         });
         if plan.has_dead_letters && is_blocked {
-            let hangs = keys()
-                .filter(|rows| answer(rows[0].event) == Some(Failure::Hang))
-                .count();
+            let hangs = keys().filter(|rows| answer(rows[0].event) == Some(Failure::Hang)).count();
             // After the longest wait, the probes may have to pass every other key.
             let round = (SECOND * 10 + plan.latency) * keys().count() as u32;
             let limit = SECOND * 310 + round + plan.timeout * (1 + 5 * hangs as u32);
@@ -107,50 +98,34 @@ impl Check<'_> {
 
     fn pages_last(&mut self, process: usize) {
         let (state, own) = (self.state, &self.state.processes[process]);
-        let partitions = || {
-            state
-                .partitions
-                .iter()
-                .enumerate()
-                .filter(|(_, one)| one.process == process)
-        };
+        let partitions =
+            || state.partitions.iter().enumerate().filter(|(_, one)| one.process == process);
         let has_work = partitions().any(|(number, one)| {
             one.fetched > 0 || state.store.outstanding(number) != Outstanding::Nothing
         });
         let is_outage = own.streak.suspicious_keys.len() >= 5 || own.streak.open_since.is_some();
         if is_outage && has_work && partitions().all(|(_, one)| one.stall.is_none()) {
-            self.waiting
-                .push((Rule::PagesLast { process }, CHECK_INTERVAL));
+            self.waiting.push((Rule::PagesLast { process }, CHECK_INTERVAL));
         }
     }
 
     fn pages_end(&mut self, number: usize) {
         let partition = &self.state.partitions[number];
-        let (own, outstanding) = (
-            &self.state.processes[partition.process],
-            self.state.store.outstanding(number),
-        );
+        let (own, outstanding) =
+            (&self.state.processes[partition.process], self.state.store.outstanding(number));
         let has_work =
             partition.fetched + partition.loaded > 0 || outstanding != Outstanding::Nothing;
-        let is_throttled = own
-            .throttled_at
-            .is_some_and(|at| self.now <= at + RETRY_AFTER);
+        let is_throttled = own.throttled_at.is_some_and(|at| self.now <= at + RETRY_AFTER);
         // Requests that hang hide the database's return for half a minute.
-        let is_recovering = self
-            .state
-            .database_returns_at
-            .is_some_and(|at| self.now <= at + SECOND * 30)
-            && own
-                .slots
-                .keys()
-                .any(|key| key % self.plan.partitions == number);
+        let is_recovering =
+            self.state.database_returns_at.is_some_and(|at| self.now <= at + SECOND * 30)
+                && own.slots.keys().any(|key| key % self.plan.partitions == number);
         let has_cause = is_recovering
             || has_work && (own.streak.may_open_breaker() || is_throttled)
             || outstanding == Outstanding::Unanswered && !own.streak.keys.is_empty()
             || !partition.overflow.is_empty();
         if partition.stall.is_some() && !has_cause {
-            self.waiting
-                .push((Rule::PagesEnd { partition: number }, SECOND * 10));
+            self.waiting.push((Rule::PagesEnd { partition: number }, SECOND * 10));
         }
     }
 }
@@ -159,39 +134,19 @@ impl Simulation {
     pub(super) fn check_deadlines(&self) {
         let (plan, now, mut state) = self.parts();
         // The consumer notices the database's return within its longest backoff.
-        if state
-            .database_returns_at
-            .is_some_and(|at| now < at + SECOND * 10)
-        {
+        if state.database_returns_at.is_some_and(|at| now < at + SECOND * 10) {
             state.note_change(now);
             return state.pending.clear();
         }
         let processes = 0..state.processes.len();
-        processes
-            .clone()
-            .for_each(|process| state.note_limits(plan, process, now));
-        let room = self
-            .stored_memory()
-            .min(BUFFER.0)
-            .min(BUFFER.1 / self.record_size);
-        let can_load = state
-            .partitions
-            .iter()
-            .enumerate()
-            .map(|(number, partition)| {
-                let records = state
-                    .store
-                    .keys_of(number)
-                    .map(|rows| rows.len().min(LOADED_PER_KEY));
-                records.sum::<usize>().max(partition.loaded) < room
-            });
-        let mut check = Check {
-            plan,
-            state: &state,
-            now,
-            can_load: can_load.collect(),
-            waiting: Vec::new(),
-        };
+        processes.clone().for_each(|process| state.note_limits(plan, process, now));
+        let room = self.stored_memory().min(BUFFER.0).min(BUFFER.1 / self.record_size);
+        let can_load = state.partitions.iter().enumerate().map(|(number, partition)| {
+            let records = state.store.keys_of(number).map(|rows| rows.len().min(LOADED_PER_KEY));
+            records.sum::<usize>().max(partition.loaded) < room
+        });
+        let mut check =
+            Check { plan, state: &state, now, can_load: can_load.collect(), waiting: Vec::new() };
         for key in state.unfinished.keys() {
             check.progress(*key);
         }
@@ -205,9 +160,7 @@ impl Simulation {
         for (rule, limit) in waiting {
             let since = before.get(&rule).copied().unwrap_or(now);
             state.pending.insert(rule, since);
-            state.require(now - since <= limit, || {
-                format!("{rule:?}: waiting since {since:?}")
-            });
+            state.require(now - since <= limit, || format!("{rule:?}: waiting since {since:?}"));
         }
     }
 
@@ -218,22 +171,14 @@ impl Simulation {
             return;
         }
         let (mut store, period) = (state.store.clone(), MINUTE * 15);
-        store
-            .keys
-            .retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
+        store.keys.retain(|_, rows| !(plan.has(Bug::HeldKeysAreNotFailing) && rows[0].is_held()));
         let health: SubscriptionHealth =
             serde_json::from_value(store.health(now)).expect("valid measurements");
-        let page = health
-            .findings()
-            .into_iter()
-            .find(|one| one.code == "SUBSCRIPTION_FAILING");
+        let page = health.findings().into_iter().find(|one| one.code == "SUBSCRIPTION_FAILING");
 
         let store = &state.store;
         let failing = || store.keys.values().filter(|rows| rows[0].is_failing());
-        let traffic = store
-            .heads()
-            .map(|row| row.stored_at)
-            .chain(store.applied.values().copied());
+        let traffic = store.heads().map(|row| row.stored_at).chain(store.applied.values().copied());
         let last_traffic = traffic.max().unwrap_or_default();
         let is_widespread = store.bursts(now).first().is_some_and(|start| {
             let is_old = |at: Duration| {
@@ -241,9 +186,7 @@ impl Simulation {
                     && at.max(store.unpaused_at) + period <= now
             };
             let stuck = || failing().filter(|rows| rows[0].first_failed.is_some_and(is_old));
-            let recent = stuck()
-                .flatten()
-                .filter(|row| row.stored_at + period > last_traffic);
+            let recent = stuck().flatten().filter(|row| row.stored_at + period > last_traffic);
             stuck().count() >= 10 && recent.count() * 3 >= store.applied.len().max(1)
         });
         let (keys, are_held) = (failing().count(), failing().all(|rows| rows[0].is_held()));
@@ -253,8 +196,6 @@ impl Simulation {
             Some(page) => keys >= 10 && (!are_held || page.text.contains("inbox retry --all")),
             None => !is_widespread,
         };
-        state.require(is_right, || {
-            format!("Widespread: {keys} failing keys give {page:?}")
-        });
+        state.require(is_right, || format!("Widespread: {keys} failing keys give {page:?}"));
     }
 }

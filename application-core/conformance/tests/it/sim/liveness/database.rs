@@ -46,14 +46,9 @@ impl Simulation {
         let (plan, now, state) = self.parts();
         let is_excepted = |row: &Row| {
             let key = plan.events[row.event].key.to_be_bytes();
-            except
-                .binary_search_by(|other| other.as_slice().cmp(&key[..]))
-                .is_ok()
+            except.binary_search_by(|other| other.as_slice().cmp(&key[..])).is_ok()
         };
-        let keys = state
-            .store
-            .keys_of(partition)
-            .filter(|rows| !is_excepted(&rows[0]));
+        let keys = state.store.keys_of(partition).filter(|rows| !is_excepted(&rows[0]));
         let mut keys = Vec::from_iter(keys.filter_map(|rows| Some((rows[0].due_at()?, rows))));
         keys.sort_by_key(|(at, _)| *at);
         let first = keys.first().map(|(at, _)| *at);
@@ -71,9 +66,7 @@ impl Simulation {
 
     /// Jumps over the polls that would find nothing, once the consumer has had a few seconds to notice the last change.
     async fn skip_idle_polls(&self, partition: usize, until: Option<Duration>) {
-        let mut sleep = self
-            .env
-            .sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
+        let mut sleep = self.env.sleep(until.map_or(HOUR, |at| at.saturating_sub(self.now())));
         poll_fn(|context| {
             let (_, now, mut state) = self.parts();
             if now < state.changed_at + SECOND * 3 {

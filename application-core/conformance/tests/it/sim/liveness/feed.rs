@@ -25,9 +25,7 @@ impl PartitionFeed {
     fn take(&self, limit: usize) -> Vec<Record> {
         let (plan, now, mut state) = self.simulation.parts();
         let partition = &mut state.partitions[self.number];
-        let arrived = partition
-            .unread
-            .partition_point(|event| plan.events[*event].at <= now);
+        let arrived = partition.unread.partition_point(|event| plan.events[*event].at <= now);
         let events = partition.unread.drain(..arrived.min(limit));
         let records = Vec::from_iter(events.map(|event| self.simulation.record(event)));
         partition.fetched += records.len();
@@ -41,16 +39,11 @@ impl PartitionFeed {
 impl Feed for PartitionFeed {
     async fn fetch(&self, limit: usize) -> Vec<Record> {
         let simulation = &*self.simulation;
-        let next = simulation.state().partitions[self.number]
-            .unread
-            .front()
-            .copied();
+        let next = simulation.state().partitions[self.number].unread.front().copied();
         let Some(next) = next else {
             return pending().await;
         };
-        let wait = simulation.plan.events[next]
-            .at
-            .saturating_sub(simulation.now());
+        let wait = simulation.plan.events[next].at.saturating_sub(simulation.now());
         simulation.env.sleep(wait).await;
         // Only the partition's own task frees its even part, so no waker is needed.
         poll_fn(|_| {
@@ -70,28 +63,18 @@ impl Feed for PartitionFeed {
         let (plan, _, mut state) = self.simulation.parts();
         let process = state.partitions[self.number].process;
         let is_closed = state.processes[process].streak.open_since.is_none();
-        state.require(is_closed, || {
-            "memory: read ahead during an outage".to_owned()
-        });
-        let room = if plan.has(Bug::NeverReadsAhead) {
-            0
-        } else {
-            state.room_ahead(plan, process)
-        };
+        state.require(is_closed, || "memory: read ahead during an outage".to_owned());
+        let room = if plan.has(Bug::NeverReadsAhead) { 0 } else { state.room_ahead(plan, process) };
         drop(state);
         let records = self.take(room.min(limit));
-        self.simulation
-            .state()
-            .note_coverage("reading ahead", !records.is_empty());
+        self.simulation.state().note_coverage("reading ahead", !records.is_empty());
         records
     }
 
     fn finished(&self, offset: i64) {
         let (plan, _, mut state) = self.simulation.parts();
-        let before = std::mem::replace(
-            &mut state.partitions[self.number].committed,
-            offset as usize,
-        );
+        let before =
+            std::mem::replace(&mut state.partitions[self.number].committed, offset as usize);
         for event in
             (before..offset as usize).filter(|event| plan.partition_of(*event) == self.number)
         {
@@ -109,15 +92,9 @@ impl Feed for PartitionFeed {
 
     fn holds(&self, fetched: usize, stored: usize) -> bool {
         let (plan, now, mut state) = self.simulation.parts();
-        let (partition, size) = (
-            &mut state.partitions[self.number],
-            self.simulation.record_size,
-        );
+        let (partition, size) = (&mut state.partitions[self.number], self.simulation.record_size);
         (partition.fetched, partition.loaded) = (fetched / size, stored / size);
-        let has_more = partition
-            .unread
-            .front()
-            .is_some_and(|event| plan.events[*event].at <= now);
+        let has_more = partition.unread.front().is_some_and(|event| plan.events[*event].at <= now);
         has_more && partition.fetched * 2 >= self.even_part()
     }
 }

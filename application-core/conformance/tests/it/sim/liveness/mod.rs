@@ -58,9 +58,7 @@ struct Driver {
 /// With `is_verbose`, prints the last steps and the final state.
 pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     let (env, mut state) = (SimEnv::new(plan.seed, is_verbose), State::default());
-    state
-        .partitions
-        .resize_with(plan.partitions, Partition::default);
+    state.partitions.resize_with(plan.partitions, Partition::default);
     for (index, event) in plan.events.iter().enumerate() {
         state.unfinished.entry(event.key).or_default().insert(index);
     }
@@ -81,18 +79,8 @@ pub(crate) fn play(plan: Plan, is_verbose: bool) -> History {
     driver.run();
     let (plan, now, mut state) = simulation.parts();
     if is_verbose {
-        state
-            .partitions
-            .iter_mut()
-            .for_each(|one| one.unread.truncate(1));
-        eprintln!(
-            "{:?}\n{}",
-            Plan {
-                events: Vec::new(),
-                ..plan.clone()
-            },
-            env.notes().join("\n")
-        );
+        state.partitions.iter_mut().for_each(|one| one.unread.truncate(1));
+        eprintln!("{:?}\n{}", Plan { events: Vec::new(), ..plan.clone() }, env.notes().join("\n"));
         eprintln!("at {now:?}: {:?}\n{:?}", state.partitions, state.processes);
     }
     std::mem::take(&mut state.history)
@@ -104,9 +92,7 @@ impl Simulation {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state
-            .try_lock()
-            .expect("one thread, and no nested use")
+        self.state.try_lock().expect("one thread, and no nested use")
     }
 
     fn parts(&self) -> (&Plan, Duration, MutexGuard<'_, State>) {
@@ -133,25 +119,17 @@ impl Simulation {
     fn consumer(self: &Arc<Self>) -> Arc<Keyed> {
         let (plan, template, mut policy) = (&self.plan, event("e", "k", 0), Policy::default());
         policy.concurrency = plan.concurrency;
-        policy.attempt_timeout = Some(if plan.has(Bug::WaitsForAHungProbe) {
-            HOUR * 24
-        } else {
-            plan.timeout
-        });
+        policy.attempt_timeout =
+            Some(if plan.has(Bug::WaitsForAHungProbe) { HOUR * 24 } else { plan.timeout });
         if plan.has_short_schedule {
             policy.retry_schedule.truncate(3);
         }
         let consume = Arc::new(Consume {
             inbox: self.clone(),
             reader: Arc::new(move |record| {
-                Reading::Event(Arc::new(Received {
-                    record,
-                    ..template.clone()
-                }))
+                Reading::Event(Arc::new(Received { record, ..template.clone() }))
             }),
-            dead_letters: plan
-                .has_dead_letters
-                .then(|| self.clone() as Arc<dyn DeadLetters>),
+            dead_letters: plan.has_dead_letters.then(|| self.clone() as Arc<dyn DeadLetters>),
             tries: Tries::DEFAULT,
             timer: self.env.clone(),
             observer: self.clone(),
@@ -176,9 +154,8 @@ impl Simulation {
             // The last commits may not have reached the broker.
             Incident::Crash => {
                 for partition in &mut state.partitions {
-                    partition.committed = partition
-                        .committed
-                        .saturating_sub(self.env.draw(20) as usize);
+                    partition.committed =
+                        partition.committed.saturating_sub(self.env.draw(20) as usize);
                 }
             }
             Incident::Rebalance => {}
@@ -188,32 +165,19 @@ impl Simulation {
             }
             Incident::RetryNow => state.store.heads_mut().for_each(|row| row.make_due(now)),
             Incident::Hold(count) => {
-                for row in state
-                    .store
-                    .heads_mut()
-                    .filter(|row| row.is_outstanding())
-                    .take(count)
-                {
+                for row in state.store.heads_mut().filter(|row| row.is_outstanding()).take(count) {
                     (row.state, row.held_by_operator) = (RecordState::Held, true);
                     (row.retry_at, row.attempts, row.stored_at) = (None, 0, now);
                 }
             }
             Incident::Release(count) => {
-                for row in state
-                    .store
-                    .heads_mut()
-                    .filter(|row| row.is_held())
-                    .take(count)
-                {
+                for row in state.store.heads_mut().filter(|row| row.is_held()).take(count) {
                     (row.state, row.held_by_operator) = (RecordState::Released, false);
                     row.make_due(now);
                 }
             }
             Incident::Skip(count) => {
-                let failed = state
-                    .store
-                    .heads()
-                    .filter(|row| row.state != RecordState::Queued);
+                let failed = state.store.heads().filter(|row| row.state != RecordState::Queued);
                 for event in Vec::from_iter(failed.take(count).map(|row| row.event)) {
                     state.store.applied.insert(event, now);
                     state.finish(plan, event);
@@ -261,9 +225,7 @@ impl Driver {
 
         simulation.state().is_fixed = true;
         // The requests that began before the fix end first.
-        self.check_until(simulation.now() + plan.timeout + MINUTE, || {
-            simulation.is_settled()
-        })?;
+        self.check_until(simulation.now() + plan.timeout + MINUTE, || simulation.is_settled())?;
         simulation.apply(Incident::Release(usize::MAX));
         simulation.apply(Incident::RetryNow);
         let enough = MINUTE + (plan.latency + SECOND) * plan.events.len() as u32;
@@ -304,9 +266,7 @@ impl Driver {
 
     fn pass(&mut self, time: Duration) {
         let env = self.simulation.env.clone();
-        let timer = self
-            .executor
-            .spawn(Box::pin(async move { env.sleep(time).await }));
+        let timer = self.executor.spawn(Box::pin(async move { env.sleep(time).await }));
         while self.executor.lives(timer) {
             if let Err(error) = self.executor.step() {
                 return self.simulation.state().require(false, || error);
@@ -332,30 +292,18 @@ impl Driver {
                 ..Partition::default()
             };
             let keyed = consumers[partition.process].clone();
-            let feed = PartitionFeed {
-                simulation: simulation.clone(),
-                number,
-            };
+            let feed = PartitionFeed { simulation: simulation.clone(), number };
             self.tasks.push(self.executor.spawn(Box::pin(async move {
                 let stop = poll_fn(|context| {
                     let mut state = feed.simulation.state();
                     state.partitions[number].task = Some(context.waker().clone());
-                    if state.is_stopping {
-                        Poll::Ready(())
-                    } else {
-                        Poll::Pending
-                    }
+                    if state.is_stopping { Poll::Ready(()) } else { Poll::Pending }
                 });
-                keyed
-                    .run("t", number as i32, &feed, stop)
-                    .await
-                    .expect("no fatal error");
+                keyed.run("t", number as i32, &feed, stop).await.expect("no fatal error");
             })));
         }
-        let is_shared = state
-            .partitions
-            .iter()
-            .any(|one| one.process != state.partitions[0].process);
+        let is_shared =
+            state.partitions.iter().any(|one| one.process != state.partitions[0].process);
         state.note_coverage("two processes", is_shared);
     }
 
@@ -363,15 +311,9 @@ impl Driver {
     fn stop(&mut self, grace: Duration) {
         let mut state = self.simulation.state();
         state.is_stopping = true;
-        state
-            .partitions
-            .iter_mut()
-            .filter_map(|one| one.task.take())
-            .for_each(Waker::wake);
+        state.partitions.iter_mut().filter_map(|one| one.task.take()).for_each(Waker::wake);
         drop(state);
         self.pass(grace);
-        self.tasks
-            .drain(..)
-            .for_each(|task| self.executor.kill(task));
+        self.tasks.drain(..).for_each(|task| self.executor.kill(task));
     }
 }

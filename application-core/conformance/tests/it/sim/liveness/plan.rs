@@ -108,10 +108,7 @@ impl Plan {
     pub(crate) fn random(seed: u64) -> Self {
         let env = &*SimEnv::new(!seed, false);
         let (events, incidents) = (traffic(env), incidents(env));
-        let times = events
-            .iter()
-            .map(|event| event.at)
-            .chain(incidents.iter().map(|(at, _)| *at));
+        let times = events.iter().map(|event| event.at).chain(incidents.iter().map(|(at, _)| *at));
         Self {
             seed,
             end: times.max().unwrap_or_default() + MINUTE * pick(env, &[2, 18, 40]),
@@ -143,23 +140,12 @@ impl Plan {
 
 /// Rounds of one event for each key, sometimes after the backlog of one busy key.
 fn traffic(env: &SimEnv) -> Vec<Event> {
-    let backlog = if env.chance(8) {
-        pick(env, &[100, 500, 1_000, 1_200])
-    } else {
-        0
-    };
-    let busy = Event {
-        key: 0,
-        at: Duration::ZERO,
-        poison: None,
-    };
+    let backlog = if env.chance(8) { pick(env, &[100, 500, 1_000, 1_200]) } else { 0 };
+    let busy = Event { key: 0, at: Duration::ZERO, poison: None };
     let mut events = vec![busy; backlog];
     let (keys, rounds) = match env.chance(100) {
         true => (1_100, 1),
-        false => (
-            pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]),
-            pick(env, &[1, 2, 4, 6]),
-        ),
+        false => (pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]), pick(env, &[1, 2, 4, 6])),
     };
     let pace = SECOND * pick(env, &[0, 0, 20, 240]);
     let usual = pick(env, &[Failure::Status(422), failure(env)]);
@@ -184,20 +170,13 @@ fn incidents(env: &SimEnv) -> Vec<(Duration, Incident)> {
     for _ in 0..pick(env, &[0, 0, 0, 1, 2, 4]) {
         let outage = (!env.chance(6)).then(|| failure(env));
         incidents.push((at, Incident::Outage(outage)));
-        at += if env.chance(150) {
-            HOUR * 12
-        } else {
-            SECOND * pick(env, &[5, 40, 40, 150, 1_000])
-        };
+        at +=
+            if env.chance(150) { HOUR * 12 } else { SECOND * pick(env, &[5, 40, 40, 150, 1_000]) };
     }
     incidents.push((at, Incident::Outage(None)));
     let span = at.as_millis() as u64 + pick(env, &[5_000, 300_000]);
     let records = pick(env, &[1, 3, usize::MAX]);
-    let faults = [
-        Incident::DatabaseOutage,
-        Incident::Crash,
-        Incident::Rebalance,
-    ];
+    let faults = [Incident::DatabaseOutage, Incident::Crash, Incident::Rebalance];
     let actions = [
         Incident::Pause,
         Incident::Hold(records),

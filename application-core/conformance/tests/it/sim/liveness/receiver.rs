@@ -22,15 +22,10 @@ impl Simulation {
     fn take_slot(&self, event: usize) {
         let (plan, now, mut state) = self.parts();
         let (key, owner) = (plan.events[event].key, state.owner(plan, event));
-        let slot = Slot {
-            is_retry: state.failed_events.contains(&event),
-            ..Slot::default()
-        };
+        let slot = Slot { is_retry: state.failed_events.contains(&event), ..Slot::default() };
         let slots = &mut state.processes[owner].slots;
         let is_allowed = slots.insert(key, slot).is_none() && slots.len() <= plan.concurrency;
-        state.require(is_allowed, || {
-            format!("concurrency: exceeded by event {event}")
-        });
+        state.require(is_allowed, || format!("concurrency: exceeded by event {event}"));
         state.note_limits(plan, owner, now);
         state.pending.remove(&Rule::NoIdleSlot { key });
     }
@@ -38,11 +33,7 @@ impl Simulation {
     /// The inbox's answer, if the event is not to be sent.
     fn screen(&self, event: usize) -> Option<Result<Answer, ApplyError>> {
         let (plan, now, mut state) = self.parts();
-        let first = state
-            .store
-            .keys
-            .get(&plan.events[event].key)
-            .map(|rows| &rows[0]);
+        let first = state.store.keys.get(&plan.events[event].key).map(|rows| &rows[0]);
         let is_blocked =
             first.is_some_and(|row| row.event != event || row.state == RecordState::Held);
         let is_known = state.store.applied.contains_key(&event);
@@ -63,9 +54,7 @@ impl Simulation {
     fn receive(&self, event: usize) -> Option<Failure> {
         let (plan, now, mut state) = self.parts();
         let (key, process) = (plan.events[event].key, state.owner(plan, event));
-        let is_next = state.unfinished[&key]
-            .first()
-            .is_none_or(|first| event <= *first);
+        let is_next = state.unfinished[&key].first().is_none_or(|first| event <= *first);
         state.require(is_next, || format!("order: event {event} overtook another"));
         let own = &state.processes[process];
         let is_parallel = own.streak.open_since.is_some()
@@ -73,10 +62,7 @@ impl Simulation {
         state.note_coverage("parallel probes", is_parallel);
         state.history.requests.push((event, now));
         state.pending.remove(&Rule::Recovery { process });
-        let failure = state
-            .outage
-            .or(plan.events[event].poison)
-            .filter(|_| !state.is_fixed);
+        let failure = state.outage.or(plan.events[event].poison).filter(|_| !state.is_fixed);
         self.env
             .note(|| format!("process {process} sends event {event} of key {key}: {failure:?}"));
         failure
@@ -94,9 +80,7 @@ impl Simulation {
         let own = &mut state.processes[process];
         own.succeeded_at = Some(now);
         if std::mem::take(&mut own.streak).open_since.is_some() {
-            own.slots
-                .values_mut()
-                .for_each(|slot| slot.is_leftover = true);
+            own.slots.values_mut().for_each(|slot| slot.is_leftover = true);
         }
     }
 
@@ -138,11 +122,7 @@ impl Simulation {
             429 => (status, FailureKind::Throttled(RETRY_AFTER)),
             _ => (status, FailureKind::Transient),
         };
-        Some(Response {
-            status,
-            kind,
-            excerpt: String::new(),
-        })
+        Some(Response { status, kind, excerpt: String::new() })
     }
 }
 
@@ -158,13 +138,7 @@ impl Inbox for Simulation {
         }
         let failure = self.receive(event);
         let hangs = failure == Some(Failure::Hang);
-        self.env
-            .sleep(if hangs {
-                self.plan.timeout
-            } else {
-                self.plan.latency
-            })
-            .await;
+        self.env.sleep(if hangs { self.plan.timeout } else { self.plan.latency }).await;
         let Some(failure) = failure else {
             self.accept(event);
             return Ok(Answer::Applied);
@@ -202,10 +176,9 @@ impl DeadLetters for Simulation {
         state.history.dead_letters.push((event, now));
         state.pending.remove(&Rule::Completion { process });
         let own = &mut state.processes[process];
-        if let (Some(failure), Some(since)) = (
-            own.slots[&plan.events[event].key].failure_while_open,
-            own.streak.open_since,
-        ) {
+        if let (Some(failure), Some(since)) =
+            (own.slots[&plan.events[event].key].failure_while_open, own.streak.open_since)
+        {
             own.streak.dead_letters += 1;
             let count = own.streak.dead_letters;
             // That allows 148 in 12 hours.
@@ -240,9 +213,7 @@ impl Observer for Simulation {
             let streak = &mut state.processes[process].streak;
             streak.open_since.get_or_insert(now);
             let has_cause = streak.may_open_breaker();
-            state.require(has_cause, || {
-                "breaker: open without five failing keys".to_owned()
-            });
+            state.require(has_cause, || "breaker: open without five failing keys".to_owned());
         }
     }
 }

@@ -110,9 +110,7 @@ impl State {
 
     pub(super) fn note_change(&mut self, now: Duration) {
         self.changed_at = now;
-        std::mem::take(&mut self.idle_polls)
-            .into_values()
-            .for_each(Waker::wake);
+        std::mem::take(&mut self.idle_polls).into_values().for_each(Waker::wake);
     }
 
     pub(super) fn owner(&self, plan: &Plan, event: usize) -> usize {
@@ -129,38 +127,21 @@ impl State {
     pub(super) fn insert(&mut self, plan: &Plan, event: usize, now: Duration) -> Option<&mut Row> {
         let (key, partition) = (plan.events[event].key, plan.partition_of(event));
         if !self.store.contains(key, event) {
-            if self
-                .store
-                .keys_of(partition)
-                .map(VecDeque::len)
-                .sum::<usize>()
-                >= plan.storage
-            {
+            if self.store.keys_of(partition).map(VecDeque::len).sum::<usize>() >= plan.storage {
                 self.partitions[partition].overflow.insert(event);
                 self.note_coverage("full storage", true);
                 return None;
             }
-            let row = Row {
-                event,
-                partition,
-                stored_at: now,
-                ..Row::default()
-            };
+            let row = Row { event, partition, stored_at: now, ..Row::default() };
             self.store.keys.entry(key).or_default().push_back(row);
         }
-        self.store
-            .keys
-            .get_mut(&key)?
-            .iter_mut()
-            .find(|row| row.event == event)
+        self.store.keys.get_mut(&key)?.iter_mut().find(|row| row.event == event)
     }
 
     pub(super) fn free_slot(&mut self, plan: &Plan, event: usize) {
         let owner = self.owner(plan, event);
         self.processes[owner].slots.remove(&plan.events[event].key);
-        self.partitions[plan.partition_of(event)]
-            .overflow
-            .remove(&event);
+        self.partitions[plan.partition_of(event)].overflow.remove(&event);
     }
 
     /// The records that a process may still read ahead.
@@ -173,10 +154,7 @@ impl State {
     pub(super) fn note_limits(&mut self, plan: &Plan, process: usize, now: Duration) {
         let is_crowded = self.room_ahead(plan, process) == 0;
         let process = &mut self.processes[process];
-        let retries = process
-            .slots
-            .values()
-            .filter(|slot| slot.is_retry && !slot.is_leftover);
+        let retries = process.slots.values().filter(|slot| slot.is_retry && !slot.is_leftover);
         if retries.count() >= plan.concurrency.div_ceil(2) {
             process.retries_busy_at = now;
         }

@@ -71,15 +71,11 @@ impl Store {
     }
 
     pub(super) fn keys_of(&self, partition: usize) -> impl Iterator<Item = &VecDeque<Row>> {
-        self.keys
-            .values()
-            .filter(move |rows| rows[0].partition == partition)
+        self.keys.values().filter(move |rows| rows[0].partition == partition)
     }
 
     pub(super) fn contains(&self, key: usize, event: usize) -> bool {
-        self.keys
-            .get(&key)
-            .is_some_and(|rows| rows.iter().any(|row| row.event == event))
+        self.keys.get(&key).is_some_and(|rows| rows.iter().any(|row| row.event == event))
     }
 
     pub(super) fn remove(&mut self, key: usize, event: usize) {
@@ -92,9 +88,7 @@ impl Store {
     }
 
     pub(crate) fn outstanding(&self, partition: usize) -> Outstanding {
-        let rows = self
-            .heads()
-            .filter(|row| row.partition == partition && row.is_outstanding());
+        let rows = self.heads().filter(|row| row.partition == partition && row.is_outstanding());
         match rows.map(|row| row.last_status.is_none()).max() {
             None => Outstanding::Nothing,
             Some(false) => Outstanding::Answered,
@@ -104,15 +98,10 @@ impl Store {
 
     /// The start of each period of 15 minutes of the last day in which ten failing keys first failed.
     pub(super) fn bursts(&self, now: Duration) -> Vec<Duration> {
-        let times = self
-            .heads()
-            .filter(|row| row.is_failing())
-            .filter_map(|row| row.first_failed);
+        let times = self.heads().filter(|row| row.is_failing()).filter_map(|row| row.first_failed);
         let mut times = Vec::from_iter(times.filter(|at| now - *at < HOUR * 24));
         times.sort();
-        let bursts = times
-            .windows(10)
-            .filter(|ten| ten[9] - ten[0] <= MINUTE * 15);
+        let bursts = times.windows(10).filter(|ten| ten[9] - ten[0] <= MINUTE * 15);
         bursts.map(|ten| ten[0]).collect()
     }
 
@@ -121,9 +110,7 @@ impl Store {
         let (bursts, period) = (self.bursts(now), MINUTE * 15);
         let first_failed = |row: &Row| row.first_failed.unwrap_or_default();
         let is_in_burst = |row: &Row| {
-            bursts
-                .iter()
-                .any(|start| (*start..=*start + period).contains(&first_failed(row)))
+            bursts.iter().any(|start| (*start..=*start + period).contains(&first_failed(row)))
         };
         let is_stuck = |row: &Row| row.retry_at.is_some() || row.is_failing() && is_in_burst(row);
         let stuck = Vec::from_iter(self.keys.values().filter(|rows| is_stuck(&rows[0])));
@@ -136,22 +123,13 @@ impl Store {
             Some(_) => rows[0].stored_at,
             None => rows[0].stored_at.min(first_failed(&rows[0])),
         });
-        let last_traffic = arrivals
-            .chain(self.applied.values().copied())
-            .max()
-            .unwrap_or(now);
+        let last_traffic = arrivals.chain(self.applied.values().copied()).max().unwrap_or(now);
         let is_recent = |at: Duration| at + period > last_traffic;
         let keys_15m = count(&|row| age(row) >= period);
-        let recent_failing = failing()
-            .flatten()
-            .filter(|row| keys_15m >= 10 && is_recent(row.stored_at))
-            .count();
+        let recent_failing =
+            failing().flatten().filter(|row| keys_15m >= 10 && is_recent(row.stored_at)).count();
         let recent_applied = self.applied.values().filter(|at| is_recent(**at)).count();
-        let longest = self
-            .heads()
-            .filter(|row| row.retry_at.is_some())
-            .map(age)
-            .max();
+        let longest = self.heads().filter(|row| row.retry_at.is_some()).map(age).max();
         json!({
             "name": "a",
             "held": self.heads().filter(|row| row.is_held()).count(),

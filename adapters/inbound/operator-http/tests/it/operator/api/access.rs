@@ -33,10 +33,7 @@ async fn rejects_requests_without_a_valid_token() {
         let response = respond(&router, request.body(Body::empty()).unwrap()).await;
         assert_eq!(response.status(), StatusCode::UNAUTHORIZED);
         assert_eq!(response.headers()["www-authenticate"], "Bearer");
-        assert_eq!(
-            response.headers()["content-type"],
-            "application/problem+json"
-        );
+        assert_eq!(response.headers()["content-type"], "application/problem+json");
     }
 }
 
@@ -45,11 +42,7 @@ async fn a_token_without_a_role_leaves_no_trace_in_the_audit() {
     let harness = ApiHarness::new().await;
     let without_roles = Principal::with_roles(OperatorId::parse("grace").unwrap(), []);
     let router = harness.authenticated_as(without_roles);
-    let act = post(
-        &path(&harness.event, "/dispositions"),
-        "k",
-        &decision("HOLD"),
-    );
+    let act = post(&path(&harness.event, "/dispositions"), "k", &decision("HOLD"));
     assert_eq!(call(&router, act).await.0, StatusCode::UNAUTHORIZED);
     let (_, audit) = call(&harness.owner("ada"), get(&format!("{BASE}/audit"))).await;
     assert_eq!(audit["rows"], json!([]), "{audit}");
@@ -70,17 +63,10 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     let (status, problem) = call(&on_call, act("SKIP_WITH_GAP")).await;
     assert_eq!(
         (status, &problem["permission"]),
-        (
-            StatusCode::FORBIDDEN,
-            &json!("outbox:disposition:destructive")
-        )
+        (StatusCode::FORBIDDEN, &json!("outbox:disposition:destructive"))
     );
     let everything = Permission::ALL;
-    let unknown = call(
-        &harness.with_permissions(everything, None),
-        get(&path("nobody", "")),
-    )
-    .await;
+    let unknown = call(&harness.with_permissions(everything, None), get(&path("nobody", ""))).await;
     for unauthorized in [
         harness.with_permissions(&[Permission::Dispose, Permission::Destroy], None),
         harness.with_permissions(everything, Some("mail")),
@@ -95,25 +81,15 @@ async fn names_the_missing_permission_only_to_roles_that_can_see_the_event() {
     let other = harness.with_permissions(everything, Some("mail"));
     let (_, events) = call(&other, get(OUTBOX)).await;
     assert_eq!(events["events"], json!([]));
-    let (status, _) = call(
-        &other,
-        get(&format!(
-            "{OUTBOX}?destination=shop-events&limit=7&failure=TOO_OLD"
-        )),
-    )
-    .await;
+    let (status, _) =
+        call(&other, get(&format!("{OUTBOX}?destination=shop-events&limit=7&failure=TOO_OLD")))
+            .await;
     assert_eq!(status, StatusCode::OK);
     // A limited role may not freeze the whole outbox.
     let freeze = action_body(&json!({ "frozen": true }));
-    let (status, problem) = call(
-        &other,
-        post("/internal/operations/messaging/admission", "k", &freeze),
-    )
-    .await;
-    assert_eq!(
-        (status, &problem["code"]),
-        (StatusCode::FORBIDDEN, &json!("BEYOND_ROLE"))
-    );
+    let (status, problem) =
+        call(&other, post("/internal/operations/messaging/admission", "k", &freeze)).await;
+    assert_eq!((status, &problem["code"]), (StatusCode::FORBIDDEN, &json!("BEYOND_ROLE")));
 }
 
 /// Every read is audited, and the event details, the event list and the audit log never include the payload.
@@ -130,18 +106,11 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
 
     let on_call = harness.with_permissions(&[Permission::Read, Permission::Dispose], None);
     let (status, problem) = call(&on_call, read(&reason)).await;
-    assert_eq!(
-        (status, &problem["permission"]),
-        (StatusCode::FORBIDDEN, &json!("outbox:payload"))
-    );
-    for unauthorized in [
-        harness.with_permissions(&[Permission::Payload], None),
-        harness.for_tenant("acme"),
-    ] {
-        assert_eq!(
-            call(&unauthorized, read(&reason)).await.0,
-            StatusCode::NOT_FOUND
-        );
+    assert_eq!((status, &problem["permission"]), (StatusCode::FORBIDDEN, &json!("outbox:payload")));
+    for unauthorized in
+        [harness.with_permissions(&[Permission::Payload], None), harness.for_tenant("acme")]
+    {
+        assert_eq!(call(&unauthorized, read(&reason)).await.0, StatusCode::NOT_FOUND);
     }
     let owner = harness.owner("ada");
     let (_, problem) = call(&owner, read(&json!({ "reasonCode": "TEST" }))).await;
@@ -158,11 +127,7 @@ async fn reading_a_payload_needs_the_permission_and_a_reason() {
     for other in [path(&event, ""), format!("{BASE}/audit"), OUTBOX.to_owned()] {
         let (_, seen) = call(&owner, get(&other)).await;
         assert!(!seen.to_string().contains("hunter2"), "{seen}");
-        assert_eq!(
-            seen.to_string().contains("read_payload"),
-            other != OUTBOX,
-            "{seen}"
-        );
+        assert_eq!(seen.to_string().contains("read_payload"), other != OUTBOX, "{seen}");
     }
 }
 
@@ -172,21 +137,14 @@ async fn lists_only_the_pauses_visible_to_the_role() {
     let owner = harness.owner("ada");
     let (_, details) = call(&owner, get(&path(&harness.event, ""))).await;
     let scope = details["recordKey"].as_str().unwrap();
-    for (kind, name) in [
-        ("EVERYTHING", ""),
-        ("DESTINATION", "shop-events"),
-        ("SCOPE", scope),
-    ] {
+    for (kind, name) in [("EVERYTHING", ""), ("DESTINATION", "shop-events"), ("SCOPE", scope)] {
         let fence = action_body(&json!({ "kind": kind, "name": name, "raised": true }));
         let (status, problem) = call(&owner, post(&format!("{BASE}/fences"), kind, &fence)).await;
         assert_eq!(status, StatusCode::OK, "{problem}");
     }
     for (router, shown) in [
         (owner, 3),
-        (
-            harness.with_permissions(Permission::ALL, Some("shop-events")),
-            2,
-        ),
+        (harness.with_permissions(Permission::ALL, Some("shop-events")), 2),
         (harness.with_permissions(Permission::ALL, Some("mail")), 1),
         (harness.for_tenant("acme"), 2),
     ] {
@@ -200,14 +158,8 @@ async fn lists_only_the_blocked_aggregates_visible_to_the_role() {
     let harness = ApiHarness::new().await;
     for (router, expected) in [
         (harness.owner("ada"), json!([harness.event])),
-        (
-            harness.with_permissions(Permission::ALL, Some("shop-events")),
-            json!([harness.event]),
-        ),
-        (
-            harness.with_permissions(Permission::ALL, Some("mail")),
-            json!([]),
-        ),
+        (harness.with_permissions(Permission::ALL, Some("shop-events")), json!([harness.event])),
+        (harness.with_permissions(Permission::ALL, Some("mail")), json!([])),
         (harness.for_tenant("acme"), json!([])),
     ] {
         let (_, scopes) = call(&router, get(&format!("{BASE}/scopes"))).await;

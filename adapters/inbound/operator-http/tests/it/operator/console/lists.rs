@@ -33,11 +33,7 @@ async fn state_of(harness: &ApiHarness, event: &str) -> State {
 async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
     let harness = ApiHarness::new().await;
     fail_another(&harness, "<b>&co").await;
-    let page = get_page(
-        &harness.authenticated(),
-        "/console/events?failure=RECORD_TOO_LARGE",
-    )
-    .await;
+    let page = get_page(&harness.authenticated(), "/console/events?failure=RECORD_TOO_LARGE").await;
     for part in [
         "href=\"/console/history?aggregate=%3Cb%3E%26co\"",
         ">&lt;b&gt;&amp;co</a>",
@@ -48,10 +44,9 @@ async fn lists_aggregate_ids_and_state_counts_below_the_actions() {
         assert!(page.contains(part), "{part}\n{page}");
     }
     let above = page.split_once("<table").unwrap().0;
-    for action in [
-        "/console/selected/events/requeue\"",
-        "/console/select/skip?failure=RECORD_TOO_LARGE\"",
-    ] {
+    for action in
+        ["/console/selected/events/requeue\"", "/console/select/skip?failure=RECORD_TOO_LARGE\""]
+    {
         assert!(above.contains(action), "{action}\n{above}");
     }
 }
@@ -70,9 +65,7 @@ async fn applies_an_action_once_to_the_selected_events_only() {
     assert!(page.contains(&format!(" {}@1.1", harness.event)), "{page}");
 
     for _ in 0..2 {
-        let page = respond(&router, signed_in(Request::post(&form)), FORM)
-            .await
-            .into_body();
+        let page = respond(&router, signed_in(Request::post(&form)), FORM).await.into_body();
         for part in ["Applied to 1 of 3 events", "CHANGED", "NOT_FOUND"] {
             assert!(page.contains(part), "{part}\n{page}");
         }
@@ -101,10 +94,7 @@ async fn skips_one_selected_event_with_an_approval_reference() {
 async fn rejects_an_empty_or_oversized_selection() {
     let router = ApiHarness::new().await.authenticated();
     let too_many: String = (0..101).map(|n| format!("row.e-{n}=1.1&")).collect();
-    for (query, problem) in [
-        ("", "No rows are selected"),
-        (too_many.as_str(), "limit is 100"),
-    ] {
+    for (query, problem) in [("", "No rows are selected"), (too_many.as_str(), "limit is 100")] {
         let path = format!("/console/selected/events/requeue?{query}");
         let response = respond(&router, signed_in(Request::post(path)), FORM).await;
         assert_eq!(response.status(), StatusCode::BAD_REQUEST);
@@ -122,21 +112,15 @@ async fn pages_held_records_and_retries_the_selected_ones() {
         let record = event(&format!("e-{offset}"), &format!("k-{offset}"), offset).record;
         inbox.hold(&record, &failure).await.unwrap();
     }
-    for (query, rows) in [
-        ("", 100),
-        ("cursor=0-100", 1),
-        ("subscription=revenue", 100),
-        ("subscription=rev", 0),
-    ] {
+    for (query, rows) in
+        [("", 100), ("cursor=0-100", 1), ("subscription=revenue", 100), ("subscription=rev", 0)]
+    {
         let page = get_page(&router, &format!("/console/inbox?{query}")).await;
         assert_eq!(page.matches("type=\"checkbox\"").count(), rows, "{query}");
     }
     let form = "/console/selected/records/retry?row.revenue:shop.events:0:1=1&row.revenue:shop.events:0:2=1";
     let page = respond(&router, signed_in(Request::post(form)), FORM).await;
-    assert!(
-        page.body().contains("Applied to 2 of 2 records"),
-        "{page:?}"
-    );
+    assert!(page.body().contains("Applied to 2 of 2 records"), "{page:?}");
     let mut released = 0;
     for query in ["", "cursor=0-100"] {
         let page = get_page(&router, &format!("/console/inbox?{query}")).await;
@@ -158,10 +142,7 @@ async fn search_opens_the_only_match_and_lists_several() {
         (event.as_str(), format!("/console/events/{event}")),
         ("+a+", "/console/events?aggregate=a".to_owned()),
         ("order+a", "/console/events?aggregate=a".to_owned()),
-        (
-            ordering_key.as_str(),
-            "/console/events?aggregate=a".to_owned(),
-        ),
+        (ordering_key.as_str(), "/console/events?aggregate=a".to_owned()),
         ("k", "/console/bulk/k".to_owned()),
         ("INC-1", "/console/audit?reference=INC-1".to_owned()),
     ] {
@@ -173,18 +154,9 @@ async fn search_opens_the_only_match_and_lists_several() {
     fail_another(&harness, "k").await;
     let several = get_page(&router, "/console/search?q=k").await;
     assert!(several.contains(">Aggregate</a>") && several.contains(">Bulk action</a>"));
-    for text in [
-        "retries",
-        "%3Cb%3E",
-        "..%2Faudit",
-        "%00",
-        &"x".repeat(2_000),
-    ] {
+    for text in ["retries", "%3Cb%3E", "..%2Faudit", "%00", &"x".repeat(2_000)] {
         let page = get_page(&router, &format!("/console/search?q={text}")).await;
-        assert!(
-            page.contains("Nothing has the id") && !page.contains("<b>"),
-            "{page}"
-        );
+        assert!(page.contains("Nothing has the id") && !page.contains("<b>"), "{page}");
     }
 }
 

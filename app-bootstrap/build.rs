@@ -51,10 +51,12 @@ fn main() -> io::Result<()> {
 fn locked_versions(lock: &str, name: &str) -> String {
     let versions = lock.split("[[package]]").filter_map(|package| {
         let field = |key: &str| {
-            let mut lines = package.lines();
-            lines.find_map(|line| line.strip_prefix(key)?.strip_prefix(" = \"")?.strip_suffix('"'))
+            package
+                .lines()
+                .find_map(|line| line.strip_prefix(key)?.strip_prefix(" = \"")?.strip_suffix('"'))
         };
-        let (version, mark) = (field("version")?, field("checksum").map_or(" (patched)", |_| ""));
+        let version = field("version")?;
+        let mark = field("checksum").map_or(" (patched)", |_| "");
         (field("name")? == name).then(|| format!("{version}{mark}"))
     });
     versions.collect::<Vec<_>>().join(" and ")
@@ -94,8 +96,12 @@ fn add(root: &Path, path: &Path, digest: &mut Sha256) -> io::Result<()> {
 
 /// Sorted, so that every machine reads them alike.
 fn names(folder: &Path) -> io::Result<Vec<String>> {
-    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().into_string()));
-    let mut names: Vec<_> = names.collect::<io::Result<Vec<_>>>()?.into_iter().flatten().collect();
+    let mut names: Vec<_> = fs::read_dir(folder)?
+        .map(|entry| Ok(entry?.file_name().into_string()))
+        .collect::<io::Result<Vec<_>>>()?
+        .into_iter()
+        .flatten()
+        .collect();
     names.sort();
     Ok(names)
 }

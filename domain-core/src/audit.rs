@@ -78,8 +78,8 @@ impl AuditRow {
 
     fn sealed_after(&self, before: Option<&Sha256Digest>) -> Sha256Digest {
         let before = before.map_or(&[][..], |before| before.as_bytes());
-        let (number, acted_at) =
-            (self.number.to_string(), self.acted_at.epoch_micros().to_string());
+        let number = self.number.to_string();
+        let acted_at = self.acted_at.epoch_micros().to_string();
         let entry = &self.entry;
         let texts = [
             Some(&number),

@@ -216,8 +216,7 @@ impl<'a> Rest<'a> {
         let end =
             left.find(|character: char| !character.is_ascii_digit()).ok_or(LayoutError(self.at))?;
         let canonical = end == 1 || !left.starts_with('0');
-        let number = left[..end].parse().ok().filter(|_| canonical);
-        let number = number.ok_or(LayoutError(self.at))?;
+        let number = left[..end].parse().ok().filter(|_| canonical).ok_or(LayoutError(self.at))?;
         self.at += end;
         Ok(number)
     }

@@ -26,9 +26,10 @@ named!(
 impl Permission {
     /// The permissions that a disposition requires. The first is common to all dispositions.
     pub fn of(disposition: Disposition) -> &'static [Self] {
-        match disposition.is_destructive() {
-            true => &[Self::Dispose, Self::Destroy],
-            false => &[Self::Dispose],
+        if disposition.is_destructive() {
+            &[Self::Dispose, Self::Destroy]
+        } else {
+            &[Self::Dispose]
         }
     }
 }

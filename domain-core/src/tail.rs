@@ -35,8 +35,11 @@ impl TailCursor {
 
     /// The next cursor, and how many of the poll's positions it has passed.
     pub fn advance(&self, poll: &Poll) -> (Self, usize) {
-        let (mut gaps, mut after, mut passed) = (Vec::new(), self.after, 0);
-        let (mut stalled, mut added) = (false, false);
+        let mut gaps = Vec::new();
+        let mut after = self.after;
+        let mut passed = 0;
+        let mut stalled = false;
+        let mut added = false;
         let open_end = (self.after + 1, i64::MAX);
         for (index, &(mut low, high)) in self.gaps.iter().chain([&open_end]).enumerate() {
             let is_end = index == self.gaps.len();
@@ -94,8 +97,12 @@ impl TailCursor {
 
 impl fmt::Display for TailCursor {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let gaps = self.gaps.iter().map(|(low, high)| format!("{low}-{high}"));
-        let gaps = gaps.collect::<Vec<_>>().join(".");
+        let gaps = self
+            .gaps
+            .iter()
+            .map(|(low, high)| format!("{low}-{high}"))
+            .collect::<Vec<_>>()
+            .join(".");
         write!(out, "{}_{gaps}_{}", self.after, self.writers.join("."))
     }
 }

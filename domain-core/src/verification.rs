@@ -133,7 +133,8 @@ impl Cleanup {
     /// Reads a topic's configuration, by Kafka's names.
     pub fn from_settings(settings: &BTreeMap<String, String>) -> Self {
         let policy = settings.get("cleanup.policy").map_or("delete", |one| one);
-        let (deletes, compacts) = (policy.contains("delete"), policy.contains("compact"));
+        let deletes = policy.contains("delete");
+        let compacts = policy.contains("compact");
         // -1 means no limit.
         let limit = |name: &str| settings.get(name)?.parse().ok().filter(|one| *one >= 0_i64);
         Self {

@@ -70,8 +70,7 @@ pub(crate) fn kafka(port: u16) -> Result<(Running, String)> {
 
 fn start(image: ContainerRequest<GenericImage>, port: u16, inner: u16) -> Result<Running> {
     let image = image.with_mapped_port(port, inner.tcp()).with_host_config_modifier(|config| {
-        let published = config.port_bindings.iter_mut();
-        let published = published.flat_map(|map| map.values_mut());
+        let published = config.port_bindings.iter_mut().flat_map(|map| map.values_mut());
         for binding in published.flatten().flatten() {
             binding.host_ip = Some("127.0.0.1".to_owned());
         }

@@ -41,8 +41,8 @@ impl Check {
 
     /// The filterset of the required scenarios.
     pub(crate) fn filterset(&self) -> Result<String> {
-        let scenarios = scenarios(&self.cards)?.into_iter();
-        let names = scenarios.filter_map(|scenario| scenario.rsplit("::").next());
+        let names =
+            scenarios(&self.cards)?.into_iter().filter_map(|scenario| scenario.rsplit("::").next());
         Ok(format!("test(/(^|::)({})$/)", Vec::from_iter(names).join("|")))
     }
 
@@ -128,8 +128,8 @@ pub(crate) fn check_scenarios_exist(cards: &Value, tests: &[String]) -> Result<(
 fn scenarios(cards: &Value) -> Result<Vec<&str>> {
     let status = &cards["evidenceStatus"];
     ensure!(status == "PASS", "{status}; run `cargo xtask evidence --no-run`");
-    let scenarios = cards["scenarios"].as_array().into_iter().flatten();
-    let scenarios: Vec<_> = scenarios.filter_map(Value::as_str).collect();
+    let scenarios: Vec<_> =
+        cards["scenarios"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     ensure!(!scenarios.is_empty(), "the cards list no scenarios");
     Ok(scenarios)
 }
@@ -177,8 +177,11 @@ fn clean_commit(checkout: &Path) -> Result<String> {
 }
 
 fn output(folder: &Path, program: &str, arguments: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(arguments).current_dir(folder).output();
-    let output = output.with_context(|| format!("start {program}"))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .current_dir(folder)
+        .output()
+        .with_context(|| format!("start {program}"))?;
     ensure!(
         output.status.success(),
         "{program} failed: {}",

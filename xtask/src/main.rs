@@ -199,9 +199,10 @@ fn perform(task: Task) -> Result<bool> {
                 false => suite,
             };
             let report = run::suites(&suites, &selection)?;
-            match tier == Tier::Release && selection.is_whole_tier() {
-                true => matrix::Matrix::default().run(report),
-                false => Ok(report.finish()),
+            if tier == Tier::Release && selection.is_whole_tier() {
+                matrix::Matrix::default().run(report)
+            } else {
+                Ok(report.finish())
             }
         }
         Task::Matrix(matrix) => matrix.run(run::Report::default()),
@@ -215,9 +216,10 @@ fn perform(task: Task) -> Result<bool> {
         Task::Bench { name, peers, arguments } => bench(&name, peers, &arguments),
         Task::Faults { minutes, seed, admin, options } => {
             setup::install([])?;
-            match admin {
-                true => Ok(run::independent_steps(options.steps(seed)?, &Services::find()?)),
-                false => run::steps(suite::faults(minutes, seed)?, &Services::find()?),
+            if admin {
+                Ok(run::independent_steps(options.steps(seed)?, &Services::find()?))
+            } else {
+                run::steps(suite::faults(minutes, seed)?, &Services::find()?)
             }
         }
     }

@@ -50,7 +50,8 @@ pub(crate) fn suites(suites: &[Suite], selection: &Selection) -> Result<Report> 
     }
     let runs_rust_tests = suites.contains(&Suite::Rust);
     let runs_whole_tier = runs_rust_tests && selection.is_whole_tier();
-    let (mut check, mut cards) = (None, None);
+    let mut check = None;
+    let mut cards = None;
     // On a new machine the servers are downloaded while the compiler works.
     let services = std::thread::scope(|scope| {
         let download = scope.spawn(Services::download);
@@ -147,7 +148,8 @@ impl Report {
 
     /// Runs several sequences of steps at a time, and shows a step's output when it has ended.
     fn run_together(&mut self, sequences: Vec<Vec<Step>>, services: &Services) {
-        let (queue, report) = (Mutex::new(sequences.into_iter()), Mutex::new(self));
+        let queue = Mutex::new(sequences.into_iter());
+        let report = Mutex::new(self);
         let next = || queue.lock().ok()?.next();
         let work = || {
             for mut step in std::iter::from_fn(next).flatten() {

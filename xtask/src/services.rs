@@ -79,10 +79,7 @@ impl Services {
     }
 
     fn start() -> Result<Self> {
-        match wants_containers()? {
-            true => Self::containers(),
-            false => Self::processes(&[]),
-        }
+        if wants_containers()? { Self::containers() } else { Self::processes(&[]) }
     }
 
     #[cfg(feature = "containers")]
@@ -117,10 +114,8 @@ impl Services {
         // Kafka needs two ports.
         let [postgres_port, kafka_port, _] = ports::reserve();
         // Autovacuum visits every database once per nap, and a run creates hundreds of them.
-        let settings: &[&str] = match versions.contains(&BENCHMARK) {
-            true => &[],
-            false => &["-c", "autovacuum_naptime=1h"],
-        };
+        let settings: &[&str] =
+            if versions.contains(&BENCHMARK) { &[] } else { &["-c", "autovacuum_naptime=1h"] };
         let mut postgres = Server::spawn("postgres", postgres_port, settings, versions)?;
         let mut kafka = Server::spawn("kafka", kafka_port, &[TOPIC], versions)?;
         postgres.wait()?;
@@ -262,9 +257,11 @@ pub(crate) fn hold() -> Result<bool> {
         format!("secret://file{}", state("postgres.url").display()),
     );
     std::fs::write(state("endpoints.toml"), endpoints).context("write the endpoints")?;
-    let exports = services.variables.iter();
-    let exports: String =
-        exports.map(|(name, value)| format!("export {name}='{value}'\n")).collect();
+    let exports: String = services
+        .variables
+        .iter()
+        .map(|(name, value)| format!("export {name}='{value}'\n"))
+        .collect();
     write_secret("env", &exports)?;
     while state("env").exists() && services.servers.iter_mut().all(Server::runs) {
         pause();
@@ -290,18 +287,20 @@ pub(crate) fn down() -> Result<bool> {
 /// Prints whether the services are up.
 pub(crate) fn status() -> Result<bool> {
     let up = is_up();
-    match up {
-        true => println!("services are up: {}", state("endpoints.toml").display()),
-        false => println!("no services are up"),
+    if up {
+        println!("services are up: {}", state("endpoints.toml").display());
+    } else {
+        println!("no services are up");
     }
     Ok(up)
 }
 
 /// Prints a shell command that loads the variables, without printing the password.
 pub(crate) fn environment() -> Result<bool> {
-    match is_up() {
-        true => println!(". '{}'", state("env").display()),
-        false => bail!("no services are up; start them by `cargo xtask services up`"),
+    if is_up() {
+        println!(". '{}'", state("env").display());
+    } else {
+        bail!("no services are up; start them by `cargo xtask services up`");
     }
     Ok(true)
 }

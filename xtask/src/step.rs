@@ -54,7 +54,8 @@ impl Step {
         variables: &[(String, String)],
         mut show: impl FnMut(&str),
     ) -> (Duration, Count) {
-        let (started, command) = (Instant::now(), &mut self.command);
+        let started = Instant::now();
+        let command = &mut self.command;
         if command.get_current_dir().is_none() {
             command.current_dir(root());
         }
@@ -72,7 +73,8 @@ impl Step {
 
 /// Runs a command, counts its tests and passes each line of its output to `show`.
 fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> Result<Count> {
-    let (mut lifeline, deadline) = (start_group(command)?, Instant::now() + limit);
+    let mut lifeline = start_group(command)?;
+    let deadline = Instant::now() + limit;
     let (reader, writer) = std::io::pipe().context("create a pipe")?;
     command.stdout(writer.try_clone().context("share a pipe")?);
     let child = command.stderr(writer).stdin(Stdio::null()).spawn();
@@ -111,9 +113,10 @@ fn run(command: &mut Command, limit: Duration, show: &mut impl FnMut(&str)) -> R
     }
     if count.failed == 0 && (!succeeded || count.passed + count.ignored == 0) {
         count.failed = 1;
-        count.failures.push(match succeeded {
-            true => "no test was selected: this".to_owned(),
-            false => "the command itself".to_owned(),
+        count.failures.push(if succeeded {
+            "no test was selected: this".to_owned()
+        } else {
+            "the command itself".to_owned()
         });
     }
     Ok(count)

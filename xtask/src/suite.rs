@@ -193,7 +193,8 @@ impl Suite {
                 steps
             }
             Self::Releases => {
-                let (release, extended) = (Tier::Release.filterset(), Tier::Extended.filterset());
+                let release = Tier::Release.filterset();
+                let extended = Tier::Extended.filterset();
                 let soaks = nextest::run_only(&format!("({release}) and not ({extended})"))?;
                 let mut nats = nextest::run_only("binary(bundle)")?;
                 nats.envs([nextest::ALL_NATS_VERSIONS]);
@@ -264,7 +265,8 @@ impl Suite {
 
 /// The extended tier's Rust tests, the tests that `scenarios` selects, and CI's compatibility checks on every release.
 pub(crate) fn extended_rust_tests(scenarios: &str) -> Result<Step> {
-    let (extended, ci) = (Tier::Extended.filterset(), Tier::Ci.filterset());
+    let extended = Tier::Extended.filterset();
+    let ci = Tier::Ci.filterset();
     let filterset = format!("{extended} or {scenarios} or (binary(=compat) and {ci})");
     let mut command = nextest::run_only(&filterset)?;
     command.env("COUNTERSIGN_TEST_RELEASES", "all");
@@ -353,8 +355,8 @@ fn golden() -> Result<Vec<Step>> {
 
 /// Each folder but those of Rust has a program `test.sh`; one without it fails to start.
 fn clients() -> Result<Vec<Step>> {
-    let folders = entries("shared-contract/clients")?.into_iter();
-    let folders = folders.filter(|path| !path.ends_with("messaging"));
+    let folders =
+        entries("shared-contract/clients")?.into_iter().filter(|path| !path.ends_with("messaging"));
     let others = folders.filter(|path| path.is_dir() && !path.join("Cargo.toml").exists());
     let steps = others.map(|folder| {
         let name = folder.file_name().unwrap_or_default().display().to_string();
@@ -399,7 +401,8 @@ fn pages(tier: Tier) -> Result<Vec<Step>> {
 
 /// The contents of a page's `sh` code blocks.
 fn blocks(page: &str, tier: Tier) -> String {
-    let (mut inside, mut skip_next) = (false, false);
+    let mut inside = false;
+    let mut skip_next = false;
     let mut script = String::new();
     for line in page.lines() {
         match line {

@@ -30,10 +30,7 @@ fn targets_that_are_not_tested_have_no_tests() {
         if source.ends_with("journal/tests/model.rs") {
             continue;
         }
-        let sources = match target["kind"][0] == "lib" {
-            true => source.parent().unwrap(),
-            false => source,
-        };
+        let sources = if target["kind"][0] == "lib" { source.parent().unwrap() } else { source };
         // A deeper indentation is that of a macro, which defines tests for other crates.
         let pattern = r"^ {0,4}#\[(tokio::)?test|#\[cfg\(test\)\]";
         let found = lines("grep", &["-rlE", pattern, sources.to_str().unwrap()]);

@@ -14,7 +14,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     files.sort();
 
-    let (mut versioned, mut repeatable) = (Vec::new(), Vec::new());
+    let mut versioned = Vec::new();
+    let mut repeatable = Vec::new();
     let visible = files.iter().filter(|file| !file.starts_with('.'));
     for name in visible.filter_map(|file| file.strip_suffix(".sql")) {
         let sql = format!(

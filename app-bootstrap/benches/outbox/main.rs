@@ -145,9 +145,10 @@ async fn main() {
     }
     if let Some(baseline) = &sizes.baseline {
         let binaries = [setup::BINARY, baseline];
-        return match sizes.live {
-            true => live::compare(binaries, sizes.topology, &mut report).await,
-            false => drain::compare(binaries, sizes.topology, sizes.events, &mut report).await,
+        return if sizes.live {
+            live::compare(binaries, sizes.topology, &mut report).await
+        } else {
+            drain::compare(binaries, sizes.topology, sizes.events, &mut report).await
         };
     }
     if let Some(rate) = sizes.rate {

@@ -22,7 +22,8 @@ pub(crate) struct JetStreamBroker(Arc<JetStream>);
 impl JetStreamBroker {
     /// Checks the streams once. Unavailable servers are not an error, because the client reconnects.
     pub(crate) async fn start(profile: &Profile, connection: Connection, stores: &Stores) -> Self {
-        let (bindings, store) = (profile.stream_bindings(), stores.relay.clone());
+        let bindings = profile.stream_bindings();
+        let store = stores.relay.clone();
         let broker = JetStream::start(connection, bindings, store).await;
         broker.set_shared(shared_destinations(profile));
         Self(Arc::new(broker))
@@ -45,7 +46,8 @@ impl ManagedBroker for JetStreamBroker {
     }
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {
-        let (warnings, topics) = (self.0.warnings().into_iter(), self.0.topics().into_iter());
+        let warnings = self.0.warnings().into_iter();
+        let topics = self.0.topics().into_iter();
         Ok(BrokerStatus {
             destinations: topics.map(|(name, _)| name).collect(),
             findings: warnings

@@ -98,7 +98,8 @@ impl DevJournal {
 impl Broker for DevJournal {
     fn publish(&self, batch: Batch) -> BoxFuture<'static, PublishResult> {
         let events = Arc::clone(&batch.events);
-        let (mut fragments, mut last_fragments) = (Vec::new(), Vec::new());
+        let mut fragments = Vec::new();
+        let mut last_fragments = Vec::new();
         for event in events.iter() {
             fragments.extend(split(&event.envelope).into_iter().map(|envelope| OutboxEvent {
                 position: event.position,
@@ -112,12 +113,12 @@ impl Broker for DevJournal {
             last_fragments.push(fragments.len() - 1);
         }
         let written = self.broker.publish(Batch { events: Arc::new(fragments), ..batch });
-        let (offset_base, listener) = (self.offset_base, Arc::clone(&self.listener));
+        let offset_base = self.offset_base;
+        let listener = Arc::clone(&self.listener);
         let store = Arc::clone(&self.store);
         Box::pin(async move {
             let written = written.await;
-            let numbers = last_fragments.iter();
-            let numbers = numbers.map_while(|last| written.offsets.get(*last));
+            let numbers = last_fragments.iter().map_while(|last| written.offsets.get(*last));
             let offsets: Vec<_> = numbers.map(|number| offset_base + number).collect();
             for event in &events[..offsets.len()] {
                 listener(&event.envelope);

@@ -31,12 +31,14 @@ pub(crate) fn spawn(
     live: &LiveProfile,
     stores: &Stores,
 ) -> anyhow::Result<()> {
-    let (store, metrics) = (stores.relay.clone(), runtime.metrics.clone());
+    let store = stores.relay.clone();
+    let metrics = runtime.metrics.clone();
     let queue = store.verifications_of(&runtime.worker);
     let part = live.get().broker_part();
     let health = runtime.health.clone();
     runtime.spawn_reloadable(JOB, live, part, move |profile| {
-        let (mut verifier, metrics) = (open(profile, store.clone())?, metrics.clone());
+        let mut verifier = open(profile, store.clone())?;
+        let metrics = metrics.clone();
         verifier.queue = queue.clone();
         let health = health.clone();
         Ok(async move {

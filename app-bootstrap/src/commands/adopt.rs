@@ -204,8 +204,9 @@ impl Adoption {
 
     /// The parameters of the unfinished cutover, if it is this kind of handover of this table.
     async fn unfinished(&self, kind: &str, table: &str) -> anyhow::Result<Option<Handover>> {
-        let latest = CutoverStore::find(self.store.as_ref(), None).await?;
-        let latest = latest.filter(|cutover| cutover.kind == kind && !cutover.state.is_finished());
+        let latest = CutoverStore::find(self.store.as_ref(), None)
+            .await?
+            .filter(|cutover| cutover.kind == kind && !cutover.state.is_finished());
         let handover = latest.map(|cutover| serde_json::from_value::<Handover>(cutover.parameters));
         Ok(handover.transpose()?.filter(|handover| handover.plan.table == table))
     }
@@ -260,8 +261,8 @@ impl Adoption {
 
     /// Publishes the contracts that `adopt plan` wrote, and no others.
     async fn publish(&self) -> anyhow::Result<()> {
-        let contracts = contracts::load(&self.profile.contracts);
-        let mut contracts = contracts.map_err(|findings| anyhow::anyhow!(findings.0.join("\n")))?;
+        let mut contracts = contracts::load(&self.profile.contracts)
+            .map_err(|findings| anyhow::anyhow!(findings.0.join("\n")))?;
         contracts.retain(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX));
         publish::publish(&self.profile, &self.store, &contracts, publish::PublishMode::Online)
             .await
@@ -301,17 +302,16 @@ impl Adoption {
                 "an open transaction holds a lock on {table}, so its trigger was not restored; try again"
             );
         }
-        let missed = match status.trigger_enabled {
-            true => None,
-            false => Some(self.store.count_uncaptured_rows(table, reused_ids).await.with_context(
-                || {
-                    format!(
-                        "restored the trigger of {table}, \
+        let missed = if status.trigger_enabled {
+            None
+        } else {
+            Some(self.store.count_uncaptured_rows(table, reused_ids).await.with_context(|| {
+                format!(
+                    "restored the trigger of {table}, \
                          but cannot count the rows that it missed; \
                          see the runbook ADOPTION_TRIGGER"
-                    )
-                },
-            )?),
+                )
+            })?)
         };
         match (self.json, missed) {
             (true, _) => print_line(

@@ -17,7 +17,8 @@ pub(super) fn configured(profile: &Profile, contracts: &[Contract]) -> anyhow::R
         requires_validation: destinations.map(|id| (id.to_owned(), refuses(id))).collect(),
     };
     for one in contracts.iter().filter(|one| one.id.as_str().starts_with(CONTRACT_PREFIX)) {
-        let (key, destination) = ((one.id.to_string(), one.version.value()), &one.destination);
+        let key = (one.id.to_string(), one.version.value());
+        let destination = &one.destination;
         anyhow::ensure!(
             rules.requires_sequence.get(&key) != Some(&true) && !refuses(destination.as_str()),
             "{} belongs to an adopted table, whose rows have no sequence and no schema hash, so all of them would be \
@@ -35,7 +36,8 @@ pub(super) async fn unpublished(
     store: &PostgresStore,
     contracts: &[Contract],
 ) -> anyhow::Result<Vec<String>> {
-    let (configured, published) = (configured(profile, contracts)?, store.append_rules().await?);
+    let configured = configured(profile, contracts)?;
+    let published = store.append_rules().await?;
     let sequences = changed(&configured.requires_sequence, &published.requires_sequence)
         .map(|(id, version)| format!("`sequence` of {id}.v{version}"));
     let validations = changed(&configured.requires_validation, &published.requires_validation)

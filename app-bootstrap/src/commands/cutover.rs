@@ -96,7 +96,8 @@ pub(super) fn session(store: Arc<PostgresStore>, json: bool) -> anyhow::Result<C
         printer: CutoverPrinter { json },
         interrupted: AtomicBool::new(false),
     });
-    let (mut signals, signalled) = (Signals::listen()?, Arc::clone(&terminal));
+    let mut signals = Signals::listen()?;
+    let signalled = Arc::clone(&terminal);
     tokio::spawn(async move {
         signals.stop().await;
         signalled.interrupted.store(true, Ordering::Relaxed);

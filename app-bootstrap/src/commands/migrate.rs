@@ -31,11 +31,10 @@ pub(super) async fn run(file: &Path, options: Migrate<Secret>) -> anyhow::Result
 /// Runs `migrate --only receipts`.
 pub(super) async fn receipts(file: &Path, user: &Database<Secret>) -> anyhow::Result<()> {
     let profile = &config::load_for_database(file, user.database.as_ref())?;
-    let access = match open_as_owner(profile, user)?.migrate_receipts().await? {
-        true => {
-            "If the service connects as another user, run:\n  GRANT countersign_consumer TO service_user"
-        }
-        false => "This user may not create roles, so the service must connect as this user.",
+    let access = if open_as_owner(profile, user)?.migrate_receipts().await? {
+        "If the service connects as another user, run:\n  GRANT countersign_consumer TO service_user"
+    } else {
+        "This user may not create roles, so the service must connect as this user."
     };
     Ok(print_line(format_args!("Schema `countersign` is ready to store receipts. {access}"))?)
 }

@@ -135,7 +135,8 @@ impl SecretRef for Secret {
 /// Any failure that has no exit code of its own. The caller prints it and exits with 1.
 pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     environment::check_files()?;
-    let (named, json) = (cli.options.profile.as_deref(), cli.options.json);
+    let named = cli.options.profile.as_deref();
+    let json = cli.options.json;
     let profile = named.unwrap_or(Path::new(config::DEFAULT_FILE));
     let connect = |endpoint| operator::connect(endpoint, profile, json);
     let command = match cli.command {
@@ -149,9 +150,10 @@ pub async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     };
     match command {
         RootCommand::Outbox(Command::Migrate(options)) if options.script.is_requested() => {
-            let statement = match options.script.is_receipts_only() {
-                true => receipts_script(),
-                false => migration_script(),
+            let statement = if options.script.is_receipts_only() {
+                receipts_script()
+            } else {
+                migration_script()
             };
             options.script.print(&statement, SCHEMA_VERSION)?;
             Ok(ExitCode::SUCCESS)
@@ -285,7 +287,8 @@ async fn describe(profile: &Profile, json: bool) -> anyhow::Result<Exit> {
 }
 
 fn print_cards(json: bool) -> anyhow::Result<()> {
-    let (cards, status) = (cards(), Status::of_this_build());
+    let cards = cards();
+    let status = Status::of_this_build();
     if json {
         let mut all = serde_json::to_value(&status)?;
         all["sources"] = SOURCES.into();

@@ -109,9 +109,10 @@ async fn migrate(nats: &Nats, options: &Migrate<Secret>) -> anyhow::Result<()> {
     let url = url.context("nats.database is not set, and the SQLite store needs no migration")?;
     let store = executor::postgres(nats, key, url)?;
     store.migrate_schema(|change| drop(print_line(change))).await?;
-    let next = match store.platform().await?.missing_roles.is_empty() {
-        true => "Grant countersign_executor to the user in nats.database.",
-        false => "This user may not create roles, so use it in nats.database too.",
+    let next = if store.platform().await?.missing_roles.is_empty() {
+        "Grant countersign_executor to the user in nats.database."
+    } else {
+        "This user may not create roles, so use it in nats.database too."
     };
     print_line(format_args!("Schema `countersign` is up to date. {next}"))?;
     Ok(())

@@ -183,8 +183,8 @@ fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats>
         contracts: contracts::formats(&profile.contracts, contracts)?,
     };
     for one in contracts {
-        let (format, destination) =
-            (&formats.contracts[&(one.id.to_string(), one.version.value())], &one.destination);
+        let format = &formats.contracts[&(one.id.to_string(), one.version.value())];
+        let destination = &one.destination;
         anyhow::ensure!(
             !format.tombstone || profile.allows_compaction(destination.as_str()),
             "{} is a tombstone contract, whose null values can delete data downstream; set \
@@ -202,8 +202,8 @@ pub(crate) async fn unpublished_formats(
 ) -> Result<Vec<String>, StoreError> {
     let published = store.destination_formats().await?;
     let differences = profile.destinations.iter().filter_map(|one| {
-        let (wanted, published) =
-            (profile.destination_format(one.id.as_str()), published.get(one.id.as_str())?);
+        let wanted = profile.destination_format(one.id.as_str());
+        let published = published.get(one.id.as_str())?;
         (wanted != *published).then(|| {
             format!(
                 "{} has format {} and key {} in the profile, \

@@ -126,12 +126,14 @@ pub(super) async fn options(
     contracts: &[Contract],
     mode: PublishMode,
 ) -> anyhow::Result<BTreeMap<String, DestinationOptions>> {
-    let (mut options, pins) = (profile.destination_options(), store.schema_pins().await?);
+    let mut options = profile.destination_options();
+    let pins = store.schema_pins().await?;
     let mut registrations = registrations(profile, contracts)?;
     // The registry checks each version against the earlier ones.
     registrations.sort_by_key(|one| one.contract.version.value());
     for mut one in registrations {
-        let (pin, registers) = (one.pin_in(&pins), mode == PublishMode::Register);
+        let pin = one.pin_in(&pins);
+        let registers = mode == PublishMode::Register;
         ensure!(
             pin.is_none_or(|pin| is_same_text(&pin.schema, &one.schema)
                 && (&pin.schema.message, &pin.schema.references)
@@ -165,7 +167,8 @@ pub(super) async fn options(
             ),
         }
         if registers {
-            let (stem, id) = (one.contract.stem(), pin.map_or(id, |pin| pin.id));
+            let stem = one.contract.stem();
+            let id = pin.map_or(id, |pin| pin.id);
             print_line(format_args!("{stem} has schema id {id} under subject {}", one.subject))?;
         }
         if pin.is_none() {
@@ -204,9 +207,10 @@ pub(super) async fn pinned_rules(
 fn is_same_text(one: &RegistrySchema, other: &RegistrySchema) -> bool {
     let parse = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| Value::from(text));
     let texts = |schema: &RegistrySchema| {
-        let references = schema.references.iter();
-        let references =
-            references.map(|reference| (reference.name.clone(), parse(&reference.schema)));
+        let references = schema
+            .references
+            .iter()
+            .map(|reference| (reference.name.clone(), parse(&reference.schema)));
         (parse(&schema.schema), BTreeMap::from_iter(references))
     };
     texts(one) == texts(other)
@@ -217,9 +221,11 @@ pub(super) fn registrations<'c>(
     profile: &Profile,
     contracts: &'c [Contract],
 ) -> anyhow::Result<Vec<Registration<'c>>> {
-    let (mut all, mut names) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut names = BTreeMap::new();
     for destination in &profile.destinations {
-        let (id, topic) = (destination.id.as_str(), &destination.topic);
+        let id = destination.id.as_str();
+        let topic = &destination.topic;
         let format = profile.destination_format(id).format;
         let Some(wanted) = format.schema_type() else {
             continue;

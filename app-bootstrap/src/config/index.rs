@@ -19,8 +19,7 @@ pub(super) trait Settings {
 
     /// The settings whose names start with `prefix`, in the order of the manual.
     fn starting_with(&self, prefix: &str) -> Vec<&Setting> {
-        let all = self.all().iter();
-        all.filter(|setting| setting.name.starts_with(prefix)).collect()
+        self.all().iter().filter(|setting| setting.name.starts_with(prefix)).collect()
     }
 }
 
@@ -54,8 +53,8 @@ impl Settings for Index<'_> {
 
     fn starting_with(&self, prefix: &str) -> Vec<&Setting> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
-        let found = self.positions.range::<str, _>(from);
-        let found = found.take_while(|(name, _)| name.starts_with(prefix));
+        let found =
+            self.positions.range::<str, _>(from).take_while(|(name, _)| name.starts_with(prefix));
         let mut positions: Vec<usize> = found.map(|(_, position)| *position).collect();
         positions.sort_unstable();
         positions.into_iter().map(|at| &self.settings[at]).collect()

@@ -66,7 +66,8 @@ impl Profile {
         let index = Index::new(&self.settings);
         let values = Values(&index);
         let bindings = self.destinations.iter().filter_map(|one| {
-            let (id, target) = (one.id.as_str(), StreamSubject::parse(&one.topic)?);
+            let id = one.id.as_str();
+            let target = StreamSubject::parse(&one.topic)?;
             let binding = Binding {
                 stream: target.stream.to_owned(),
                 subject: target.subject.to_owned(),
@@ -125,8 +126,8 @@ pub(super) fn topic(values: Values<'_>, destination: &str) -> Option<String> {
 
 /// For JetStream destinations, drops the errors about missing Kafka keys and lowers the default record size.
 pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut Vec<Problem>) {
-    let streams = destinations(Values(&*settings)).into_iter();
-    let streams: BTreeSet<String> = streams.map(str::to_owned).collect();
+    let streams: BTreeSet<String> =
+        destinations(Values(&*settings)).into_iter().map(str::to_owned).collect();
     let is_stream = |name: Option<&str>| name.is_some_and(|name| streams.contains(name));
     problems.retain(|problem| {
         let is_replaced = is_stream(keys::DESTINATION_TOPIC.entry_in(&problem.key))
@@ -191,7 +192,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
 
 fn check_destination(validation: &mut Validation<'_>, name: &str) {
     let values = validation.values;
-    let (stream, subject) = (keys::DESTINATION_STREAM.of(name), keys::DESTINATION_SUBJECT.of(name));
+    let stream = keys::DESTINATION_STREAM.of(name);
+    let subject = keys::DESTINATION_SUBJECT.of(name);
     validation.require_together(
         [&stream.to_string(), &subject.to_string()],
         [values.is_written(stream), values.is_written(subject)],

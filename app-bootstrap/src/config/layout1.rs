@@ -164,13 +164,13 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     let periods = ["audit-retention", "replay-horizon"]
         .into_iter()
         .filter_map(|key| old.remove(&format!("outbox.retention.{key}")));
-    let period = periods.max_by_key(|period| period.as_str().and_then(duration));
-    let period = period.unwrap_or_else(|| {
-        notes.push(
-            "The old profile deleted no events, so retention.period is the maximum.".to_owned(),
-        );
-        "3650d".into()
-    });
+    let period =
+        periods.max_by_key(|period| period.as_str().and_then(duration)).unwrap_or_else(|| {
+            notes.push(
+                "The old profile deleted no events, so retention.period is the maximum.".to_owned(),
+            );
+            "3650d".into()
+        });
     new.insert("retention.period".into(), period);
     Ok(new)
 }

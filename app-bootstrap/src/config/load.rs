@@ -137,10 +137,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
             line.is_some() || !is_unused
         });
     }
-    match problems.is_empty() {
-        true => Ok(build(file, settings)),
-        false => Err(problems),
-    }
+    if problems.is_empty() { Ok(build(file, settings)) } else { Err(problems) }
 }
 
 const VALIDATED: &str = "the profile was validated";

@@ -196,7 +196,8 @@ impl Profile {
 
 /// Validates the login keys against each other.
 pub(super) fn check(validation: &mut Validation<'_>) {
-    let (values, production) = (validation.values, validation.is_production());
+    let values = validation.values;
+    let production = validation.is_production();
     let Some(kind) = LoginKind::of(values) else {
         return;
     };

@@ -8,7 +8,8 @@ use contracts::Mapping;
 impl Profile {
     /// How one of its subscriptions reads records that name no contract.
     pub fn mapping(&self, subscription: &Subscription) -> Mapping {
-        let (values, name) = (Values(&self.settings), subscription.consumer.as_str());
+        let values = Values(&self.settings);
+        let name = subscription.consumer.as_str();
         let mut mapping = event_types(values, name);
         if let Some(header) = values.find(keys::SUBSCRIPTION_TYPE_HEADER.of(name)) {
             mapping = mapping.type_header(header);
@@ -103,8 +104,9 @@ fn ignores_id_header(values: Values<'_>, subscription: &str) -> bool {
 }
 
 fn event_types(values: Values<'_>, subscription: &str) -> Mapping {
-    let entries = values.list(keys::SUBSCRIPTION_TYPES.of(subscription)).iter();
-    entries
+    values
+        .list(keys::SUBSCRIPTION_TYPES.of(subscription))
+        .iter()
         .filter_map(|entry| entry.rsplit_once('='))
         .fold(Mapping::default(), |mapping, (kind, contract)| mapping.event_type(kind, contract))
 }

@@ -79,8 +79,9 @@ impl fmt::Display for Part {
 /// The subscription whose Kafka login or dead-letter login a key belongs to.
 fn login_owner(key: &str) -> Option<&str> {
     let rest = key.strip_prefix("subscriptions.")?;
-    let mut tables = [".kafka.", ".dead-letter-kafka."].into_iter();
-    tables.find_map(|table| Some(rest.rsplit_once(table)?.0))
+    [".kafka.", ".dead-letter-kafka."]
+        .into_iter()
+        .find_map(|table| Some(rest.rsplit_once(table)?.0))
 }
 
 impl Profile {
@@ -96,10 +97,7 @@ impl Profile {
 
     /// The part with the broker's addresses and credentials.
     pub(crate) fn broker_part(&self) -> Part {
-        match self.uses_jetstream() {
-            true => Part::Nats,
-            false => Part::Broker,
-        }
+        if self.uses_jetstream() { Part::Nats } else { Part::Broker }
     }
 
     /// The key whose value in `newer` prevents this profile from taking any of its settings.
@@ -158,8 +156,11 @@ impl Profile {
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for (this, that) in [(self, other), (other, self)] {
-            let own = this.subscriptions.iter().map(|one| one.consumer.as_str());
-            let own = own.filter(|name| that.subscription(name).is_none());
+            let own = this
+                .subscriptions
+                .iter()
+                .map(|one| one.consumer.as_str())
+                .filter(|name| that.subscription(name).is_none());
             let tables = Vec::from_iter(own.map(|name| format!("subscriptions.{name}.")));
             let values =
                 BTreeMap::from_iter(that.settings.iter().map(|one| (&one.name, &one.value)));
@@ -176,8 +177,7 @@ impl Profile {
     }
 
     pub(crate) fn subscription(&self, name: &str) -> Option<&super::Subscription> {
-        let mut subscriptions = self.subscriptions.iter();
-        subscriptions.find(|one| one.consumer.as_str() == name)
+        self.subscriptions.iter().find(|one| one.consumer.as_str() == name)
     }
 }
 

@@ -159,10 +159,7 @@ impl Environment {
     }
 
     pub(super) fn of(values: Values<'_>) -> Self {
-        match values.is_production() {
-            true => Self::Production,
-            false => Self::Development,
-        }
+        if values.is_production() { Self::Production } else { Self::Development }
     }
 }
 

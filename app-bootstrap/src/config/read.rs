@@ -65,9 +65,10 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
         .iter()
         .map(|error| {
             let line = error.span().map(line);
-            let hint = match line.is_some_and(|line| non_breaking.contains(&line)) {
-                true => "; this line contains a non-breaking space",
-                false => "",
+            let hint = if line.is_some_and(|line| non_breaking.contains(&line)) {
+                "; this line contains a non-breaking space"
+            } else {
+                ""
             };
             Problem {
                 line,
@@ -116,8 +117,8 @@ pub(super) fn read(text: &str) -> Result<(Vec<Setting>, Vec<Problem>), Vec<Probl
             }]);
         }
         for name in names {
-            let place = key.name.split('.');
-            let place: Vec<_> = place.map(|part| if part == "*" { name } else { part }).collect();
+            let place: Vec<_> =
+                key.name.split('.').map(|part| if part == "*" { name } else { part }).collect();
             settings.push(setting(key, &place, &by_name, production, line, &mut problems));
         }
     }

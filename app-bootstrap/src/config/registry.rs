@@ -43,7 +43,8 @@ impl Profile {
 }
 
 pub(super) fn check(validation: &mut Validation<'_>) {
-    let (values, key) = (validation.values, keys::REGISTRY_URL);
+    let values = validation.values;
+    let key = keys::REGISTRY_URL;
     match values.find(key) {
         None if !values.is_written(key) && values.written_in("registry").next().is_some() => {
             validation.reject(key, "missing; the other keys of [registry] need it")
@@ -65,7 +66,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         validation
             .reject(keys::REGISTRY_BEARER_TOKEN, "not allowed with basic-auth; remove one of them");
     }
-    let (certificate, private_key) = (keys::REGISTRY_CERTIFICATE, keys::REGISTRY_KEY);
+    let certificate = keys::REGISTRY_CERTIFICATE;
+    let private_key = keys::REGISTRY_KEY;
     for (given, other) in [(certificate, private_key), (private_key, certificate)] {
         if values.is_written(given) && !values.is_written(other) {
             validation.reject(other, format!("missing; {given} needs it"));

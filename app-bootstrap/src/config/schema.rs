@@ -190,7 +190,8 @@ impl Key {
         if self.is_headers() {
             let entries =
                 value.as_table().ok_or_else(|| self.allowed())?.iter().map(|(name, value)| {
-                    let (name, value) = (name.get_ref(), value.get_ref().as_str()?);
+                    let name = name.get_ref();
+                    let value = value.get_ref().as_str()?;
                     (!name.contains(':')).then(|| format!("{name}:{value}"))
                 });
             return entries.collect::<Option<_>>().map(Value::Texts).ok_or_else(|| self.allowed());

@@ -42,10 +42,7 @@ pub enum SecretError {
 }
 
 fn variable_hint(name: &str) -> &'static str {
-    match name.starts_with('$') {
-        true => "; write its name without `$`",
-        false => "",
-    }
+    if name.starts_with('$') { "; write its name without `$`" } else { "" }
 }
 
 fn cause(kind: ErrorKind) -> String {

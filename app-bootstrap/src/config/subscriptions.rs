@@ -57,9 +57,10 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         if let Err(error) = ConsumerId::parse(name) {
             validation.reject(keys::SUBSCRIPTION_DESTINATION.of(name), error);
         }
-        match values.is_written(keys::SUBSCRIPTION_TOPIC.of(name)) {
-            true => check_topic(validation, name),
-            false => check_destination(validation, name),
+        if values.is_written(keys::SUBSCRIPTION_TOPIC.of(name)) {
+            check_topic(validation, name);
+        } else {
+            check_destination(validation, name);
         }
     }
     for (name, start) in values.each(keys::SUBSCRIPTION_START) {
@@ -99,8 +100,8 @@ fn is_legal(byte: u8) -> bool {
 
 fn check_tls(validation: &mut Validation<'_>, name: &str, url: &str) {
     let values = validation.values;
-    let (certificate, key) =
-        (keys::SUBSCRIPTION_CERTIFICATE.of(name), keys::SUBSCRIPTION_KEY.of(name));
+    let certificate = keys::SUBSCRIPTION_CERTIFICATE.of(name);
+    let key = keys::SUBSCRIPTION_KEY.of(name);
     validation.require_together(
         [&certificate.to_string(), &key.to_string()],
         [values.is_written(certificate), values.is_written(key)],
@@ -113,7 +114,8 @@ fn check_tls(validation: &mut Validation<'_>, name: &str, url: &str) {
 }
 
 fn check_topic(validation: &mut Validation<'_>, name: &str) {
-    let (values, key) = (validation.values, keys::SUBSCRIPTION_TOPIC.of(name));
+    let values = validation.values;
+    let key = keys::SUBSCRIPTION_TOPIC.of(name);
     if values.is_written(keys::SUBSCRIPTION_DESTINATION.of(name)) {
         validation.reject(key, "not allowed with `destination`; remove one of them");
     } else if values.find(key).is_some_and(|topic| !topic.bytes().all(is_legal)) {
@@ -125,7 +127,8 @@ fn check_topic(validation: &mut Validation<'_>, name: &str) {
 }
 
 fn check_destination(validation: &mut Validation<'_>, name: &str) {
-    let (values, key) = (validation.values, keys::SUBSCRIPTION_DESTINATION.of(name));
+    let values = validation.values;
+    let key = keys::SUBSCRIPTION_DESTINATION.of(name);
     if !values.is_written(key) {
         validation.reject(key, "missing; set it to a destination of this profile, or set `topic` to read another service's topic");
     } else if values
@@ -137,8 +140,8 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             "unknown destination; use the NAME of a [destinations.NAME] table in this profile",
         );
     }
-    let (contracts, record_bytes) =
-        (keys::SUBSCRIPTION_CONTRACTS.of(name), keys::SUBSCRIPTION_RECORD_BYTES.of(name));
+    let contracts = keys::SUBSCRIPTION_CONTRACTS.of(name);
+    let record_bytes = keys::SUBSCRIPTION_RECORD_BYTES.of(name);
     if !values.is_written(contracts) {
         validation
             .reject(contracts, format!("missing; set it to {}", super::Kind::Contracts.allowed()));

@@ -79,9 +79,10 @@ impl Profile {
             },
             ..Durability::default()
         };
-        let subscriptions = self.subscriptions.iter();
-        let dead_letters =
-            subscriptions.filter_map(|one| Some((one.dead_letter_topic.clone()?, default)));
+        let dead_letters = self
+            .subscriptions
+            .iter()
+            .filter_map(|one| Some((one.dead_letter_topic.clone()?, default)));
         let destinations = self.destinations.iter().map(|one| {
             let id = one.id.as_str();
             let durability = Durability {
@@ -99,8 +100,8 @@ impl Profile {
 pub(super) fn check(validation: &mut Validation<'_>) {
     let values = validation.values;
     for name in values.subscriptions() {
-        let (table, topic) =
-            (format!("subscriptions.{name}"), keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name));
+        let table = format!("subscriptions.{name}");
+        let topic = keys::SUBSCRIPTION_DEAD_LETTER_TOPIC.of(name);
         let mut written = values.written_in(&table).map(|(key, _)| key);
         if !values.is_written(topic)
             && let Some(key) = written.find(|key| key.starts_with("dead-letter-"))

@@ -20,7 +20,8 @@ pub(super) fn profile(values: Values<'_>) -> Vec<Problem> {
     super::registry::check(&mut validation);
     mapping::check(&mut validation);
     cdc::check(&mut validation);
-    let (file, trusted) = (keys::KAFKA_EVIDENCE, keys::KAFKA_EVIDENCE_KEYS);
+    let file = keys::KAFKA_EVIDENCE;
+    let trusted = keys::KAFKA_EVIDENCE_KEYS;
     let are_set = [values.find(file).is_some(), values.find(trusted).is_some()];
     validation.require_together([file.name, trusted.name], are_set);
     validation.reject_literal_secrets();

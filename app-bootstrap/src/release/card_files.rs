@@ -74,8 +74,7 @@ pub(crate) fn written() -> Vec<Card> {
 
 /// Every test that a card or a tuple needs.
 pub fn scenarios() -> BTreeSet<String> {
-    let cards = written().into_iter();
-    let cards = cards.flat_map(|card| card.required_scenarios);
+    let cards = written().into_iter().flat_map(|card| card.required_scenarios);
     let tuples = listed().into_iter();
     cards.chain(tuples.flat_map(|tuple| tuple.interaction_scenarios)).collect()
 }

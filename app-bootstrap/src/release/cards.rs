@@ -63,9 +63,10 @@ pub struct NotPromoted {
 impl Tuple {
     /// The tuple that a profile selects.
     pub fn of(profile: &Profile) -> Self {
-        let selected = match profile.uses_jetstream() {
-            true => BTreeSet::from(["nats-jetstream-acknowledged.v1"]),
-            false => Self::kafka_cards(profile),
+        let selected = if profile.uses_jetstream() {
+            BTreeSet::from(["nats-jetstream-acknowledged.v1"])
+        } else {
+            Self::kafka_cards(profile)
         };
         Self::find(profile.environment.as_str(), &selected)
             .expect("the table has a tuple for every accepted profile")
@@ -143,9 +144,12 @@ impl Tuple {
         if let Err(reason) = evidence {
             return reject(reason.to_string());
         }
-        let unqualified = self.cards.iter();
-        let unqualified = unqualified.filter(|card| card.maturity != Maturity::ReleaseEligible);
-        let unqualified: Vec<_> = unqualified.map(|card| card.card_id.as_str()).collect();
+        let unqualified: Vec<_> = self
+            .cards
+            .iter()
+            .filter(|card| card.maturity != Maturity::ReleaseEligible)
+            .map(|card| card.card_id.as_str())
+            .collect();
         match unqualified.as_slice() {
             [] => Ok(()),
             unqualified => reject(format!("NOT_SHOWN: {}", unqualified.join(", "))),

@@ -71,8 +71,8 @@ impl Identity {
 
     /// One sentence for each client or schema that differs.
     fn differences(&self, qualified: &Self) -> Vec<String> {
-        let names = self.clients.keys().chain(qualified.clients.keys());
-        let names: BTreeSet<_> = names.map(String::as_str).collect();
+        let names: BTreeSet<_> =
+            self.clients.keys().chain(qualified.clients.keys()).map(String::as_str).collect();
         let clients = names
             .into_iter()
             .map(|name| (name, [self, qualified].map(|side| side.clients.get(name))));
@@ -109,8 +109,8 @@ impl Evidence {
         if !differences.is_empty() {
             return Err(NoEvidence::OtherVersions(differences));
         }
-        let cards = build.cards.iter();
-        let cards = cards.filter(|(id, versions)| qualified.cards.get(*id) == Some(versions));
+        let cards =
+            build.cards.iter().filter(|(id, versions)| qualified.cards.get(*id) == Some(versions));
         let bound =
             serde_json::to_vec(&(build, card_files::scenarios())).expect("all keys are strings");
         Ok(Self { fingerprint: digest(&bound), cards: cards.map(|(id, _)| id.clone()).collect() })

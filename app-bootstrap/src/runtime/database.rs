@@ -101,7 +101,8 @@ impl Stores {
         }
         let (_, (key, url)) = pools[0];
         let url = read_url(url).context(key)?;
-        let (url, requires_tls) = (url.expose_secret(), requires_tls(profile));
+        let url = url.expose_secret();
+        let requires_tls = requires_tls(profile);
         let login = PostgresStore::try_out(url, requires_tls).await;
         login.map_err(anyhow::Error::from_boxed).context(key)?;
         for (store, _) in pools {

@@ -43,7 +43,10 @@ pub(super) fn watchdog_limit() -> Option<Duration> {
 }
 
 fn test_setting(name: &str) -> Option<Duration> {
-    let millis = std::env::var(name).ok().filter(|_| QUALIFICATION)?.parse();
-    let millis = millis.unwrap_or_else(|_| panic!("{name} must be a whole number"));
+    let millis = std::env::var(name)
+        .ok()
+        .filter(|_| QUALIFICATION)?
+        .parse()
+        .unwrap_or_else(|_| panic!("{name} must be a whole number"));
     Some(Duration::from_millis(millis))
 }

@@ -107,7 +107,8 @@ impl Runtime {
             token: self.token,
             settings: options.settings,
         };
-        let (polling, stopped) = (options.polling, self.supervisor.stopped());
+        let polling = options.polling;
+        let stopped = self.supervisor.stopped();
         let start = options.start;
         let health = self.health.clone();
         self.supervisor.spawn_worker("relay", async move {
@@ -157,8 +158,9 @@ impl Runtime {
             name: self.worker.clone(),
             version: env!("CARGO_PKG_VERSION"),
         };
-        let (store, health, metrics) =
-            (stores.relay.clone(), self.health.clone(), self.metrics.clone());
+        let store = stores.relay.clone();
+        let health = self.health.clone();
+        let metrics = self.metrics.clone();
         self.supervisor.spawn_background("status report", async move {
             report_findings(&*store, &process, &health, &IntervalTimer, &*metrics).await;
         });

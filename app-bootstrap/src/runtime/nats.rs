@@ -111,7 +111,9 @@ pub(crate) async fn serve(
     let changes = Changes::new(digest(nats));
     let executor = open(nats, false, &metrics).await?;
     tracing::info!("NATS executor started");
-    let (latest, probed, stopped) = (nats.clone(), metrics.clone(), supervisor.stopped());
+    let latest = nats.clone();
+    let probed = metrics.clone();
+    let stopped = supervisor.stopped();
     // The executor drains from the signal on, while the outbox is still shutting down.
     let mut early = host.signals()?;
     supervisor.spawn_worker("NATS executor", async move {
@@ -168,11 +170,14 @@ async fn run_and_replace(
     metrics: &NatsMetrics,
     stop: impl Future<Output = ()>,
 ) {
-    let (mut stop, mut next) = (pin!(stop), Some(first));
+    let mut stop = pin!(stop);
+    let mut next = Some(first);
     let mut executors = FuturesUnordered::new();
     while let Some((operations, policy)) = next {
-        let (operations, file) = (Arc::new(operations), nats.file.clone());
-        let (probed, (_retire, retired)) = (operations.clone(), oneshot::channel());
+        let operations = Arc::new(operations);
+        let file = nats.file.clone();
+        let probed = operations.clone();
+        let (_retire, retired) = oneshot::channel();
         executors.push(async move { run(&operations, &file, policy, retired).await });
         let probe = async {
             loop {
@@ -255,8 +260,9 @@ fn digest(nats: &Nats) -> Sha256Digest {
     let settings = nats.settings.iter().filter(|setting| {
         setting.name.starts_with("nats.") && !policy.iter().any(|key| setting.name.starts_with(key))
     });
-    let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE].into_iter();
-    let files = files.filter_map(|key| nats.path(key));
+    let files = [keys::NATS_CREDENTIALS_FILE, keys::NATS_NKEY_FILE]
+        .into_iter()
+        .filter_map(|key| nats.path(key));
     let tls = nats.connection().ok().and_then(|settings| settings.preloaded_tls_files());
     let files: String = files
         .map(|file| changes::content(&Secret::File(file)))
@@ -304,7 +310,8 @@ async fn follow(
     mut current: Policy,
 ) -> std::convert::Infallible {
     let read = || library_input::PROFILE.read(file).ok();
-    let (mut text, mut nats) = (None, None);
+    let mut text = None;
+    let mut nats = None;
     loop {
         ProcessTimer.sleep(RELOAD).await;
         let latest = read();
@@ -377,7 +384,8 @@ fn policy(nats: &Nats) -> Policy {
 }
 
 fn status_pages(metrics: &NatsMetrics) -> Vec<(&'static str, Page)> {
-    let (probed, scraped) = (metrics.clone(), metrics.clone());
+    let probed = metrics.clone();
+    let scraped = metrics.clone();
     let scrape = move || Answer { yes: true, body: Body::Metrics(scraped.encode()) };
     let readiness = move || {
         let yes = probed.is_ready();

@@ -42,9 +42,9 @@ pub(crate) async fn start(
         authenticator,
         findings(&runtime.health),
     );
-    let server = OperatorServer::start(configured.listen, installation.describe(routes)).await;
-    let server =
-        server.with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
+    let server = OperatorServer::start(configured.listen, installation.describe(routes))
+        .await
+        .with_context(|| format!("operators.listen: cannot bind {}", configured.listen))?;
     tracing::info!(address = %server.address(), "operator API and console listening");
     audit_settings(store, &runtime.worker, descriptor.settings_digest()).await;
     if let Some(token) = token {
@@ -63,7 +63,8 @@ pub(crate) async fn start(
 fn findings(health: &Arc<HealthMonitor>) -> Findings {
     let health = Arc::clone(health);
     let wire = |reason: Reason| {
-        let (found, seconds) = (reason.finding, reason.seconds);
+        let found = reason.finding;
+        let seconds = reason.seconds;
         let wire = Finding::new(found.code, &found.about, found.text, seconds);
         (found.about, wire)
     };

@@ -21,12 +21,15 @@ impl Runtime {
         descriptor: Descriptor,
         mut new_destinations: Option<NewDestinations>,
     ) {
-        let (health, metrics) = (self.health.clone(), self.metrics.clone());
-        let (producer, stopped) = (broker.clone().producer(), self.supervisor.stopped());
+        let health = self.health.clone();
+        let metrics = self.metrics.clone();
+        let producer = broker.clone().producer();
+        let stopped = self.supervisor.stopped();
         health.probe(producer.as_ref());
         health.start();
         self.supervisor.spawn_worker("health probe", async move {
-            let (mut stopped, mut ticks) = (pin!(stopped), interval(PROBE_INTERVAL));
+            let mut stopped = pin!(stopped);
+            let mut ticks = interval(PROBE_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {

@@ -63,8 +63,10 @@ pub(crate) fn worker_name() -> String {
 
 /// This machine's name.
 pub(crate) fn host() -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let host = host.or_else(|| output("/usr/bin/uname", "-n")).unwrap_or_default();
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .ok()
+        .or_else(|| output("/usr/bin/uname", "-n"))
+        .unwrap_or_default();
     let host = host.trim();
     if host.is_empty() { "host" } else { host }.to_owned()
 }

@@ -80,8 +80,10 @@ impl Reloader {
         broker: Arc<dyn ManagedBroker>,
         descriptor: Descriptor,
     ) {
-        let (worker, health) = (runtime.worker.clone(), runtime.health.clone());
-        let (mut certificates, metrics) = (Certificates::default(), runtime.metrics.clone());
+        let worker = runtime.worker.clone();
+        let health = runtime.health.clone();
+        let mut certificates = Certificates::default();
+        let metrics = runtime.metrics.clone();
         let mut report_certificates =
             move |profile: &Profile, stores: &Stores, failing: &[Part]| {
                 certificates.refresh(profile, stores, failing, &metrics);
@@ -141,7 +143,8 @@ impl Reloader {
         };
         let mut in_use = self.live.get();
         let newest = self.read_file(&in_use, is_forced);
-        let (mut changed, mut failing) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut failing = Vec::new();
         for (part, changes) in &mut self.parts {
             let is_forced = is_forced && *part != Part::Destinations;
             match changes.poll(digest(part, &newest)) {
@@ -277,8 +280,7 @@ impl NewDestinations {
 
     fn is_in_file(&self, destination: &str) -> bool {
         config::load(&self.file).is_ok_and(|profile| {
-            let mut destinations = profile.destinations.iter();
-            destinations.any(|one| one.id.as_str() == destination)
+            profile.destinations.iter().any(|one| one.id.as_str() == destination)
         })
     }
 }

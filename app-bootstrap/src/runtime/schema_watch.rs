@@ -27,7 +27,8 @@ pub(crate) async fn dropped_tables(store: &PostgresStore) -> Option<String> {
 
 /// Keeps the finding until the same outbox is back. It is unchanged while the database does not answer.
 pub(super) async fn run(store: Arc<PostgresStore>, health: Arc<HealthMonitor>) {
-    let (mut known, mut vanished) = (None, false);
+    let mut known = None;
+    let mut vanished = false;
     let job = health.job("schema watch", None);
     loop {
         let presence = async {

@@ -37,7 +37,8 @@ impl StatusEndpoints {
             }
             None => None,
         };
-        let (descriptor, described) = (descriptor.clone(), Arc::clone(health));
+        let descriptor = descriptor.clone();
+        let described = Arc::clone(health);
         all.push((
             "/descriptor",
             Arc::new(move || {
@@ -53,7 +54,8 @@ impl StatusEndpoints {
                  set runtime-directory to a writable directory",
                 folder.display()
             );
-            let (code, about) = ("NO_SOCKET", About::Whole("status socket"));
+            let code = "NO_SOCKET";
+            let about = About::Whole("status socket");
             tracing::warn!(code, "{text}");
             health.set_findings("status socket", vec![Finding { code, about, stops: &[], text }]);
         }
@@ -84,7 +86,8 @@ fn readiness(
     let health = Arc::clone(health);
     Arc::new(move || {
         let report = health.report();
-        let (roles, reasons) = (report.roles, report.reasons);
+        let roles = report.roles;
+        let reasons = report.reasons;
         let nats = metrics.as_ref().and_then(|metrics| metrics.is_nats_ready());
         let yes = required.iter().all(|role| roles[role]) && nats != Some(false);
         let mut json = serde_json::json!({ "ready": yes, "roles": roles, "reasons": reasons });

@@ -19,7 +19,8 @@ pub(crate) fn callback(profile: &Profile, subscription: &Subscription) -> anyhow
     let [ca, certificate, key] = profile
         .webhook_tls(name)
         .map(|setting| setting.map(|(key, secret)| read(key, secret)).transpose());
-    let (ca, identity) = (ca?, certificate?.zip(key?));
+    let ca = ca?;
+    let identity = certificate?.zip(key?);
     let ca = ca.as_ref().map(|ca| ca.expose_secret());
     let mut callback = Callback::with_tls(&subscription.url, &secret, ca, identity)
         .map_err(anyhow::Error::from_boxed)?;

@@ -182,9 +182,10 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     chosen.sort_unstable();
     for (key, tenant) in chosen {
         let name = format!("{key} of {}", tenant.trim_matches('\''));
-        calls.push(match random.one_in(3) {
-            true => format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})"),
-            false => schedule(random, &name, &format!("schedule_by_key('{key}', "), &format!("tenant_id => {tenant}")),
+        calls.push(if random.one_in(3) {
+            format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})")
+        } else {
+            schedule(random, &name, &format!("schedule_by_key('{key}', "), &format!("tenant_id => {tenant}"))
         });
     }
     calls

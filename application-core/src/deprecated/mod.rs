@@ -17,8 +17,9 @@ pub use crate::{
 
 /// Like [`advice`](crate::advice()), and also recognizes throttling and JetStream, whose reasons start with `stream `.
 pub fn advice_for(failure: &domain_core::failure::Failure) -> &'static str {
-    match failure.reason.starts_with("stream ") {
-        true => crate::BrokerKind::JetStream.advice(failure),
-        false => crate::BrokerKind::Kafka.advice(failure),
+    if failure.reason.starts_with("stream ") {
+        crate::BrokerKind::JetStream.advice(failure)
+    } else {
+        crate::BrokerKind::Kafka.advice(failure)
     }
 }

@@ -122,9 +122,10 @@ impl Finding {
     /// The code for the reasons that a subscription's members stored. Any cause but an open transaction pages.
     pub(crate) fn stall_code(reasons: &str) -> &'static str {
         let mut reasons = reasons.split("; ");
-        match reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {
-            true => "OPEN_TRANSACTION",
-            false => "CONSUMER_WAITS",
+        if reasons.all(|reason| reason.starts_with(Self::OPEN_TRANSACTION)) {
+            "OPEN_TRANSACTION"
+        } else {
+            "CONSUMER_WAITS"
         }
     }
 

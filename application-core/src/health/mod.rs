@@ -224,7 +224,8 @@ impl Job<'_> {
     fn failed(&self, error: &StoreError) {
         self.stamp();
 
-        let (now, mut state) = (self.health.clock.now(), self.health.state());
+        let now = self.health.clock.now();
+        let mut state = self.health.state();
         state.progress.job_failed(self.id, crate::error_chain(error), now);
         if let (StoreError::Refused { what: reason, .. }, Some(observer)) = (error, self.observer)
             && state.progress.claim_log_line(self.id)

@@ -132,7 +132,8 @@ impl Progress {
         jobs.filter(|job| !job.logged && job.unlogged.is_some_and(is_own_failure))
             .map(|job| {
                 job.logged = true;
-                let (name, error) = (job.name, job.attempts.error.as_deref().unwrap_or_default());
+                let name = job.name;
+                let error = job.attempts.error.as_deref().unwrap_or_default();
                 Line {
                     level: Level::Warn,
                     code: "STORE_REFUSED",
@@ -187,7 +188,8 @@ impl Progress {
             let about = About::Whole(job.name);
             found.insert(about.clone(), job.attempts.finding("JOB_STALLED", about, &fact));
         }
-        let (limit, sampled) = (self.delivery_limit(), self.sampled.unwrap_or(now));
+        let limit = self.delivery_limit();
+        let sampled = self.sampled.unwrap_or(now);
         let mut stalled: Vec<_> = self.lanes.values().collect();
         stalled.retain(|(head, attempts)| {
             attempts.since.until(sampled) > limit && !is_explained(&head.lane.destination, others)

@@ -99,9 +99,12 @@ fn logs_a_broker_outage_once_across_lane_changes() {
 
 /// Makes the broker probe report that these lanes have no leader.
 fn wait(state: &mut HealthState, lanes: std::ops::Range<i32>) {
-    state.probe(at(1), Ok(()), |one| match lanes.contains(&one.number) {
-        true => Err(failure(FailureClass::BrokerUnavailable, "no leader")),
-        false => Ok(()),
+    state.probe(at(1), Ok(()), |one| {
+        if lanes.contains(&one.number) {
+            Err(failure(FailureClass::BrokerUnavailable, "no leader"))
+        } else {
+            Ok(())
+        }
     });
 }
 

@@ -67,11 +67,10 @@ impl SubscriptionHealth {
 
     fn pause(&self) -> (&'static str, String) {
         let is_confirmed = self.reports.iter().all(|one| one.as_deref() == Some(PAUSED));
-        let fact = match is_confirmed {
-            true => "an operator has paused this subscription",
-            false => {
-                "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
-            }
+        let fact = if is_confirmed {
+            "an operator has paused this subscription"
+        } else {
+            "the pause is pending: a process is finishing its requests, or runs release 0.1.5 or earlier and ignores it"
         };
         let text = format!("{fact}. Unread records wait in Kafka, whose retention continues");
         ("SUBSCRIPTION_PAUSED", text)

@@ -55,7 +55,8 @@ impl Received {
     /// Whether the event's id stands for its position in this topic, so that no record at another offset has it.
     #[doc(hidden)]
     pub fn has_offset_id(&self) -> bool {
-        let (record, id) = (&self.record, self.event_id.as_str());
+        let record = &self.record;
+        let id = self.event_id.as_str();
         let position = format!("/{}/{}", record.partition, record.offset);
         let origin = record.captured().and_then(|one| one.header(ORIGIN_HEADER));
         origin.is_some_and(|origin| {
@@ -112,8 +113,10 @@ impl Received {
 fn timestamp(epoch_millis: i64) -> String {
     const DAY: i64 = 86_400_000;
     const DAYS_IN_400_YEARS: i64 = 146_097;
-    let (days, millis) = (epoch_millis.div_euclid(DAY) + 719_468, epoch_millis.rem_euclid(DAY));
-    let (era, day) = (days.div_euclid(DAYS_IN_400_YEARS), days.rem_euclid(DAYS_IN_400_YEARS));
+    let days = epoch_millis.div_euclid(DAY) + 719_468;
+    let millis = epoch_millis.rem_euclid(DAY);
+    let era = days.div_euclid(DAYS_IN_400_YEARS);
+    let day = days.rem_euclid(DAYS_IN_400_YEARS);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;

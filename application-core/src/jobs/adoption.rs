@@ -21,7 +21,8 @@ const STALLED_SECONDS: u64 = 60;
 
 impl BackgroundJobs {
     pub(super) async fn release_adopted_rows(&self, job: Job<'_>, queue: &dyn AdoptionQueue) {
-        let (clock, mut polls) = (&self.health.clock, FastPolls::default());
+        let clock = &self.health.clock;
+        let mut polls = FastPolls::default();
         loop {
             let started = clock.now();
             let released = job.check(queue.release().await);

@@ -120,12 +120,11 @@ pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
 }
 
 pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
-    let text = match by_cutover {
-        true => "a cutover has frozen appends, so they fail; see `countersign cutover status`",
-        false => {
-            "an operator has frozen appends, so they fail; committed events are still delivered. To allow appends, run \
+    let text = if by_cutover {
+        "a cutover has frozen appends, so they fail; see `countersign cutover status`"
+    } else {
+        "an operator has frozen appends, so they fail; committed events are still delivered. To allow appends, run \
              `countersign outbox unfreeze`"
-        }
     };
     Finding {
         code: "FROZEN",

@@ -14,7 +14,8 @@ pub(crate) async fn findings(
 ) -> Result<Vec<Finding>, StoreError> {
     let mut destinations: BTreeMap<_, Vec<String>> = BTreeMap::new();
     for failing in job.call(view.failing_contracts()).await? {
-        let (destination, contract) = (&failing.destination, &failing.contract);
+        let destination = &failing.destination;
+        let contract = &failing.contract;
         let class = failing.class.unwrap_or(FailureClass::Unknown);
         let mut text = format!(
             "{} of {} recent events of {contract} failed with {class}",

@@ -138,7 +138,8 @@ impl BackgroundJobs {
     async fn apply_retention(&self, job: Job<'_>) {
         let mut size = StepSize::new(RETENTION_BATCH);
         loop {
-            let (mut removed, mut more) = (0, true);
+            let mut removed = 0;
+            let mut more = true;
             while more {
                 let retention =
                     Retention { older_than: self.settings.retention, limit: size.get() };

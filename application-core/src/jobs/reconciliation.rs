@@ -33,7 +33,8 @@ impl BackgroundJobs {
         // The time slept since the brokers were asked for offsets. Ask once per `INTERVAL`, even while catching up.
         let mut paused = INTERVAL;
         loop {
-            let (served, mut pause) = (topics.topics(), INTERVAL);
+            let served = topics.topics();
+            let mut pause = INTERVAL;
             // One destination's success must not hide another's failure.
             let mut round = Ok(());
             for (destination, topic) in &served {
@@ -41,9 +42,10 @@ impl BackgroundJobs {
                     name: topic,
                     compacted: topics.allows_compaction(destination),
                     shared: topics.is_shared(destination),
-                    bounds: match paused >= INTERVAL {
-                        true => job.call(topics.log_bounds(topic)).await,
-                        false => None,
+                    bounds: if paused >= INTERVAL {
+                        job.call(topics.log_bounds(topic)).await
+                    } else {
+                        None
                     },
                 };
                 let size = sizes.entry(destination.clone()).or_insert(StepSize::new(STEP_EVENTS));
@@ -56,8 +58,7 @@ impl BackgroundJobs {
                 }
             }
             // The findings stay while the store is unavailable, because an outage repairs nothing.
-            let accounts = store.accounts().await;
-            let mut accounts = accounts.map_err(|error| round = Err(error)).ok();
+            let mut accounts = store.accounts().await.map_err(|error| round = Err(error)).ok();
             job.check(round);
             if let Some(accounts) = &mut accounts {
                 accounts.retain(|account| {

@@ -84,7 +84,8 @@ impl Executor {
         admitted: impl FnOnce(&str),
     ) -> Result<String, Error> {
         let _call = self.lifecycle.calls.clone();
-        let (contract, name) = (&self.setup.contract, &invocation.name);
+        let contract = &self.setup.contract;
+        let name = &invocation.name;
         if !(1..=MAX_KEY_BYTES).contains(&invocation.key.len()) {
             return Err(Error::Input(format!("the key must have 1 to {MAX_KEY_BYTES} bytes")));
         }
@@ -155,9 +156,10 @@ impl Executor {
     /// The store and record id of the interaction whose messages carry the operation id `wire_id`. A caller-supplied id
     /// maps to a different record id, because the operation that published the requests may be in the same store.
     pub(super) fn key_of(&self, name: &str, interaction: &Interaction, wire_id: &str) -> Key {
-        let id = match interaction.takes_operation_id() {
-            true => operation_id("", &self.setup.contract.digest, &format!("{name}.{wire_id}")),
-            false => wire_id.to_owned(),
+        let id = if interaction.takes_operation_id() {
+            operation_id("", &self.setup.contract.digest, &format!("{name}.{wire_id}"))
+        } else {
+            wire_id.to_owned()
         };
         (interaction.home(), id)
     }
@@ -168,9 +170,11 @@ impl Executor {
         interaction: &Interaction,
         draft: &mut Admission,
     ) -> Result<Key, Error> {
-        let expected =
-            interaction.inputs.iter().filter(|(_, input)| !matches!(input, Input::Generated));
-        let expected: BTreeMap<_, _> = expected.collect();
+        let expected: BTreeMap<_, _> = interaction
+            .inputs
+            .iter()
+            .filter(|(_, input)| !matches!(input, Input::Generated))
+            .collect();
         let invalid = |why: String| {
             let names: Vec<_> = expected.keys().map(|name| name.as_str()).collect();
             Error::Input(format!(
@@ -218,7 +222,8 @@ impl Executor {
 
     /// Checks that every adapter of the interaction has an implementation.
     pub(super) fn check_adapters(&self, interaction: &Interaction) -> Result<(), Error> {
-        let (known, delivery) = (&self.setup.adapters, &interaction.delivery);
+        let known = &self.setup.adapters;
+        let delivery = &interaction.delivery;
         find(&known.audiences, &interaction.audience.resolver)?;
         find(&known.authorizers, &interaction.audience.authorization)?;
         if let Some(results) = &interaction.results {

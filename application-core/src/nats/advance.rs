@@ -83,11 +83,13 @@ impl Run<'_> {
         if record.is_settled() {
             return None;
         }
-        let (progress, delivery) = (&record.progress, &self.interaction.delivery);
+        let progress = &record.progress;
+        let delivery = &self.interaction.delivery;
         if progress.reread.is_some() {
             return Some(self.context.now_ms);
         }
-        let (active, cancelling) = (self.is_active(record), self.is_cancelling(record));
+        let active = self.is_active(record);
+        let cancelling = self.is_cancelling(record);
         let mut due = record
             .decision()
             .map_or(self.deadline_ms(), |decision| decision.at_ms + delivery.settlement_grace_ms);
@@ -277,7 +279,8 @@ impl Executor {
     /// Whether a time limit can be enforced: it has passed, and no result stored before it is still
     /// on its way to an executor.
     async fn has_passed(&self, run: &Run<'_>, limit_ms: u64) -> bool {
-        let (now, delivery) = (run.context.now_ms, &run.interaction.delivery);
+        let now = run.context.now_ms;
+        let delivery = &run.interaction.delivery;
         let consumer =
             run.interaction.results.as_ref().and_then(|results| results.receiver.consumer.as_ref());
         let Some(consumer) = consumer.filter(|_| {

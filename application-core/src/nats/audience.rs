@@ -58,8 +58,9 @@ impl Executor {
         let audience = &interaction.audience;
         let id = text_input(admission, &audience.input)?;
         let resolver = find(&self.setup.adapters.audiences, &audience.resolver)?;
-        let members = self.call_adapter(resolver.resolve(context, audience.kind, &id)).await;
-        let members = members
+        let members = self
+            .call_adapter(resolver.resolve(context, audience.kind, &id))
+            .await
             .map_err(|cause| Error::Unavailable(format!("cannot resolve the audience: {cause}")))?;
         if members.peers.is_empty() {
             let remedy = match audience.resolver.version.as_str() {
@@ -71,11 +72,11 @@ impl Executor {
                 audience.input
             )));
         }
-        let listed = members
+        let listed: Vec<_> = members
             .peers
             .iter()
-            .filter(|(peer, _)| audience.include_sender || **peer != admission.sender_peer);
-        let listed: Vec<_> = listed.collect();
+            .filter(|(peer, _)| audience.include_sender || **peer != admission.sender_peer)
+            .collect();
         if listed.len() > MAX_BRANCHES {
             return Err(Error::Audience(format!(
                 "audience {id:?} has {} peers, and the limit is {MAX_BRANCHES}; split it",
@@ -122,8 +123,7 @@ impl Executor {
         let filter = request.address.filter();
         let consumers: Vec<_> =
             peers.iter().map(|peer| consumer.of(&filter.replace('*', peer))).collect();
-        let pulling = self.setup.transport.are_pulling(&consumers).await;
-        let pulling = pulling.map_err(|cause| {
+        let pulling = self.setup.transport.are_pulling(&consumers).await.map_err(|cause| {
             Error::Unavailable(format!("cannot tell which peers are online: {cause}"))
         })?;
         Ok(peers

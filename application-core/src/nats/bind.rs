@@ -66,7 +66,8 @@ impl Sources<'_> {
                     match bindings.subject.get(name).and_then(|binding| self.value(binding)) {
                         Some(Value::String(value)) if domain.contains(&value) => value,
                         Some(_) => {
-                            let (name, example) = (name.clone(), domain.example());
+                            let name = name.clone();
+                            let example = domain.example();
                             return Err(MessageError::InvalidParameter { name, example });
                         }
                         None => return Err(MessageError::MissingParameter(name.clone())),

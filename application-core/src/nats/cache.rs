@@ -112,7 +112,8 @@ impl Executor {
     }
 
     pub(super) async fn begin(&self, key: &Key) -> Result<Transaction, Error> {
-        let (store, id) = (self.store(key.0), &key.1);
+        let store = self.store(key.0);
+        let id = &key.1;
         let slot = self.cache.slot(key);
         let mut record = slot.record.clone().lock_owned().await;
         record.roll_back();

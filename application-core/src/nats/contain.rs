@@ -33,8 +33,9 @@ pub(super) async fn contain_async<T>(
     limit: Option<Duration>,
     call: impl Future<Output = Result<T, Cause>>,
 ) -> Result<T, Cause> {
-    let call = AssertUnwindSafe(call).catch_unwind();
-    let call = call.map(|result| result.unwrap_or_else(|_| Err(Panicked("adapter").into())));
+    let call = AssertUnwindSafe(call)
+        .catch_unwind()
+        .map(|result| result.unwrap_or_else(|_| Err(Panicked("adapter").into())));
     let limit = limit.unwrap_or(TIMEOUT);
     let timeout = async {
         timer.sleep(limit).await;

@@ -46,10 +46,10 @@ impl Executor {
                 "cannot publish a request: {why}"
             ))));
         }
-        let confirmations = batch.origins.into_iter().zip(outcomes);
-        let confirmations = confirmations.map(|((branch, attempt, cancel), outcome)| {
-            Confirmation { batch: batch.number, branch, attempt, cancel, outcome }
-        });
+        let confirmations =
+            batch.origins.into_iter().zip(outcomes).map(|((branch, attempt, cancel), outcome)| {
+                Confirmation { batch: batch.number, branch, attempt, cancel, outcome }
+            });
         lock(&slot.confirmations).extend(confirmations);
         drop(publishing);
         // If results are expected, their commit or the next poll records the confirmations.
@@ -64,7 +64,8 @@ impl Executor {
         run: &Run<'_>,
         transaction: &mut Transaction,
     ) -> Result<Batch, Error> {
-        let (record, now) = (&mut *transaction.record, run.context.now_ms);
+        let record = &mut *transaction.record;
+        let now = run.context.now_ms;
         let mut batch = Batch::default();
         let Some(request) = run.interaction.request.as_ref().filter(|_| run.is_active(record))
         else {
@@ -86,7 +87,8 @@ impl Executor {
             let branch = &record.branches()[index];
             if branch.at.state == BranchState::Claimed {
                 batch.origins.push((index, branch.at.attempt, false));
-                let (subject, payload) = (branch.subject.clone(), branch.payload.clone());
+                let subject = branch.subject.clone();
+                let payload = branch.payload.clone();
                 let message = outgoing(run, request, branch, subject, payload);
                 batch.messages.push(message);
             }
@@ -139,7 +141,8 @@ impl Executor {
 
     /// Stores the request and the lease of a new attempt. An invalid request ends the branch.
     fn build_request(&self, run: &Run<'_>, record: &mut Record, index: usize) {
-        let (interaction, now) = (run.interaction, run.context.now_ms);
+        let interaction = run.interaction;
+        let now = run.context.now_ms;
         let Some(request) = &interaction.request else {
             return;
         };
@@ -188,7 +191,8 @@ impl Executor {
         transaction: &mut Transaction,
         batch: &mut Batch,
     ) {
-        let (record, now) = (&mut *transaction.record, run.context.now_ms);
+        let record = &mut *transaction.record;
+        let now = run.context.now_ms;
         let due = run.is_cancelling(record) && record.progress.cancel_ms <= now;
         let Some(Cancellation { request, .. }) = run.cancellation().filter(|_| due) else {
             return;

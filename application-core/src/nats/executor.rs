@@ -220,7 +220,8 @@ impl Executor {
         let Some(transaction) = self.locate(id).await? else {
             return Ok(None);
         };
-        let (key, admission) = (transaction.key.clone(), self.admission(&transaction)?);
+        let key = transaction.key.clone();
+        let admission = self.admission(&transaction)?;
         drop(transaction);
         if admission.is_some_and(|admission| admission.pipeline) {
             self.cancel_pipeline(&key).await?;
@@ -266,7 +267,8 @@ impl Executor {
     }
 
     pub(super) fn context(&self, admission: &Admission, now_ms: u64) -> Context {
-        let (contract, identity) = (&self.setup.contract, &self.setup.identity);
+        let contract = &self.setup.contract;
+        let identity = &self.setup.identity;
         Context {
             contract_id: contract.id.clone(),
             contract_version: contract.version.clone(),

@@ -22,7 +22,8 @@ impl Executor {
         ownership: &Ownership,
         transaction: &mut Transaction,
     ) {
-        let (record, now) = (&mut *transaction.record, run.context.now_ms);
+        let record = &mut *transaction.record;
+        let now = run.context.now_ms;
         let all = record.progress.renew_ms <= now;
         let leased = record.select(|branch| {
             branch.at.state.is_in_flight()

@@ -105,7 +105,8 @@ impl InteractionStore for MemoryStore {
         limit: u32,
         postpone_ms: u64,
     ) -> Result<Vec<String>, StoreError> {
-        let (mut tables, now) = (lock(&self.tables), self.now_ms());
+        let mut tables = lock(&self.tables);
+        let now = self.now_ms();
         let due = tables.due.iter().take_while(|(due, _)| *due <= now).map(|(_, id)| id);
         let ours = due.filter(|id| tables.rows[*id].summary.closure_digest == closure_digest);
         let ids: Vec<_> = ours.take(limit as usize).cloned().collect();
@@ -135,7 +136,8 @@ impl InteractionStore for MemoryStore {
     }
 
     async fn purge(&self, age_ms: u64, limit: u32) -> Result<u64, StoreError> {
-        let (mut tables, now) = (lock(&self.tables), self.now_ms());
+        let mut tables = lock(&self.tables);
+        let now = self.now_ms();
         let rows = tables.rows.values().map(|row| &row.summary);
         let old =
             rows.filter(|row| row.due_ms.is_none() && row.updated_ms.saturating_add(age_ms) <= now);

@@ -219,7 +219,8 @@ impl Executor {
         steps: &[Step],
         transaction: &mut Transaction,
     ) -> Result<(), MessageError> {
-        let (record, now) = (&mut *transaction.record, transaction.now_ms);
+        let record = &mut *transaction.record;
+        let now = transaction.now_ms;
         let index = record.progress.steps.len();
         let step = &steps[index];
         let mut context = self.step_context(admission, record, now);

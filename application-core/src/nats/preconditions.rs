@@ -85,8 +85,12 @@ impl Executor {
         else {
             return Vec::new();
         };
-        let results = interaction.results.iter().filter(|_| interaction.delivery.durable);
-        let results = results.flat_map(|it| &it.receiver.consumer).map(|it| it.stream.as_str());
+        let results = interaction
+            .results
+            .iter()
+            .filter(|_| interaction.delivery.durable)
+            .flat_map(|it| &it.receiver.consumer)
+            .map(|it| it.stream.as_str());
         request.stream.iter().map(|it| it.name.as_str()).chain(results).collect()
     }
 }

@@ -378,9 +378,10 @@ impl Record {
     pub(super) fn entry(&self) -> (String, bool) {
         let admitting = self.admission.is_some() && !self.saved.admitted;
         let snapshot = admitting || self.logged > 4 * (self.branches.len() + self.early.len()) + 64;
-        let branches: Vec<_> = match snapshot {
-            true => (0..self.branches.len()).collect(),
-            false => self.saved.branches.keys().copied().collect(),
+        let branches: Vec<_> = if snapshot {
+            (0..self.branches.len()).collect()
+        } else {
+            self.saved.branches.keys().copied().collect()
         };
         let entry = Entry {
             snapshot,

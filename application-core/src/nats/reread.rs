@@ -92,7 +92,8 @@ impl Executor {
             let Source::Consumer(consumer) = route.source() else {
                 continue;
             };
-            let (stream, filter) = (&consumer.stream, route.receiver.address.filter());
+            let stream = &consumer.stream;
+            let filter = route.receiver.address.filter();
             let mut next = None;
             loop {
                 let page = match unless(stop, history.read(stream, &filter, span, next)).await? {

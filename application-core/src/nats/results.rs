@@ -82,9 +82,10 @@ impl Route<'_> {
     /// The pointers to the operation, the branch, the peer, the attempt and the fence.
     fn pointers(&self) -> [&str; 5] {
         let at = &self.results.correlation;
-        match self.cancel {
-            true => ["/operationId", "/branchId", "/peerId", "/attempt", "/fence"],
-            false => [&at.operation, &at.branch, &at.peer, &at.attempt, &at.fence],
+        if self.cancel {
+            ["/operationId", "/branchId", "/peerId", "/attempt", "/fence"]
+        } else {
+            [&at.operation, &at.branch, &at.peer, &at.attempt, &at.fence]
         }
     }
 }
@@ -277,7 +278,8 @@ impl Executor {
         transaction: &mut Transaction,
         candidates: &[Candidate<'_>],
     ) -> Result<Vec<Result<(), &'static str>>, Error> {
-        let (early, now) = (&mut transaction.record.early, transaction.now_ms);
+        let early = &mut transaction.record.early;
+        let now = transaction.now_ms;
         let mut verdicts = Vec::new();
         for Candidate { subject, peer, payload, value, stored_ms } in candidates {
             self.setup
@@ -294,7 +296,8 @@ impl Executor {
                 } else if same_peer().count() >= MAX_BRANCHES {
                     Err("unknown-operation")
                 } else {
-                    let (subject, payload) = ((*subject).to_owned(), (*payload).to_owned());
+                    let subject = (*subject).to_owned();
+                    let payload = (*payload).to_owned();
                     early.push(EarlyResult {
                         subject,
                         payload,

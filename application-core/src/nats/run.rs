@@ -98,7 +98,8 @@ impl Executor {
         let mut producers = pin!(producers.fuse());
         let mut running = FuturesUnordered::new();
         let mut active = BTreeSet::new();
-        let (mut stopping, mut flushed) = (false, false);
+        let mut stopping = false;
+        let mut flushed = false;
         loop {
             let woken = self.wakeup.changed(self.wakeup.count());
             lock(&self.woken).retain(|key| {
@@ -125,9 +126,10 @@ impl Executor {
                 self.cache.sweep().into_iter().for_each(|key| self.wake(key));
                 continue;
             }
-            let finished = match running.is_empty() {
-                true => Either::Left(std::future::pending()),
-                false => Either::Right(running.next()),
+            let finished = if running.is_empty() {
+                Either::Left(std::future::pending())
+            } else {
+                Either::Right(running.next())
             };
             match select(select(finished, &mut producers), woken).await {
                 Either::Left((Either::Left((Some(key), _)), _)) => drop(active.remove(&key)),
@@ -186,10 +188,8 @@ impl Executor {
                 (batch, _) => (batch, false),
             };
             drop(next);
-            let Some(batch) = batch.transpose().or_else(|cause| match stopping {
-                true => Ok(None),
-                false => Err(cause),
-            })?
+            let Some(batch) =
+                batch.transpose().or_else(|cause| if stopping { Ok(None) } else { Err(cause) })?
             else {
                 return Ok(());
             };
@@ -219,8 +219,11 @@ impl Executor {
         for round in 0.. {
             let polled = async {
                 self.wake_due(home).await?;
-                let authorizers = self.setup.adapters.authorizers.values();
-                let current: Vec<_> = authorizers
+                let current: Vec<_> = self
+                    .setup
+                    .adapters
+                    .authorizers
+                    .values()
                     .map(|authorizer| contain("authorizer", || authorizer.revision()).ok())
                     .collect();
                 if current != policies || round % POLLS_PER_PURGE == 0 {

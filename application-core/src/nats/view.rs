@@ -120,7 +120,8 @@ impl Transaction {
     /// The operation, if it is admitted. It needs no contract, so it also shows other versions' operations.
     pub(super) fn view(&self) -> Option<Operation> {
         let record = &*self.record;
-        let (admission, decision) = (record.admission.as_ref()?, record.decision());
+        let admission = record.admission.as_ref()?;
+        let decision = record.decision();
         let unit = if admission.votes_by_peer { Unit::Peer } else { Unit::Branch };
         let rule = Rule { mode: CompletionMode::AllTerminal, unit, partial_on_timeout: false };
         let tally = super::record::tally(rule, record);

@@ -29,10 +29,7 @@ pub(crate) enum ApprovalClass {
 impl ApprovalClass {
     /// [`Self::Reference`] if the action is destructive.
     pub(crate) fn reference_if(destructive: bool) -> Self {
-        match destructive {
-            true => Self::Reference,
-            false => Self::NotNeeded,
-        }
+        if destructive { Self::Reference } else { Self::NotNeeded }
     }
 }
 

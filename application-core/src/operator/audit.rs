@@ -116,15 +116,15 @@ fn approved_subject(row: &AuditRow) -> Option<&str> {
 
 /// `given` holds the approving rows, newest first.
 fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
-    let (entry, subject) = (&row.entry, approved_subject(row));
+    let entry = &row.entry;
+    let subject = approved_subject(row);
     let approver = given
         .iter()
         .find(|one| one.number < row.number && Some(one.entry.subject.as_str()) == subject)
         .map(|one| &one.entry.operator);
     let approved_by =
         approver.filter(|name| is_second_operator(&entry.operator, Some(name.as_str())));
-    let typed = entry.approval.as_ref();
-    let typed = typed.filter(|text| Some(*text) != approver);
+    let typed = entry.approval.as_ref().filter(|text| Some(*text) != approver);
     (approved_by.is_some() || typed.is_some()).then(|| Approval {
         number: row.number,
         approved_by: approved_by.cloned(),

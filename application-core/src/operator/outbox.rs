@@ -135,10 +135,7 @@ impl Action for OperatorAction {
 
 /// The permissions to retry something or, if `destructive`, to discard or reprocess it.
 fn to_dispose(destructive: bool) -> Requirements {
-    let disposition = match destructive {
-        true => Disposition::Skip,
-        false => Disposition::Requeue,
-    };
+    let disposition = if destructive { Disposition::Skip } else { Disposition::Requeue };
     Requirements::new(Permission::of(disposition), true)
 }
 

@@ -58,9 +58,12 @@ impl Operators {
 
 /// Requires the payload permission, but reveals that only for an event that the principal may see.
 fn readable<T>(who: &Principal, seen: Result<T, Denial>) -> Result<T, Denial> {
-    seen.and_then(|event| match who.may(Permission::Payload) {
-        true => Ok(event),
-        false => Err(Denial::Missing(Permission::Payload)),
+    seen.and_then(|event| {
+        if who.may(Permission::Payload) {
+            Ok(event)
+        } else {
+            Err(Denial::Missing(Permission::Payload))
+        }
     })
 }
 

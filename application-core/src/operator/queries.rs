@@ -123,8 +123,7 @@ impl Operators {
         if !who.may(Permission::Read) {
             return Err(Denial::Unknown);
         }
-        let status = self.view.bulk(bulk).await?;
-        let status = status.filter(|bulk| is_visible(who, bulk));
+        let status = self.view.bulk(bulk).await?.filter(|bulk| is_visible(who, bulk));
         status.ok_or(Denial::Unknown)
     }
 

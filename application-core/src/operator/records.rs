@@ -45,8 +45,12 @@ impl Operators {
         {
             return Ok(page);
         }
-        let all = self.pending_retries(who, u32::MAX).await?;
-        let all = all.into_iter().map(|retry| (retry, 1)).collect();
+        let all = self
+            .pending_retries(who, u32::MAX)
+            .await?
+            .into_iter()
+            .map(|retry| (retry, 1))
+            .collect();
         Ok(page_of(all, search, |(retry, _)| (&retry.record, TroubleClass::HandlerFailed, false)))
     }
 }
@@ -60,7 +64,8 @@ fn page_of<T>(
     let mut page = RecordPage::default();
     for item in all {
         let (record, class, is_released) = describe(&item);
-        let (name, failure) = (record.consumer.id.to_string(), class.to_string());
+        let name = record.consumer.id.to_string();
+        let failure = class.to_string();
         let matches = search.contract.is_none()
             && search.record.iter().all(|wanted| wanted == record)
             && search.subscription.iter().all(|wanted| *wanted == name)

@@ -15,8 +15,7 @@ impl ReplayStatus {
     /// # Errors
     /// The step is not allowed in this state, the events are not counted yet, or a second person must approve.
     pub fn after(&self, step: BulkStep, operator: &OperatorId) -> Result<BulkState, Refusal> {
-        let after = self.state.after(step);
-        let after = after.ok_or(Refusal::Bulk(Some(self.state)))?;
+        let after = self.state.after(step).ok_or(Refusal::Bulk(Some(self.state)))?;
         if matches!(step, BulkStep::Approve | BulkStep::Apply) && self.counted.is_none() {
             return Err(Refusal::Uncounted);
         }
@@ -25,10 +24,7 @@ impl ReplayStatus {
             BulkStep::Apply => !is_second_operator(operator.as_str(), self.approver.as_deref()),
             _ => false,
         };
-        match self.is_anew() && lacks_second_person {
-            true => Err(Refusal::NoApproval),
-            false => Ok(after),
-        }
+        if self.is_anew() && lacks_second_person { Err(Refusal::NoApproval) } else { Ok(after) }
     }
 }
 

@@ -44,7 +44,8 @@ pub(super) fn validate(
         Ok(envelope) => envelope,
         Err(error) => return Some(hold(FailureClass::RecordIntegrity, error.to_string())),
     };
-    let (contract, version) = (envelope.contract_id, envelope.payload_version);
+    let contract = envelope.contract_id;
+    let version = envelope.payload_version;
     if format.is_some_and(EventFormat::lacks_pin) {
         return Some(hold(FailureClass::InvalidContract, UNPINNED.to_owned()));
     }

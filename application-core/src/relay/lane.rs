@@ -165,9 +165,10 @@ impl ActiveLane {
             lane: self.lane.number,
             seen: self.latest_fetch.filter(|_| !excluded.is_empty()),
             records: self.pace.records().max(MIN_FETCH),
-            ahead: match excluded.is_empty() {
-                true => 0,
-                false => budget.min(self.pace.records().saturating_mul(PREFETCH_BATCHES)),
+            ahead: if excluded.is_empty() {
+                0
+            } else {
+                budget.min(self.pace.records().saturating_mul(PREFETCH_BATCHES))
             },
             rest: prefetched.map(|prefetched| (prefetched.revision, prefetched.events)),
             under_way: excluded,
@@ -199,13 +200,14 @@ impl ActiveLane {
             && let Some((batch, Some(published))) = self.in_flight.pop_front()
         {
             // A batch behind an incomplete one cannot succeed, so it must not change the batch size or the backoff.
-            let next = match self.state.is_draining() {
-                true => Next::Go,
-                false => self.pace.ended(
+            let next = if self.state.is_draining() {
+                Next::Go
+            } else {
+                self.pace.ended(
                     count(batch.events.len()),
                     count(published.offsets.len()),
                     ending(&published.end),
-                ),
+                )
             };
             if published.end != BatchOutcome::Complete {
                 self.on(LaneEvent::BatchIncomplete);
@@ -244,8 +246,7 @@ impl ActiveLane {
 
     /// The positions that are in flight, or acknowledged but not yet recorded.
     fn sent_positions(&self) -> impl Iterator<Item = i64> {
-        let batches = self.in_flight.iter();
-        let events = batches.flat_map(|(batch, _)| batch.events.iter());
+        let events = self.in_flight.iter().flat_map(|(batch, _)| batch.events.iter());
         let positions = events.map(|event| event.position);
         positions.chain(self.unrecorded.iter().copied())
     }

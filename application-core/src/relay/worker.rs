@@ -97,7 +97,8 @@ impl<'r> Worker<'r> {
 
     pub(super) async fn run(mut self, stop: Stopped) {
         loop {
-            let (started, opened) = (self.now(), self.batches_opened);
+            let started = self.now();
+            let opened = self.batches_opened;
             self.renew().await;
             while let Some(Some(outcome)) = self.in_flight.next().now_or_never() {
                 self.collect(outcome);
@@ -159,10 +160,8 @@ impl<'r> Worker<'r> {
 
     /// Waits for the next poll or the next outcome, whichever comes first.
     async fn idle(&mut self) {
-        let delay = match self.store_failure.is_some() {
-            true => STORE_RETRY,
-            false => self.relay.settings.look_every,
-        };
+        let delay =
+            if self.store_failure.is_some() { STORE_RETRY } else { self.relay.settings.look_every };
         let sleep = self.relay.timer.sleep(delay);
         if self.in_flight.is_empty() {
             sleep.await;
@@ -236,12 +235,13 @@ impl<'r> Worker<'r> {
     }
 
     fn assign(&mut self, held: Vec<Lane>) {
-        let held = held.into_iter().map(|lane| (LaneId(lane.number), lane));
-        let held: BTreeMap<_, _> = held.collect();
+        let held: BTreeMap<_, _> =
+            held.into_iter().map(|lane| (LaneId(lane.number), lane)).collect();
         self.lanes.retain(|id, lane| {
-            lane.on(match held.contains_key(id) {
-                true => LaneEvent::LeaseRenewed,
-                false => LaneEvent::LeaseLost,
+            lane.on(if held.contains_key(id) {
+                LaneEvent::LeaseRenewed
+            } else {
+                LaneEvent::LeaseLost
             });
             !lane.state().is_lost() || lane.is_busy()
         });
@@ -380,7 +380,8 @@ impl<'r> Worker<'r> {
             return;
         };
         lane.on(LaneEvent::RejectedAlone);
-        let (relay, lane) = (self.relay, lane.lane.clone());
+        let relay = self.relay;
+        let lane = lane.lane.clone();
         self.in_flight.push(Box::pin(async move {
             Outcome::TopicChecked(id, rejected, relay.broker.check_topic(&lane).await)
         }));

@@ -133,8 +133,8 @@ impl Actors {
         actor: &ActorId,
         profile: &str,
     ) -> Result<StoredSession, Refusal> {
-        let actor = self.actors.iter().find(|hosted| hosted.id() == actor);
-        let actor = actor.ok_or(Refusal::NotFound)?;
+        let actor =
+            self.actors.iter().find(|hosted| hosted.id() == actor).ok_or(Refusal::NotFound)?;
         authorize(&**actor, principal, id, Some(&principal.name)).await?;
         if actor.profile() != profile {
             return Err(Refusal::UnsupportedProfile);
@@ -154,9 +154,10 @@ impl Actors {
         stored: &StoredSession,
     ) -> Result<&dyn Actor, Refusal> {
         let session = &stored.session;
-        let mut actors = self.actors.iter();
-        let actor =
-            actors.find(|one| *one.id() == session.actor && one.profile() == session.profile);
+        let actor = self
+            .actors
+            .iter()
+            .find(|one| *one.id() == session.actor && one.profile() == session.profile);
         let actor = &**actor.ok_or(Refusal::NotFound)?;
         authorize(actor, principal, &session.id, stored.creator.as_ref()).await?;
         Ok(actor)
@@ -169,8 +170,8 @@ async fn authorize(
     session: &SessionId,
     creator: Option<&OperatorId>,
 ) -> Result<(), Refusal> {
-    let allowed = actor.authorize(principal, session, creator).await;
-    let allowed = allowed.map_err(StoreError::Unavailable)?;
+    let allowed =
+        actor.authorize(principal, session, creator).await.map_err(StoreError::Unavailable)?;
     allowed.then_some(()).ok_or(Refusal::NotFound)
 }
 

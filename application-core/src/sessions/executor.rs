@@ -216,8 +216,11 @@ impl<Tx: Send + 'static> Executor<Tx> {
         step: &Step<Tx>,
         execution: &Arc<Execution>,
     ) -> Result<Evidence<Tx>, HandlerError> {
-        let tx = self.queue.begin(self.timeout).await;
-        let tx = tx.map_err(|error| HandlerError::Later(describe(&error)))?;
+        let tx = self
+            .queue
+            .begin(self.timeout)
+            .await
+            .map_err(|error| HandlerError::Later(describe(&error)))?;
         let run = AssertUnwindSafe(async move { step(tx, Arc::clone(execution)).await });
         let run = run.catch_unwind().map(|result| {
             result.unwrap_or_else(|_| {
@@ -328,9 +331,10 @@ fn after_error<Tx>(error: HandlerError, external: bool) -> Decision<Tx> {
 
 /// The outcome of a command whose result cannot be saved.
 fn rolled_back<Tx>(external: bool, code: &'static str, reason: &str) -> Decision<Tx> {
-    let (kind, effect) = match external {
-        true => (UpdateKind::Uncertain, "its external effect may remain"),
-        false => (UpdateKind::Failed, "it had no effect"),
+    let (kind, effect) = if external {
+        (UpdateKind::Uncertain, "its external effect may remain")
+    } else {
+        (UpdateKind::Failed, "it had no effect")
     };
     let message = format!("the command was rolled back and {effect}: {reason}");
     Decision::Abandon(kind, code, message)

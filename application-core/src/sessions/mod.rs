@@ -247,8 +247,7 @@ impl Host {
         who: &Principal,
         session: &SessionId,
     ) -> Result<&(Session, Arc<dyn Profile>), Refusal> {
-        let hosted = self.sessions.get(session);
-        let hosted = hosted.filter(|(_, profile)| profile.lets_in(who));
+        let hosted = self.sessions.get(session).filter(|(_, profile)| profile.lets_in(who));
         hosted.ok_or(Refusal::NotFound)
     }
 }

@@ -91,7 +91,9 @@ pub fn error(code: &str, message: &str, retryable: bool) -> Value {
 /// Quotes every number of a JSON text that is not a safe integer. Working on the text keeps all digits.
 pub(super) fn quote_unsafe_numbers(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len());
-    let (mut rest, mut in_string, mut escaped) = (text, false, false);
+    let mut rest = text;
+    let mut in_string = false;
+    let mut escaped = false;
     while let Some(next) = rest.chars().next() {
         if !in_string && matches!(next, '-' | '0'..='9') {
             let end = rest.find(|c| !matches!(c, '-' | '+' | '.' | 'e' | 'E' | '0'..='9'));

@@ -21,8 +21,7 @@ pub(super) fn encode(principal: &Principal) -> String {
 
 /// A command that was admitted without a stored principal runs as `unknown`, with no permissions.
 pub(super) fn decode(stored: Option<&str>) -> Principal {
-    let stored = stored.and_then(|text| serde_json::from_str(text).ok());
-    let stored: Value = stored.unwrap_or_default();
+    let stored: Value = stored.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
     let name = stored["name"].as_str().and_then(|name| name.parse().ok());
     Principal {
         name: name.unwrap_or_else(|| OperatorId::parse("unknown").expect("a valid name")),

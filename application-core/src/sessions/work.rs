@@ -45,9 +45,10 @@ impl Outcome {
             Self::Completed(output) => match portable(&output) {
                 Ok(output) => (UpdateKind::Completed, output),
                 Err(rule) => {
-                    let code = match output.len() > payload::MAX_BYTES {
-                        true => "limit_exceeded",
-                        false => "invalid_output",
+                    let code = if output.len() > payload::MAX_BYTES {
+                        "limit_exceeded"
+                    } else {
+                        "invalid_output"
                     };
                     let message =
                         format!("the command completed, but its output was not saved: {rule}");
@@ -63,8 +64,8 @@ impl Outcome {
 
 /// The effect has happened and cannot be rolled back, so numbers are converted instead of rejected.
 fn portable(output: &str) -> Result<String, PayloadError> {
-    let output = serde_json::from_str(&payload::quote_unsafe_numbers(output));
-    let output = output.map_err(|_| PayloadError::NotJson)?;
+    let output = serde_json::from_str(&payload::quote_unsafe_numbers(output))
+        .map_err(|_| PayloadError::NotJson)?;
     payload::encode_within(&output, payload::MAX_BYTES)
 }
 

@@ -116,9 +116,10 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
     let name = finding.subscription.as_deref().unwrap_or_default();
     let subscriptions = || step("subscriptions list", "shows its state, lag and reason");
     let preflight = || {
-        let purpose = match is_about_jetstream(finding, snapshot) {
-            true => "on a relay's host: checks PostgreSQL and NATS",
-            false => "on a relay's host: checks PostgreSQL and Kafka",
+        let purpose = if is_about_jetstream(finding, snapshot) {
+            "on a relay's host: checks PostgreSQL and NATS"
+        } else {
+            "on a relay's host: checks PostgreSQL and Kafka"
         };
         step("preflight", purpose)
     };
@@ -232,16 +233,24 @@ fn is_unserved(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
 /// Whether the finding's destination is a JetStream stream or, if it names none, every destination is.
 fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let named = finding.destination.as_ref();
-    let destinations = snapshot.deployment.inventory.destinations.iter();
-    let mut affected =
-        destinations.filter(|one| named.is_none_or(|name| *name == one.name)).peekable();
+    let mut affected = snapshot
+        .deployment
+        .inventory
+        .destinations
+        .iter()
+        .filter(|one| named.is_none_or(|name| *name == one.name))
+        .peekable();
     affected.peek().is_some() && affected.all(|one| StreamSubject::parse(&one.topic).is_some())
 }
 
 /// The steps to create a missing topic. If it existed, a pause keeps new events behind the republished ones.
 fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<Step>> {
-    let mut destinations = snapshot.deployment.inventory.destinations.iter();
-    let destination = destinations.find(|one| Some(&one.name) == finding.destination.as_ref())?;
+    let destination = snapshot
+        .deployment
+        .inventory
+        .destinations
+        .iter()
+        .find(|one| Some(&one.name) == finding.destination.as_ref())?;
     let create = match StreamSubject::parse(&destination.topic) {
         Some(StreamSubject { stream, subject }) => Step {
             command: format!("nats stream add {stream} --subjects {subject}"),

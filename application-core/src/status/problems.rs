@@ -76,9 +76,10 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
             .filter(|relay| relay.findings.iter().any(|one| one.is_same(finding)))
             .map(|relay| relay.name.clone())
             .collect(),
-        severity: match is_harmless(finding, snapshot) {
-            true => Severity::Notice,
-            false => Severity::of(&finding.code),
+        severity: if is_harmless(finding, snapshot) {
+            Severity::Notice
+        } else {
+            Severity::of(&finding.code)
         },
         finding: finding.clone(),
     };
@@ -152,7 +153,8 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     let about = || About::Destination(id.clone());
     let depths = &snapshot.deployment.depth.destinations;
     let pending = (depths.iter()).find(|one| one.destination == name && one.events > 0);
-    let (mut found, paused) = (Vec::new(), snapshot.is_paused(name));
+    let mut found = Vec::new();
+    let paused = snapshot.is_paused(name);
     let verifying = snapshot
         .accounts
         .iter()
@@ -195,7 +197,8 @@ fn is_reconciled(destination: &str, snapshot: &Snapshot) -> bool {
 
 /// Derives a finding from a subscription's stored state, which is the only way that Rust consumers report.
 fn of_subscription(subscription: &SubscriptionStatus) -> Option<Finding> {
-    let (name, reason) = (&subscription.consumer, subscription.reason.as_deref());
+    let name = &subscription.consumer;
+    let reason = subscription.reason.as_deref();
     let code = match subscription.state.as_str() {
         "ACTIVE" | "PAUSED" | "PAUSE_PENDING" => return None,
         "INACTIVE" if subscription.stored > 0 => {
@@ -229,11 +232,12 @@ fn is_repeated(finding: &ReportedFinding, all: &[ReportedFinding]) -> bool {
 }
 
 fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
-    let accounts = snapshot.accounts.iter();
-    let mut accounts = accounts.filter(|account| account.subscription == finding.subscription);
-    let subscriptions = snapshot.subscriptions.iter();
-    let mut subscriptions =
-        subscriptions.filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
+    let mut accounts =
+        snapshot.accounts.iter().filter(|account| account.subscription == finding.subscription);
+    let mut subscriptions = snapshot
+        .subscriptions
+        .iter()
+        .filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
     match finding.code.as_str() {
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),

@@ -21,7 +21,8 @@ pub async fn report_findings(
     observer: &dyn Observer,
 ) {
     let job = health.job("status report", Some(observer));
-    let (mut saved, mut ticks_left) = (None, 0);
+    let mut saved = None;
+    let mut ticks_left = 0;
     loop {
         let reasons = health.report().reasons;
         let key =

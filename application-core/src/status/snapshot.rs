@@ -94,8 +94,11 @@ impl Snapshot {
 
     /// The live relays that serve a destination.
     pub fn relays_of<'a>(&'a self, destination: &'a str) -> impl Iterator<Item = &'a LiveRelay> {
-        let relays = self.deployment.inventory.relays.iter();
-        relays.filter(move |relay| relay.destinations.iter().any(|one| one == destination))
+        self.deployment
+            .inventory
+            .relays
+            .iter()
+            .filter(move |relay| relay.destinations.iter().any(|one| one == destination))
     }
 
     /// Whether an operator has paused a destination, or the whole outbox.

@@ -16,10 +16,10 @@ pub fn unwrap_converter(document: &RawValue) -> &RawValue {
     }
     let wrapper = serde_json::from_str::<Wrapper<'_>>(document.get()).ok();
     // Serde would also read a struct from an array.
-    let wrapper = wrapper.filter(|_| document.get().starts_with('{'));
-    let wrapper = wrapper.filter(|Wrapper { schema, .. }| {
-        schema.is_null() || schema["type"].is_string() && schema["optional"].is_boolean()
-    });
+    let wrapper =
+        wrapper.filter(|_| document.get().starts_with('{')).filter(|Wrapper { schema, .. }| {
+            schema.is_null() || schema["type"].is_string() && schema["optional"].is_boolean()
+        });
     wrapper.map_or(document, |wrapper| wrapper.payload)
 }
 

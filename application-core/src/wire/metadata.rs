@@ -95,6 +95,5 @@ pub(crate) fn of(envelope: &Envelope<'_>, event_type: Option<&str>) -> Vec<(Fiel
 
 /// The fields that have a value.
 pub(crate) fn present(fields: [(Field, Option<&str>); 2]) -> Vec<(Field, String)> {
-    let fields = fields.into_iter();
-    fields.filter_map(|(field, value)| Some((field, value?.to_owned()))).collect()
+    fields.into_iter().filter_map(|(field, value)| Some((field, value?.to_owned()))).collect()
 }

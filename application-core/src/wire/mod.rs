@@ -142,7 +142,8 @@ pub(crate) enum RenderError {
 
 impl RenderError {
     fn at(pointer: impl Into<String>, rule: impl Into<String>) -> Self {
-        let (pointer, rule) = (pointer.into(), rule.into());
+        let pointer = pointer.into();
+        let rule = rule.into();
         Self::Member { pointer, rule }
     }
 }
@@ -229,10 +230,11 @@ impl KeySource {
 impl Formats {
     /// Describes the first setting that a store limited to plain envelopes cannot honour.
     pub fn first_non_default(&self) -> Option<String> {
-        let mut destinations = self.destinations.iter();
-        let destination = destinations.find(|(_, one)| **one != DestinationFormat::default());
+        let destination =
+            self.destinations.iter().find(|(_, one)| **one != DestinationFormat::default());
         if let Some((name, one)) = destination {
-            let (format, key) = (one.format.as_str(), one.key.as_str());
+            let format = one.format.as_str();
+            let key = one.key.as_str();
             return Some(format!(
                 "destination {name} has format = \"{format}\" and key = \"{key}\""
             ));

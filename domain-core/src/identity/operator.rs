@@ -33,9 +33,10 @@ pub fn is_same_person(one: &str, other: &str) -> bool {
         let name = name.strip_prefix(LOCAL).unwrap_or(name);
         name.split_once('@').map_or(name, |(user, _)| user)
     }
-    match one.starts_with(LOCAL) || other.starts_with(LOCAL) {
-        true => user(one).eq_ignore_ascii_case(user(other)),
-        false => one.eq_ignore_ascii_case(other),
+    if one.starts_with(LOCAL) || other.starts_with(LOCAL) {
+        user(one).eq_ignore_ascii_case(user(other))
+    } else {
+        one.eq_ignore_ascii_case(other)
     }
 }
 

@@ -99,8 +99,7 @@ impl Alphabet {
     /// Letters first, so that examples read well.
     fn characters(self, first: First) -> impl Iterator<Item = char> + Clone {
         let letters = ('a'..='z').chain('A'..='Z');
-        let others = ('0'..='9').chain(['_', '-']);
-        let others = others.filter(move |_| first == First::Any);
+        let others = ('0'..='9').chain(['_', '-']).filter(move |_| first == First::Any);
         letters.chain(others).filter(move |character| self.has(*character as u8))
     }
 }
@@ -111,7 +110,8 @@ impl Domain {
         if !shape.prefix.is_empty() && !is_token(shape.prefix) {
             return Err(DomainError::NoToken(shape.prefix.to_owned()));
         }
-        let (least, most) = (*shape.length.start(), *shape.length.end());
+        let least = *shape.length.start();
+        let most = *shape.length.end();
         canonical(shape.prefix, shape.alphabet, shape.first, least, most).ok_or(DomainError::Empty)
     }
 
@@ -167,7 +167,8 @@ impl Domain {
                     return None;
                 };
                 let alphabet = short.alphabet.min(long.alphabet);
-                let (min, max) = (short.min.max(long.min), short.max.min(long.max));
+                let min = short.min.max(long.min);
+                let max = short.max.min(long.max);
                 canonical(&long.prefix, alphabet, first, min, max)
             }
         }
@@ -275,7 +276,8 @@ fn canonical(
     max: usize,
 ) -> Option<Domain> {
     let shortest = prefix.len() + usize::from(first == First::Letter);
-    let (min, max) = (min.max(shortest).max(1), max.min(MAX_TOKEN_BYTES));
+    let min = min.max(shortest).max(1);
+    let max = max.min(MAX_TOKEN_BYTES);
     if min > max {
         return None;
     }
@@ -327,7 +329,9 @@ impl fmt::Display for Domain {
                 Ok(())
             }
             Set::Rule(rule) => {
-                let (prefix, min, max) = (&rule.prefix, rule.min, rule.max);
+                let prefix = &rule.prefix;
+                let min = rule.min;
+                let max = rule.max;
                 let characters = match rule.alphabet {
                     Alphabet::Hex => "0-9 a-f",
                     Alphabet::Lower => "a-z 0-9 _ -",

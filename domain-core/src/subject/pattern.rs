@@ -75,7 +75,8 @@ impl Pattern {
 
     /// Whether any subject matches both patterns.
     pub fn meets(&self, other: &Self) -> bool {
-        let (mut ours, mut theirs) = (self.0.iter(), other.0.iter());
+        let mut ours = self.0.iter();
+        let mut theirs = other.0.iter();
         loop {
             match (ours.next(), theirs.next()) {
                 (None, None) => return true,

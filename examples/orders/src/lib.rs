@@ -49,8 +49,10 @@ async fn place(
     };
     let commit = async {
         let mut tx = pool.begin().await?;
-        let order = sqlx::query("INSERT INTO orders VALUES ($1, $2, $3)").bind(placed.id);
-        let order = order.bind(&placed.customer).bind(placed.total);
+        let order = sqlx::query("INSERT INTO orders VALUES ($1, $2, $3)")
+            .bind(placed.id)
+            .bind(&placed.customer)
+            .bind(placed.total);
         order.execute(&mut *tx).await?;
         announce(&mut tx, &placed).await?;
         tx.commit().await?;
@@ -67,7 +69,9 @@ pub async fn announce(
     tx: &mut impl ScheduleWriter,
     placed: &OrderPlaced,
 ) -> Result<(), countersign::Error> {
-    let (outbox, id, due) = (Outbox::new(), placed.id, placed.created_at + TIME_TO_PAY);
+    let outbox = Outbox::new();
+    let id = placed.id;
+    let due = placed.created_at + TIME_TO_PAY;
     outbox.append(tx, id, None, placed).await?;
     outbox.schedule_by_key(tx, &expiry_key(id), due, id, &OrderExpired { id }).await?;
     Ok(())

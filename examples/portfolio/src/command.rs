@@ -53,10 +53,12 @@ impl Command {
                 None
             }
         };
-        let (kind, occurred_at) = (text("kind", true), text("occurredAt", true));
-        let (correlation_id, causation_id) =
-            (text("correlationId", true), text("causationId", false));
-        let (event_id, traceparent) = (text("eventId", false), text("traceparent", false));
+        let kind = text("kind", true);
+        let occurred_at = text("occurredAt", true);
+        let correlation_id = text("correlationId", true);
+        let causation_id = text("causationId", false);
+        let event_id = text("eventId", false);
+        let traceparent = text("traceparent", false);
         let occurred_at = occurred_at.and_then(|at| {
             let parsed = OffsetDateTime::parse(&at, &Rfc3339);
             parsed

@@ -97,7 +97,8 @@ impl Drop for Host {
 fn start_host(address: &str) -> Result<(Host, String, String), Error> {
     let mut service = Command::new(std::env::args().nth(1).ok_or("usage: print-client SERVICE")?);
     service.envs([("PRINTING_TOKEN", TOKEN), ("PRINTING_ADDRESS", address)]);
-    let (mut host, mut line) = (Host(service.stdout(Stdio::piped()).spawn()?), String::new());
+    let mut host = Host(service.stdout(Stdio::piped()).spawn()?);
+    let mut line = String::new();
     BufReader::new(host.0.stdout.as_mut().ok_or("no output")?).read_line(&mut line)?;
     let started = line.trim_end().trim_end_matches(PATH).split_once(" is listening on http://");
     let (source, address) = started.ok_or("the service did not start")?;

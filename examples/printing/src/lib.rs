@@ -27,7 +27,8 @@ struct Job {
 
 /// The printer. Each printed copy is a file in `tray`.
 pub fn printer(tray: &Path) -> Actor {
-    let (print_tray, reconcile_tray) = (tray.to_owned(), tray.to_owned());
+    let print_tray = tray.to_owned();
+    let reconcile_tray = tray.to_owned();
     Actor::new("printer", "https://example.org/printing", "1")
         .handle("add_page", add_page)
         .handle_external("print", async move |tx, command| print(tx, command, &print_tray).await)
@@ -67,9 +68,10 @@ async fn print(tx: &mut Transaction, command: Command<Value>, tray: &Path) -> Re
 }
 
 async fn find_copy(command: Command<Value>, tray: &Path) -> Result<Effect, Error> {
-    Ok(match tokio::fs::try_exists(tray.join(file_name(&command))).await? {
-        true => Effect::Completed(record_copy(&command)?),
-        false => Effect::None,
+    Ok(if tokio::fs::try_exists(tray.join(file_name(&command))).await? {
+        Effect::Completed(record_copy(&command)?)
+    } else {
+        Effect::None
     })
 }
 

@@ -112,9 +112,12 @@ impl Reader<'_> {
     }
 
     fn read_use(&mut self, prefix: &[String], tree: &UseTree, is_import: bool) {
-        let extended = |name: &syn::Ident| match name == "self" && !prefix.is_empty() {
-            true => prefix.to_vec(),
-            false => [prefix, &[name.to_string()]].concat(),
+        let extended = |name: &syn::Ident| {
+            if name == "self" && !prefix.is_empty() {
+                prefix.to_vec()
+            } else {
+                [prefix, &[name.to_string()]].concat()
+            }
         };
         let (path, alias) = match tree {
             UseTree::Path(path) => {

@@ -27,8 +27,7 @@ impl ConvertedProfile {
     pub fn write(&self, folder: &Path) -> anyhow::Result<()> {
         let contracts = folder.join(CONTRACTS);
         let profile = self.profile.iter().map(|text| (folder.join(PROFILE), text));
-        let files = self.contracts.iter();
-        let files = files.map(|(name, text)| (contracts.join(name), text));
+        let files = self.contracts.iter().map(|(name, text)| (contracts.join(name), text));
         let files: Vec<_> = profile.chain(files).collect();
         for (file, text) in &files {
             let found = library_input::SCHEMA.read_to_string(file);

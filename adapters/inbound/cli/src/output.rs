@@ -27,9 +27,10 @@ pub fn print_line(text: impl Display) -> io::Result<()> {
         print_stderr(text);
         return Ok(());
     }
-    match io::stdout().is_terminal() {
-        true => print_unescaped(escape(&text.to_string())),
-        false => print_unescaped(text),
+    if io::stdout().is_terminal() {
+        print_unescaped(escape(&text.to_string()))
+    } else {
+        print_unescaped(text)
     }
 }
 
@@ -51,9 +52,10 @@ pub(crate) fn is_closed() -> bool {
 
 /// Prints a message to standard error, prefixed with the program's name. Write errors are ignored.
 pub fn print_stderr(text: impl Display) {
-    let _ = match io::stderr().is_terminal() {
-        true => writeln!(io::stderr(), "countersign: {}", escape(&text.to_string())),
-        false => writeln!(io::stderr(), "countersign: {text}"),
+    let _ = if io::stderr().is_terminal() {
+        writeln!(io::stderr(), "countersign: {}", escape(&text.to_string()))
+    } else {
+        writeln!(io::stderr(), "countersign: {text}")
     };
 }
 

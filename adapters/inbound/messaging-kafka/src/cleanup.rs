@@ -24,7 +24,8 @@ const BATCH_ROWS: u32 = 10_000;
 impl Member {
     /// Runs the cleanup periodically until the future is dropped. A replay leaves it to the live consumer.
     pub(crate) async fn clean_up(&self, client: Weak<Client>) -> Infallible {
-        let (mut turn, mut retry) = (interval(INTERVAL), RETRY);
+        let mut turn = interval(INTERVAL);
+        let mut retry = RETRY;
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             turn.tick().await;
@@ -97,8 +98,9 @@ fn retention(
 ) -> Result<Option<Duration>, String> {
     let mut longest = Duration::ZERO;
     for name in topics {
-        let topic = options.inspect_settings(client.client(), name, within);
-        let topic = topic.map_err(|failure| failure.to_string())?;
+        let topic = options
+            .inspect_settings(client.client(), name, within)
+            .map_err(|failure| failure.to_string())?;
         // Without `delete`, `retention.ms` does not apply.
         if topic.settings.get("cleanup.policy").is_some_and(|policy| !policy.contains("delete")) {
             return Ok(None);

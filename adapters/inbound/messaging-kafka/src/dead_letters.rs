@@ -51,8 +51,11 @@ impl DeadLetterTopic {
 
 /// A dead letter's id: unique per source record and consumer, and stable across resends.
 fn identity(cluster: &str, consumer: &Consumer, record: &Record) -> String {
-    let (id, effect_generation) = (&consumer.id, consumer.effect_generation);
-    let (topic, partition, offset) = (&record.topic, record.partition, record.offset);
+    let id = &consumer.id;
+    let effect_generation = consumer.effect_generation;
+    let topic = &record.topic;
+    let partition = record.partition;
+    let offset = record.offset;
     // No part contains a line break, so the encoding is unambiguous.
     let parts = format!("{cluster}\n{topic}\n{partition}\n{offset}\n{id}\n{effect_generation}");
     Sha256Digest::of(parts.as_bytes()).to_hex()
@@ -99,7 +102,8 @@ impl DeadLetters for DeadLetterTopic {
             None => identity(cluster, &self.consumer, record),
         };
         let source = format!("{}/{}/{}", record.topic, record.partition, record.offset);
-        let (consumer, failure) = (self.consumer.id.as_str(), failure.to_string());
+        let consumer = self.consumer.id.as_str();
+        let failure = failure.to_string();
         let own = &record.headers;
         let original = record.captured();
         let known = [
@@ -118,8 +122,9 @@ impl DeadLetters for DeadLetterTopic {
             (header::DEAD_LETTER_LAST_FAILURE, Some(&last)),
         ];
         // A record in another wire format keeps its value and all its headers, so it reads the same when replayed.
-        let kept = original.iter().flat_map(|original| &original.headers);
-        let kept = kept
+        let kept = original
+            .iter()
+            .flat_map(|original| &original.headers)
             .filter_map(|(name, value)| Some((std::str::from_utf8(name).ok()?, *value)))
             .filter(|(name, _)| !DERIVED_HEADERS.contains(name))
             .filter(|(name, _)| added.iter().all(|(other, _)| other != name));

@@ -37,7 +37,8 @@ impl Member {
     /// The partitions whose next record is older than half of `retention.ms`, or in the older half of a log that
     /// `retention.bytes` may be shortening. `None` if the brokers did not answer.
     fn expiring(&self, client: &Client, positions: &Offsets) -> Option<Vec<i32>> {
-        let (topic, timeout) = (&self.configuration.topic, self.configuration.connection.timeout);
+        let topic = &self.configuration.topic;
+        let timeout = self.configuration.connection.timeout;
         let settings =
             self.options.inspect_settings(client.client(), topic, timeout).ok()?.settings;
         let deletes = settings.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
@@ -59,7 +60,8 @@ impl Member {
             }
             Some(offsets)
         };
-        let (starts, ends) = (list(Offset::Beginning)?, list(Offset::End)?);
+        let starts = list(Offset::Beginning)?;
+        let ends = list(Offset::End)?;
         let now = i64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
         let young = match limit("retention.ms") {
             Some(millis) => list(Offset::Offset((now - millis / 2).max(0)))?,
@@ -67,7 +69,8 @@ impl Member {
         };
         let mut expiring = Vec::new();
         for (partition, next) in positions {
-            let (start, end) = (*starts.get(partition)?, *ends.get(partition)?);
+            let start = *starts.get(partition)?;
+            let end = *ends.get(partition)?;
             let is_shortened = start > 0 && limit("retention.bytes").is_some();
             if next < young.get(partition).unwrap_or(&end)
                 || is_shortened && *next < start.midpoint(end)

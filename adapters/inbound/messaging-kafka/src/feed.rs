@@ -68,12 +68,15 @@ impl Feed {
     }
 
     fn take_within(&mut self, most: usize, room: fn(&Account, usize) -> usize) -> Vec<Record> {
-        let (shared, limit) = (&self.shared, self.shared.share.fetched());
+        let shared = &self.shared;
+        let limit = self.shared.share.fetched();
         // A truncated log can grow past the old position again, and then holds other records there.
         if shared.status.is_truncated(self.partition) {
             return Vec::new();
         }
-        let (mut records, mut bytes, mut granted) = (Vec::new(), 0, None);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut granted = None;
         while records.len() < most && !shared.session.is_ended() {
             // The prefetcher must not wait while a record is decoded, so the record leaves the buffer meanwhile.
             let Some(mut next) = lock(&self.buffer).lend(|next| {

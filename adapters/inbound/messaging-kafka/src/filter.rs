@@ -21,7 +21,8 @@ impl Member {
     /// Updates the contracts that only other members accept.
     pub(crate) async fn read_peers(&self, session: &Session) -> Result<(), StoreError> {
         if let Some(store) = self.topic_store() {
-            let (topic, accepted) = (&self.configuration.topic, self.subscription.contract_ids());
+            let topic = &self.configuration.topic;
+            let accepted = self.subscription.contract_ids();
             let _reading = session.reading_peers.lock().await;
             let peers = store.peer_contracts(topic, &session.stamp.identity, &accepted).await?;
             *lock(&session.peers) = peers;
@@ -65,7 +66,8 @@ impl Member {
         let next: Vec<i64> =
             (0..partitions).map(|partition| next(partition).unwrap_or(0)).collect();
         let contracts = self.subscription.contract_ids();
-        let (topic, identity) = (&self.configuration.topic, &state.stamp.identity);
+        let topic = &self.configuration.topic;
+        let identity = &state.stamp.identity;
         Ok(store.record_filter(topic, identity, &contracts, &next).await?)
     }
 }

@@ -57,8 +57,8 @@ impl Inspector {
     /// # Errors
     /// The brokers are unavailable, reject the login or do not have the topic.
     pub async fn identify(&self) -> Result<(TopicIdentity, i32), String> {
-        let (shared, is_connected) =
-            (Arc::clone(&self.shared), self.connected.load(Ordering::Relaxed));
+        let shared = Arc::clone(&self.shared);
+        let is_connected = self.connected.load(Ordering::Relaxed);
         let request = self.ask(move |client, topic, timeout| {
             if !is_connected {
                 let metadata = client.fetch_metadata(Some(topic), timeout);
@@ -103,8 +103,9 @@ impl Inspector {
             return Ok(BTreeMap::new());
         }
         let client = self.group_client().map_err(|error| creation_failure(&error).reason)?;
-        let (topic, timeout, asked) =
-            (Arc::clone(&self.topic), self.shared.connection.timeout, partitions.clone());
+        let topic = Arc::clone(&self.topic);
+        let timeout = self.shared.connection.timeout;
+        let asked = partitions.clone();
         let request = on_thread(move || {
             let found = commits(&client, &topic, &asked, timeout)
                 .map_err(|error| unreadable(&topic, &error))?;
@@ -127,8 +128,8 @@ impl Inspector {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let (shared, is_connected) =
-            (Arc::clone(&self.shared), self.connected.load(Ordering::Relaxed));
+        let shared = Arc::clone(&self.shared);
+        let is_connected = self.connected.load(Ordering::Relaxed);
         let request = self.ask(move |client, topic, timeout| {
             bounds(client, topic, &partitions, timeout).map_err(|error| {
                 if is_connected && client.fetch_metadata(Some(topic), SHORT_TIMEOUT).is_ok() {
@@ -145,9 +146,11 @@ impl Inspector {
         &self,
         request: impl FnOnce(&WatchedConsumer, &str, Duration) -> Result<T, String> + Send + 'static,
     ) -> Result<T, String> {
-        let (shared, topic) = (Arc::clone(&self.shared), Arc::clone(&self.topic));
+        let shared = Arc::clone(&self.shared);
+        let topic = Arc::clone(&self.topic);
         let answer = on_thread(move || {
-            let (start, client) = (Instant::now(), shared.get());
+            let start = Instant::now();
+            let client = shared.get();
             request(&client, &topic, shared.connection.timeout).map_err(|reason| {
                 shared.note_failure(&client, &topic);
                 let rejection = shared
@@ -215,7 +218,8 @@ fn bounds(
 ) -> KafkaResult<BTreeMap<i32, PartitionOffsets>> {
     // ListOffsets takes the two logical offsets in place of a timestamp.
     let look_up = |end| client.list_offsets(topic, list(topic, partitions, end)?, timeout);
-    let (starts, ends) = (look_up(Offset::Beginning)?, look_up(Offset::End)?);
+    let starts = look_up(Offset::Beginning)?;
+    let ends = look_up(Offset::End)?;
     let bound = |found: &TopicPartitionListElem<'_>| match found.error().map(|()| found.offset())? {
         Offset::Offset(offset) => Ok(offset),
         _ => Err(KafkaError::OffsetFetch(Code::OffsetNotAvailable)),

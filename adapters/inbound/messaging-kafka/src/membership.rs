@@ -179,7 +179,8 @@ impl Membership {
 
     /// Chooses each partition's first offset. `None` if the database did not decide, so that nothing may be read.
     fn resume(&self, committed: &TopicPartitionList) -> Option<BTreeMap<i32, Option<i64>>> {
-        let (session, committed) = (&self.shared.session, committed.elements());
+        let session = &self.shared.session;
+        let committed = committed.elements();
         if self.shared.checkpoints.is_none() {
             let state = lock(&session.state);
             let offsets = committed.iter().map(|found| {
@@ -195,7 +196,8 @@ impl Membership {
             let commit = offset.map(|offset| (offset, origin_of(found.metadata())));
             AssignedPartition { partition, commit }
         });
-        let (assigned, shared): (Vec<_>, _) = (assigned.collect(), Arc::clone(&self.shared));
+        let assigned: Vec<_> = assigned.collect();
+        let shared = Arc::clone(&self.shared);
         if assigned.is_empty() {
             return Some(BTreeMap::new());
         }

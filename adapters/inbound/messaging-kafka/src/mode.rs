@@ -24,7 +24,8 @@ pub(crate) struct ByKey {
 impl ByKey {
     pub(crate) fn start(&self, consume: &Arc<Consume>) -> Arc<Keyed> {
         let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
-        let (retries, clock) = (Arc::clone(&self.retries), Arc::new(Uptime::start()));
+        let retries = Arc::clone(&self.retries);
+        let clock = Arc::new(Uptime::start());
         Arc::new(Keyed::new(Arc::clone(consume), retries, clock, self.policy.clone(), seed))
     }
 }

@@ -114,7 +114,8 @@ impl Member {
 
     /// Completes when this member's topic is finished. `consume` reports broker and store errors meanwhile.
     async fn finished(&self, topics: &dyn TopicStore, inspector: &Inspector) {
-        let (mut end, mut missing_since) = (None::<TopicEnd>, None::<Instant>);
+        let mut end = None::<TopicEnd>;
+        let mut missing_since = None::<Instant>;
         loop {
             let finished = if let Ok((identity, partitions)) = inspector.identify().await {
                 missing_since = None;
@@ -139,7 +140,8 @@ impl Member {
 
     async fn has_reached(&self, topics: &dyn TopicStore, end: Option<&TopicEnd>) -> bool {
         // An empty report only reads the state.
-        let (topic, empty) = (&self.configuration.topic, MemberReport::default());
+        let topic = &self.configuration.topic;
+        let empty = MemberReport::default();
         let (Some(end), Ok(state)) = (end, topics.checkpoint(topic, self.group(), &empty).await)
         else {
             return false;
@@ -153,7 +155,8 @@ impl Member {
 
     /// Treats a deleted topic as a truncated log, and returns whether an operator has reset the subscription since.
     async fn is_loss_accepted(&self, topics: &dyn TopicStore) -> Result<bool, StoreError> {
-        let (topic, unknown) = (&self.configuration.topic, TopicIdentity::default());
+        let topic = &self.configuration.topic;
+        let unknown = TopicIdentity::default();
         let attached = topics.attach(topic, self.group(), &unknown, i32::MAX);
         let AttachOutcome::Ready(mut state) = attached.await? else {
             return Ok(false);

@@ -143,14 +143,12 @@ impl Partition {
         }
         let mut poll = interval(POLL_INTERVAL);
         poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut polled_at, mut pause) = (None, POLL_INTERVAL);
+        let mut polled_at = None;
+        let mut pause = POLL_INTERVAL;
         let has_none = |plan: &Arc<Plan>| plan.range(self.grant.partition).is_none();
         let mut over = self.shared.replay.as_ref().is_some_and(has_none);
         while !self.is_stopping() {
-            let records = match over {
-                true => Vec::new(),
-                false => self.receive(self.shared.batch_records),
-            };
+            let records = if over { Vec::new() } else { self.receive(self.shared.batch_records) };
             let mut idle = records.is_empty();
             match &self.shared.replay {
                 None => self.shared.consume.take(records, self).await?,

@@ -42,11 +42,11 @@ const CONCURRENT_RELEASES: usize = 4;
 
 impl Member {
     fn use_case(&self, session: &Arc<Session>) -> Consume {
-        let dead_letters = self.configuration.dead_letter_topic.as_ref();
-        let dead_letters = dead_letters.map(|topic| {
+        let dead_letters = self.configuration.dead_letter_topic.as_ref().map(|topic| {
             Arc::new(DeadLetterTopic::new(self, session, topic)) as Arc<dyn DeadLetters>
         });
-        let (subscription, session) = (Arc::clone(&self.subscription), Arc::clone(session));
+        let subscription = Arc::clone(&self.subscription);
+        let session = Arc::clone(session);
         let is_replay = self.replay.is_some();
         let reader = move |record| {
             let reading = subscription.read(record);
@@ -159,7 +159,8 @@ impl Member {
         let (closing, closed) = oneshot::channel::<()>();
         let outdated =
             watch.outdated(Arc::downgrade(&client), Client::client, &self.configuration.topic);
-        let (cleanup, status) = (self.clean_up(Arc::downgrade(&client)), Arc::clone(&self.status));
+        let cleanup = self.clean_up(Arc::downgrade(&client));
+        let status = Arc::clone(&self.status);
         std::thread::Builder::new()
             .name("kafka-consumer".to_owned())
             .spawn(move || {
@@ -273,8 +274,7 @@ fn close(client: Arc<Client>) {
 
 /// Whether the brokers answer and have the topic.
 fn probe(client: &Client, topic: &str) -> Result<(), String> {
-    let found = client.fetch_metadata(Some(topic), PROBE_INTERVAL);
-    let found = found.map_err(|error| {
+    let found = client.fetch_metadata(Some(topic), PROBE_INTERVAL).map_err(|error| {
         let reason = format!("no Kafka broker answered: {error}");
         let failure = Failure::new(Certainty::NotAccepted, FailureClass::BrokerUnavailable, reason);
         client.context().shared.status.throttle.explain(failure, Instant::now()).reason

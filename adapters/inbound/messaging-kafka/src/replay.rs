@@ -38,7 +38,8 @@ struct KafkaSession<'a> {
 impl Member {
     /// Serves operators' replay requests until the future is dropped.
     pub(crate) async fn serve_replays(&self) -> Infallible {
-        let (ports, subscription) = (Ports(self), Arc::clone(&self.subscription));
+        let ports = Ports(self);
+        let subscription = Arc::clone(&self.subscription);
         let mut topics = vec![self.configuration.topic.as_str()];
         topics.extend(self.configuration.dead_letter_topic.as_deref());
         let replays = Replays {
@@ -72,8 +73,8 @@ impl Broker for Ports<'_> {
             window_records: replay.batch_size(live.window_records),
             ..live.clone()
         };
-        let reader = Reader::new(&configuration, &self.0.consumer.id);
-        let reader = reader.map_err(|error| creation_failure(&error).reason)?;
+        let reader = Reader::new(&configuration, &self.0.consumer.id)
+            .map_err(|error| creation_failure(&error).reason)?;
         Ok(Box::new(KafkaSession {
             live: self.0,
             replay: replay.clone(),
@@ -124,7 +125,8 @@ impl Session for KafkaSession<'_> {
         inbox: Arc<dyn Inbox>,
         stop: Stop<'_>,
     ) -> Result<(), String> {
-        let (live, replay) = (self.live, &self.replay);
+        let live = self.live;
+        let replay = &self.replay;
         let shares_scheduler =
             replay.consumer == live.consumer && replay.topic == live.configuration.topic;
         let member = Member {

@@ -126,7 +126,8 @@ impl Shared {
         let Some(checkpoints) = &self.checkpoints else {
             return std::future::pending().await;
         };
-        let (mut saved_at, mut changes) = (Instant::now(), Changes::of(&*self.consume.inbox));
+        let mut saved_at = Instant::now();
+        let mut changes = Changes::of(&*self.consume.inbox);
         loop {
             Sleep.sleep(SAVE_INTERVAL).await;
             let must_verify = changes.any() && saved_at.elapsed() >= VERIFY_INTERVAL;

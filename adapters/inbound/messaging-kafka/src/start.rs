@@ -122,7 +122,8 @@ impl Member {
             group: self.group().to_owned(),
             partitions,
         };
-        let (resolver, start) = (offsets.clone(), self.start.clone());
+        let resolver = offsets.clone();
+        let start = self.start.clone();
         let first = match (state, &start) {
             (StartState::TopicWasMissing, Start::Latest) => (0..partitions).map(|_| 0).collect(),
             _ => blocking(move || resolver.resolve(&start)).await?,
@@ -144,7 +145,8 @@ impl Member {
         if self.start != Start::Latest || self.replay.is_some() {
             return Ok(());
         }
-        let (store, topic) = (self.settings_store()?, &self.configuration.topic);
+        let store = self.settings_store()?;
+        let topic = &self.configuration.topic;
         if store.start_state(topic).await? == StartState::New && inspector.is_missing().await {
             store.record_missing_topic(topic).await?;
         }

@@ -142,7 +142,8 @@ impl ConsumerStatus {
 
     /// Records a partition's next offset. The time of a stall with a known reason does not count as waiting.
     pub(crate) fn measured(&self, partition: i32, next: i64, has_work: bool) {
-        let (is_explained, mut state) = (!self.stall_reasons().is_empty(), self.state());
+        let is_explained = !self.stall_reasons().is_empty();
+        let mut state = self.state();
         let known = state.waiting.remove(&partition);
         if has_work && !is_explained && state.partitions.contains_key(&partition) {
             let unchanged = known.filter(|(offset, _)| *offset == next);
@@ -156,8 +157,7 @@ impl ConsumerStatus {
     pub fn without_progress(&self, limit: Duration) -> Option<String> {
         let state = self.state();
         let limit = limit + state.attempt_timeout.unwrap_or_default();
-        let waiting = state.waiting.iter();
-        let overdue = waiting.filter(|(_, (_, since))| since.elapsed() > limit);
+        let overdue = state.waiting.iter().filter(|(_, (_, since))| since.elapsed() > limit);
         let causes = overdue.map(|(partition, (next, _))| {
             let open = state.open_transactions.get(partition);
             (open.filter(|first| *first <= next), partition, next)
@@ -179,9 +179,10 @@ impl ConsumerStatus {
     /// Records a partition's last stable offset and high watermark. They differ while a transaction is open.
     pub(crate) fn watermarks(&self, partition: i32, stable: i64, high: i64) {
         let open = &mut self.state().open_transactions;
-        match (0..high).contains(&stable) {
-            true => open.insert(partition, stable),
-            false => open.remove(&partition),
+        if (0..high).contains(&stable) {
+            open.insert(partition, stable);
+        } else {
+            open.remove(&partition);
         };
     }
 
@@ -211,9 +212,10 @@ impl ConsumerStatus {
 
     pub(crate) fn waits_for_memory(&self, partition: i32, waits: bool) {
         let waiting = &mut self.state().without_memory;
-        match waits {
-            true => waiting.insert(partition),
-            false => waiting.remove(&partition),
+        if waits {
+            waiting.insert(partition);
+        } else {
+            waiting.remove(&partition);
         };
     }
 
@@ -343,7 +345,8 @@ impl Observer for ConsumerStatus {
             Observation::DeadLettered(record, failure) => {
                 self.resume(record.partition);
                 self.state().progress.dead_letters += 1;
-                let (partition, offset) = (record.partition, record.offset);
+                let partition = record.partition;
+                let offset = record.offset;
                 let topic = &*record.topic;
                 report!(
                     self,
@@ -359,7 +362,8 @@ impl Observer for ConsumerStatus {
             Observation::Held(record, failure) => {
                 self.resume(record.partition);
                 self.state().progress.stored += 1;
-                let (partition, offset) = (record.partition, record.offset);
+                let partition = record.partition;
+                let offset = record.offset;
                 report!(
                     self,
                     error,

@@ -194,7 +194,8 @@ impl Member {
     async fn verify(&self, session: &Session, inspector: &Inspector) {
         let mut failing_since = None;
         while !session.is_ended() {
-            let (check, start) = (session.start_check(), Instant::now());
+            let check = session.start_check();
+            let start = Instant::now();
             let consult_store = async {
                 if session.is_id_rule_unsaved() {
                     self.pin_id_rule(true).await.map_err(|error| {
@@ -236,7 +237,8 @@ impl Member {
 
     /// Measures lag and reports it to the store. Returns when an operator or another member has reset the subscription.
     async fn monitor(&self, session: &Session, inspector: &Inspector) -> Result<(), StoreError> {
-        let (mut filter_recorded, mut changes) = (Instant::now(), Changes::of(&*self.inbox));
+        let mut filter_recorded = Instant::now();
+        let mut changes = Changes::of(&*self.inbox);
         let mut reported = None::<(MemberReport, Instant)>;
         loop {
             Sleep.sleep(REPORT_INTERVAL).await;
@@ -247,7 +249,8 @@ impl Member {
                 has_changed || *last != report || at.elapsed() >= IDLE_REPORT_INTERVAL
             });
             if let Some(store) = self.topic_store().filter(|_| reported.is_none()) {
-                let (topic, group) = (&self.configuration.topic, self.group());
+                let topic = &self.configuration.topic;
+                let group = self.group();
                 let saved = match store.checkpoints() {
                     Some(checkpoints) => checkpoints.report_status(topic, group, &report).await,
                     None => store.checkpoint(topic, group, &report).await,

@@ -66,8 +66,10 @@ impl Client for Caller {
         };
         let response = match self {
             Self::Here(router) => {
-                let request = request.uri(path).body(Body::from(body));
-                let request = request.map_err(|_| CallError::Address(path.to_owned()))?;
+                let request = request
+                    .uri(path)
+                    .body(Body::from(body))
+                    .map_err(|_| CallError::Address(path.to_owned()))?;
                 let response = router.clone().oneshot(request).await;
                 let (head, body) = response.unwrap_or_else(|never| match never {}).into_parts();
                 let body = to_bytes(body, MAX_RESPONSE_BYTES).await.unwrap_or_default();
@@ -76,8 +78,11 @@ impl Client for Caller {
             Self::There { server, token } => {
                 let url = format!("{}{path}", server.trim_end_matches('/'));
                 let token = format!("Bearer {}", token.expose_secret());
-                let request = request.uri(url).header(AUTHORIZATION, token).body(body);
-                let request = request.map_err(|_| CallError::Address(server.clone()))?;
+                let request = request
+                    .uri(url)
+                    .header(AUTHORIZATION, token)
+                    .body(body)
+                    .map_err(|_| CallError::Address(server.clone()))?;
                 if !is_private(request.uri()) {
                     return Err(CallError::Open(server.clone()));
                 }

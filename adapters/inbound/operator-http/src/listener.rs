@@ -118,7 +118,9 @@ async fn serve(
         response
     };
     let service = service_fn(move |request: Request<Incoming>| {
-        let (router, slots, slot) = (router.clone(), slots.clone(), slot.clone());
+        let router = router.clone();
+        let slots = slots.clone();
+        let slot = slot.clone();
         let close = close.clone();
         async move {
             let permit = slots.acquire_owned().await;

@@ -141,9 +141,10 @@ fn is_integer(text: &str) -> bool {
 fn has_outbox_syntax(get: impl Fn(Field) -> Option<String>) -> bool {
     let integers = [metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX]
         .map(|field| get(field).is_some_and(|text| is_integer(&text)));
-    match get(metadata::CONTRACT_ID).is_some_and(|id| is_contract_id(&id)) {
-        true => integers.contains(&true),
-        false => !integers.contains(&false),
+    if get(metadata::CONTRACT_ID).is_some_and(|id| is_contract_id(&id)) {
+        integers.contains(&true)
+    } else {
+        !integers.contains(&false)
     }
 }
 
@@ -199,10 +200,12 @@ fn envelope(
     let text = |field| raw(field).map(escaped);
     let not_a_number =
         |field| format!("the record's `{}` is not an integer within its range", name(field));
-    let payload = std::str::from_utf8(payload.unwrap_or(b"{}")).ok();
-    let payload = payload.filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
-    let (version, sequence, index) =
-        (metadata::PAYLOAD_VERSION, metadata::SEQUENCE, metadata::EVENT_INDEX);
+    let payload = std::str::from_utf8(payload.unwrap_or(b"{}"))
+        .ok()
+        .filter(|text| serde_json::from_str::<&RawValue>(text).is_ok());
+    let version = metadata::PAYLOAD_VERSION;
+    let sequence = metadata::SEQUENCE;
+    let index = metadata::EVENT_INDEX;
     Ok(Envelope {
         event_id: &text(metadata::ID)?,
         contract_id: &text(metadata::CONTRACT_ID)?,

@@ -150,7 +150,8 @@ pub fn add_registered(
         None => from_schema(stem, &file, registry.schema.as_bytes(), open)?,
     };
     (draft.destination, draft.aggregate) = (to, aggregate);
-    let (lock, stem) = (Lock::read(folder)?, &draft.stem);
+    let lock = Lock::read(folder)?;
+    let stem = &draft.stem;
     let changes_openness = || {
         derived.is_none()
             && from_schema(stem.clone(), &file, registry.schema.as_bytes(), !open)
@@ -161,14 +162,16 @@ pub fn add_registered(
         && !lock.has_schema(stem, &draft.schema)
         && !changes_openness()
     {
-        return match read(folder, stem, SCHEMA).is_ok_and(|kept| lock.has_schema(stem, &kept)) && file.exists() {
-            true => {
-                let unchanged = format!("{stem} is already locked with this schema; its files are unchanged");
-                Ok([vec![unchanged], settings::conflicts(&draft, &lock, None)].concat().join("\n"))
-            }
-            false => Err(format!(
+        return if read(folder, stem, SCHEMA).is_ok_and(|kept| lock.has_schema(stem, &kept))
+            && file.exists()
+        {
+            let unchanged =
+                format!("{stem} is already locked with this schema; its files are unchanged");
+            Ok([vec![unchanged], settings::conflicts(&draft, &lock, None)].concat().join("\n"))
+        } else {
+            Err(format!(
                 "{stem} was locked by another release, so its files cannot be generated again; restore them from version control"
-            ).into()),
+            ).into())
         };
     }
     write(folder, &draft, Some(registry))
@@ -177,7 +180,8 @@ pub fn add_registered(
 /// Says how to withdraw a version that cannot be published, unless it is unlocked and can simply be added again.
 #[doc(hidden)]
 pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
-    let (lock, stem) = (Lock::read(folder).ok()?, contract.stem());
+    let lock = Lock::read(folder).ok()?;
+    let stem = contract.stem();
     let next = (contract.version.value()..u32::MAX)
         .find(|number| !lock.has(&format!("{}.v{number}", contract.id)))?;
     lock.has(&stem).then(|| {
@@ -356,7 +360,8 @@ fn write(
         let newest = numbers.filter(|number| *number < version.value()).max();
         newest.map(|number| read(folder, &format!("{id}.v{number}"), ending)).transpose()
     };
-    let (earlier_terms, earlier_schema) = (earlier(TERMS)?, earlier(SCHEMA)?);
+    let earlier_terms = earlier(TERMS)?;
+    let earlier_schema = earlier(SCHEMA)?;
     let current = terms.exists().then(|| read(folder, stem, TERMS)).transpose()?;
     let text = settings::render(draft, current.as_deref().or(earlier_terms.as_deref()), &lock)?;
     fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
@@ -373,9 +378,8 @@ fn write(
     let registry = registry.map(|registry| format!("{:#}\n", serde_json::json!(registry)));
     let file = folder.join(format!("{stem}{REGISTRY}"));
     output.extend(replace(&file, registry.as_deref())?);
-    output.extend(draft.notes.iter().map(|note| match note.starts_with(WARNING) {
-        true => note.clone(),
-        false => format!("Review {note}"),
+    output.extend(draft.notes.iter().map(|note| {
+        if note.starts_with(WARNING) { note.clone() } else { format!("Review {note}") }
     }));
     output.extend(settings::conflicts(draft, &lock, earlier_terms.as_deref()));
     let json = |schema: &str| serde_json::from_str(schema).unwrap_or_default();

@@ -125,9 +125,10 @@ impl Comparison<'_> {
                 .filter_map(|kind| merged(&json!({"type": kind}), &without(old, "type")));
             let found: Vec<_> = each.flat_map(|one| self.compare(&one, new, at)).collect();
             // Report one reason instead of one for each type.
-            return match *old == true && !found.is_empty() {
-                true => problem(self.wording.any_value),
-                false => found,
+            return if *old == true && !found.is_empty() {
+                problem(self.wording.any_value)
+            } else {
+                found
             };
         };
         if let Some(branches) = branches(new) {

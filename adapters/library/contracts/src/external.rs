@@ -66,7 +66,8 @@ impl IdRule {
                 Some(origin) => event_id(origin),
                 // A record that was held while its `id` header still counted has no origin.
                 None => {
-                    let (offset, time) = (captured.offset, captured.timestamp);
+                    let offset = captured.offset;
+                    let time = captured.timestamp;
                     let origin = format!("{}/{}/{offset}/{time}", record.topic, record.partition);
                     header_id(captured).and(event_id(origin.as_bytes()))
                 }
@@ -130,9 +131,10 @@ pub(crate) fn payload(record: &Captured<'_>) -> Result<String, &'static str> {
             Some(CloudEvent { data, .. }) => data.map_or_else(|| "{}".to_owned(), unwrap_payload),
             None => unwrap_payload(serde_json::from_slice(value).map_err(|_| NOT_JSON)?),
         };
-    match payload.is_empty() || payload.starts_with('{') {
-        true => Ok(payload),
-        false => Err("the record's payload is JSON, but not an object"),
+    if payload.is_empty() || payload.starts_with('{') {
+        Ok(payload)
+    } else {
+        Err("the record's payload is JSON, but not an object")
     }
 }
 

@@ -16,7 +16,8 @@ pub(crate) const REGISTRY: &str = ".registry.json";
 /// # Errors
 /// Lists every problem in every file.
 pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
-    let (mut contracts, mut found) = (Vec::new(), Vec::new());
+    let mut contracts = Vec::new();
+    let mut found = Vec::new();
     for stem in &stems(folder)? {
         let texts = (read(folder, stem, TERMS), read(folder, stem, SCHEMA));
         let contract = match texts {
@@ -39,7 +40,8 @@ pub fn load(folder: &Path) -> Result<Vec<Contract>, Findings> {
             ("destination", contract.destination.as_str(), first.destination.as_str()),
         ] {
             if ours != theirs {
-                let (stem, other) = (contract.stem(), first.stem());
+                let stem = contract.stem();
+                let other = first.stem();
                 found.push(format!(
                     "{stem}{TERMS}: {what} is {ours}, but {theirs} in {other}; all versions of a contract must have \
                      the same {what}"

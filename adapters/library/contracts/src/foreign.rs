@@ -149,10 +149,13 @@ impl Mapping {
     /// # Errors
     /// Every malformed entry, and every mapped contract whose events would be skipped.
     pub fn check(&self, subscribed: impl Fn(&str, u32) -> bool) -> Result<(), Findings> {
-        let missing = self.contracts().filter(|(id, version)| !subscribed(id, *version));
-        let missing = missing.map(|(id, version)| {
-            format!("{id} version {version} is mapped, but the consumer does not subscribe to it")
-        });
+        let missing = self.contracts().filter(|(id, version)| !subscribed(id, *version)).map(
+            |(id, version)| {
+                format!(
+                    "{id} version {version} is mapped, but the consumer does not subscribe to it"
+                )
+            },
+        );
         let no_rule = (self.ignores_id_header && self.id_rule.is_none())
             .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
         let two_sources = (self.reads_schema_type && self.type_header.is_some())
@@ -169,7 +172,8 @@ impl Mapping {
 
     /// Gives the remaining records the contracts `external.record` and `external.tombstone`, if either is accepted.
     pub(crate) fn or_external(mut self, accepts: impl Fn(&str) -> bool) -> Self {
-        let (record, tombstone) = ("external.record", "external.tombstone");
+        let record = "external.record";
+        let tombstone = "external.tombstone";
         if self.default.is_none() && (accepts(record) || accepts(tombstone)) {
             self.default = self.target(record);
             self.tombstones = self.tombstones.take().or_else(|| self.target(tombstone));
@@ -340,9 +344,11 @@ impl Mapping {
                 (_, Some(key)) => aggregate_id(&key_text(key)),
                 (_, None) => aggregate_id(id.as_bytes()),
             }?;
-            let aggregate_type = self.aggregates.get(target.0.as_str()).cloned();
-            let aggregate_type =
-                aggregate_type.map_or_else(|| AggregateType::parse(EXTERNAL), Ok)?;
+            let aggregate_type = self
+                .aggregates
+                .get(target.0.as_str())
+                .cloned()
+                .map_or_else(|| AggregateType::parse(EXTERNAL), Ok)?;
             Ok::<_, IdentityError>(Event {
                 event_id: EventId::parse(id)?,
                 contract_id: target.0.clone(),

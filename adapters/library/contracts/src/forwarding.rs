@@ -48,7 +48,8 @@ pub(crate) fn adopt_trace_context(record: &mut Record) {
     let Some(captured) = record.captured() else {
         return;
     };
-    let (names, own) = ([TRACEPARENT.header, TRACESTATE.header], &record.headers);
+    let names = [TRACEPARENT.header, TRACESTATE.header];
+    let own = &record.headers;
     let valid = |[parent, state]: [Option<String>; 2]| {
         Some(normalize(parent.as_deref(), state.as_deref())).filter(|(parent, _)| parent.is_some())
     };

@@ -81,8 +81,11 @@ impl Lock {
             Ok(optional) => optional,
             Err(Findings(findings)) => return findings,
         };
-        let terms = contract.terms().map(|(name, value)| (name, Some(value)));
-        let terms = terms.into_iter().chain(optional.clone());
+        let terms = contract
+            .terms()
+            .map(|(name, value)| (name, Some(value)))
+            .into_iter()
+            .chain(optional.clone());
         terms
             .filter(|(name, now)| match *name {
                 TEXT_HASH => !self.has_schema(&stem, &contract.schema),
@@ -122,8 +125,9 @@ impl Lock {
         let new: Vec<_> = contracts.iter().filter(|contract| !self.has(&contract.stem())).collect();
         for contract in &new {
             let optional = optional_terms(folder, contract)?.into_iter();
-            let terms = contract.terms().into_iter();
-            let entry = terms
+            let entry = contract
+                .terms()
+                .into_iter()
                 .chain(optional.filter_map(|(name, value)| Some((name, value?))))
                 .chain(identity(&contract.schema).map(|hash| (JSON_HASH, hash)))
                 .map(|(name, value)| (name.to_owned(), value))
@@ -148,8 +152,11 @@ impl Lock {
 
 /// Re-indents JSON as `contracts add` writes it, keeping the order of members.
 fn as_generated(json: &str) -> String {
-    let (mut text, mut depth) = (String::new(), 0_usize);
-    let (mut in_string, mut escaped, mut opened) = (false, false, false);
+    let mut text = String::new();
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
+    let mut opened = false;
     let new_line = |text: &mut String, depth| text.extend(["\n", &"  ".repeat(depth)]);
     for next in json.chars() {
         if in_string {

@@ -143,7 +143,8 @@ impl Subscription {
             return Ok(Preparation::Ready);
         };
         let malformed = |reason: &str| DecodeError::Unreadable(reason.to_owned());
-        let (stored, text) = (captured.content, self.decode(record, &captured)?);
+        let stored = captured.content;
+        let text = self.decode(record, &captured)?;
         let (envelope, payload, data);
         captured.content = match (&text, stored) {
             (Some(json), _) => {
@@ -177,7 +178,8 @@ impl Subscription {
             data = found.map_err(malformed)?;
             captured.content = Content::Foreign(data.as_bytes());
         }
-        let (is_changed, mut is_by_rule) = (captured.content != stored, false);
+        let is_changed = captured.content != stored;
+        let mut is_by_rule = false;
         if let Content::Foreign(payload) = captured.content
             && (is_changed || record.headers.id.is_none() || self.mapping.ignores_id_header)
         {
@@ -193,22 +195,20 @@ impl Subscription {
         if let Some(hash) = twin_hash {
             add_header(record, TWIN_HASH_HEADER, &hash);
         }
-        Ok(match is_by_rule {
-            true => Preparation::IdentifiedByRule,
-            false => Preparation::Ready,
-        })
+        Ok(if is_by_rule { Preparation::IdentifiedByRule } else { Preparation::Ready })
     }
 
     fn check_size(&self, record: &Record) -> Result<(), DecodeError> {
         let bytes = record
             .captured()
             .map_or(record.value.len(), |captured| captured.value.map_or(0, <[u8]>::len));
-        match bytes > self.max_bytes {
-            true => Err(DecodeError::Unreadable(format!(
+        if bytes > self.max_bytes {
+            Err(DecodeError::Unreadable(format!(
                 "the record has {bytes} bytes, which exceeds the consumer's limit of {}",
                 self.max_bytes
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 
@@ -238,11 +238,10 @@ impl Subscription {
             .decoder()?
             .decode_from(topic, id, &body.concat())
             .map_err(|error| explain_value(error, captured))?;
-        match json.trim_start().starts_with('{') {
-            true => Ok(Some(json)),
-            false => Err(DecodeError::Unreadable(
-                "the record's decoded value is not an object".to_owned(),
-            )),
+        if json.trim_start().starts_with('{') {
+            Ok(Some(json))
+        } else {
+            Err(DecodeError::Unreadable("the record's decoded value is not an object".to_owned()))
         }
     }
 
@@ -353,7 +352,8 @@ impl Subscription {
 
     /// Checks a payload against its schema. Another producer's payload must be strict JSON only if it has a schema.
     fn validate(&self, event: &Event<'_>, parsed: Option<Value>) -> Result<(), Trouble> {
-        let (contract, version) = (event.contract_id.as_str(), event.payload_version.value());
+        let contract = event.contract_id.as_str();
+        let version = event.payload_version.value();
         let Some(versions) = self.versions(contract).filter(|all| !all.is_empty()) else {
             return Ok(());
         };

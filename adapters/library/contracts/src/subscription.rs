@@ -85,9 +85,10 @@ impl Subscription {
     #[doc(hidden)]
     pub fn id_rule(&self) -> Option<String> {
         let rule = self.mapping.id_rule.as_ref()?;
-        Some(match self.mapping.ignores_id_header {
-            true => format!("{rule}{IGNORES_ID_HEADER}"),
-            false => rule.to_string(),
+        Some(if self.mapping.ignores_id_header {
+            format!("{rule}{IGNORES_ID_HEADER}")
+        } else {
+            rule.to_string()
         })
     }
 

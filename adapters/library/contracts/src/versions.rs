@@ -30,9 +30,10 @@ impl std::fmt::Display for Verdict {
             Direction::Forward => "forward",
         };
         let claim = format!("{direction} compatible with version {}", self.previous);
-        match self.is_compatible() {
-            true => f.write_str(&claim),
-            false => write!(f, "not {claim}: {}", self.reasons.join("; ")),
+        if self.is_compatible() {
+            f.write_str(&claim)
+        } else {
+            write!(f, "not {claim}: {}", self.reasons.join("; "))
         }
     }
 }
@@ -50,7 +51,8 @@ pub(crate) fn compare(
     };
     let pairs = sorted.windows(2).filter(|pair| pair[0].id == pair[1].id);
     let verdicts = pairs.map(|pair| {
-        let (previous, next) = (parse(pair[0]), parse(pair[1]));
+        let previous = parse(pair[0]);
+        let next = parse(pair[1]);
         let encodings = registry_schema(folder, pair[0])?.zip(registry_schema(folder, pair[1])?);
         let verdict = |direction| {
             let mut reasons = incompatibilities(&previous, &next, direction);

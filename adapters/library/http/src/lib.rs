@@ -166,7 +166,8 @@ impl Client {
         let is_idempotent =
             request.method().is_idempotent() || request.extensions().get::<Idempotent>().is_some();
         let copy = is_idempotent.then(|| request.clone());
-        let (started, connections) = (Instant::now(), self.pool.connections());
+        let started = Instant::now();
+        let connections = self.pool.connections();
         let mut outcome = Outcome { pool: &self.pool, has_failed: true };
         let mut result = connections.request(request).await;
         if let Some(copy) = copy

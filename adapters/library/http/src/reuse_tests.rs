@@ -122,14 +122,18 @@ async fn reloads_the_cas_after_a_failed_handshake_and_periodically() {
     ] {
         BUNDLE.store(bundle, Ordering::SeqCst);
         client.pool.advance(age);
-        let (server, _) = listen(1, move |stream| match is_trusted {
-            true => drop(respond(secure(stream), 200, "")),
-            false => drop(std::io::Read::read(&mut secure(stream), &mut [0])),
+        let (server, _) = listen(1, move |stream| {
+            if is_trusted {
+                drop(respond(secure(stream), 200, ""))
+            } else {
+                drop(std::io::Read::read(&mut secure(stream), &mut [0]))
+            }
         });
         let result = get(&client, format!("https://{server}/")).await;
-        match is_trusted {
-            true => assert!(result.is_ok(), "{bundle}: {result:?}"),
-            false => assert!(matches!(result, Err(Error::Connect(_))), "{result:?}"),
+        if is_trusted {
+            assert!(result.is_ok(), "{bundle}: {result:?}");
+        } else {
+            assert!(matches!(result, Err(Error::Connect(_))), "{result:?}");
         }
     }
 }

@@ -39,10 +39,7 @@ impl Roots {
                 warn_of_block(number, "CA");
             }
         }
-        match roots.is_empty() {
-            true => Err(Error::Certificates),
-            false => Ok(Self::Private(roots)),
-        }
+        if roots.is_empty() { Err(Error::Certificates) } else { Ok(Self::Private(roots)) }
     }
 
     #[expect(deprecated, reason = "the alternative would link a third cryptography library")]

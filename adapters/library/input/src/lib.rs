@@ -71,7 +71,9 @@ impl Limit {
         if bytes <= self.bytes() {
             return Ok(());
         }
-        let (limit, name, remedy) = (self.mebibytes, self.name, self.remedy);
+        let limit = self.mebibytes;
+        let name = self.name;
+        let remedy = self.remedy;
         let message = format!("exceeds the limit of {limit} MiB for {name}; {remedy}");
         Err(io::Error::new(ErrorKind::FileTooLarge, message))
     }

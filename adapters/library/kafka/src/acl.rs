@@ -32,7 +32,8 @@ impl Connection {
         let producer = self
             .admin(Diagnostics::default())
             .map_err(|error| permanent(creation_failure(&error).reason))?;
-        let (client, mut writable) = (producer.client(), Vec::new());
+        let client = producer.client();
+        let mut writable = Vec::new();
         for topic in topics {
             let explain = |code| explain(topic, code);
             let allowed = match principal {

@@ -133,8 +133,8 @@ impl ClientWatch {
 
     /// Whether the client has ever reached another cluster. It may then send nothing, and its results do not count.
     pub fn is_foreign<C: ClientContext>(&self, client: &Client<C>) -> bool {
-        let (listed, actual) =
-            (self.cluster.id(Duration::ZERO).flatten(), cluster_id(client, Duration::ZERO));
+        let listed = self.cluster.id(Duration::ZERO).flatten();
+        let actual = cluster_id(client, Duration::ZERO);
         let mut state = lock(&self.state);
         if actual.is_some_and(|actual| {
             listed.iter().chain(&state.pinned).any(|expected| *expected != actual)
@@ -192,7 +192,9 @@ impl ClientWatch {
         turn.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             turn.tick().await;
-            let (watch, owner, topic) = (Arc::clone(self), owner.clone(), topic.to_owned());
+            let watch = Arc::clone(self);
+            let owner = owner.clone();
+            let topic = topic.to_owned();
             let check = move || {
                 owner.upgrade().is_none_or(|owner| watch.is_outdated(client(&owner), &topic))
             };
@@ -236,7 +238,8 @@ impl ClientWatch {
     fn check<C: ClientContext>(&self, client: &Client<C>, topic: &str) {
         let start = Instant::now();
         let metadata = self.metadata(client, topic, CHECK_TIMEOUT);
-        let (is_foreign, now) = (self.is_foreign(client), Instant::now());
+        let is_foreign = self.is_foreign(client);
+        let now = Instant::now();
         let brokers = metadata.as_ref().map_or(&[][..], |found| found.brokers());
         let mut state = lock(&self.state);
         if brokers.is_empty() {
@@ -279,7 +282,9 @@ impl ClientWatch {
         }
         let start = Instant::now();
         let _turn = self.confirming.lock().await;
-        let (watch, owner, topic) = (Arc::clone(self), Arc::clone(owner), topic.to_owned());
+        let watch = Arc::clone(self);
+        let owner = Arc::clone(owner);
+        let topic = topic.to_owned();
         let confirm = move || watch.confirm_leaders(client(&owner), &topic, &[partition], start);
         on_thread(confirm).await;
     }
@@ -348,7 +353,8 @@ impl ClientWatch {
     fn leaders(&self, topic: &str) -> Option<Leaders> {
         let known = || lock(&self.state).leaders.get(topic).cloned();
         known().or_else(|| {
-            let (config, context) = (self.login.client_config(), Diagnostics::default());
+            let config = self.login.client_config();
+            let context = Diagnostics::default();
             let fresh = self.login.create(&config, context, BaseConsumer::client).ok()?;
             self.metadata(fresh.client(), topic, LEADER_TIMEOUT).ok()?;
             let is_foreign = self.is_foreign(fresh.client());

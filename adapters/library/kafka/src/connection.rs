@@ -56,7 +56,8 @@ impl Connection {
     /// Whether both have the same brokers, timeout and login, so that they can share a client.
     #[doc(hidden)]
     pub fn is_same(&self, other: &Self) -> bool {
-        let (one, two) = (self.client_config(), other.client_config());
+        let one = self.client_config();
+        let two = other.client_config();
         // The map masks secrets, so only its keys are used.
         let mut keys = one.config_map().into_keys().chain(two.config_map().into_keys());
         keys.all(|key| one.get(key) == two.get(key))

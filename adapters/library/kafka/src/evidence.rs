@@ -76,9 +76,10 @@ impl Evidence {
         trusted: &[String],
         environment: &str,
     ) -> Result<Self, EvidenceError> {
-        let keys =
-            (1..).zip(trusted).map(|(number, line)| key(line).ok_or(EvidenceError::Key(number)));
-        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let keys = (1..)
+            .zip(trusted)
+            .map(|(number, line)| key(line).ok_or(EvidenceError::Key(number)))
+            .collect::<Result<Vec<_>, _>>()?;
         let signed =
             |key: &Vec<u8>| UnparsedPublicKey::new(&ED25519, key).verify(document, signature);
         if !keys.iter().any(|key| signed(key).is_ok()) {

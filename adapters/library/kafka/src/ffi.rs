@@ -62,7 +62,8 @@ pub fn broker_words(_: &BorrowedMessage<'_>) -> Option<String> {
 pub fn last_header<'m>(message: &'m BorrowedMessage<'_>, name: &str) -> Option<&'m [u8]> {
     let name = CString::new(name).ok()?;
     let mut headers: *mut rd_kafka_headers_t = std::ptr::null_mut();
-    let (mut value, mut size): (*const c_void, _) = (std::ptr::null(), 0_usize);
+    let mut value: *const c_void = std::ptr::null();
+    let mut size = 0_usize;
     // SAFETY: the message outlives the calls and keeps ownership of the header list. The name is NUL-terminated, and
     // all out-pointers are valid.
     let found = unsafe {
@@ -188,9 +189,9 @@ impl AdminRequest {
         let start = Instant::now();
         // The first answers can come from bootstrap addresses, which have no broker id.
         for _ in 0..5 {
-            let metadata = client.fetch_metadata(topic, timeout.saturating_sub(start.elapsed()));
-            let metadata =
-                metadata.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
+            let metadata = client
+                .fetch_metadata(topic, timeout.saturating_sub(start.elapsed()))
+                .map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))?;
             let id = metadata.orig_broker_id();
             if metadata.brokers().iter().any(|broker| broker.id() == id) {
                 let request = Self::new(client, kind, timeout)?;
@@ -214,8 +215,8 @@ impl AdminRequest {
         // SAFETY: the queue is alive, and polling transfers ownership of the event.
         unsafe {
             let event = rd_kafka_queue_poll(self.queue.pointer, self.timeout);
-            let event = Owned::take(event, rd_kafka_event_destroy);
-            let event = event.map_err(|_| Code::OperationTimedOut)?;
+            let event =
+                Owned::take(event, rd_kafka_event_destroy).map_err(|_| Code::OperationTimedOut)?;
             code::of_event(event.pointer).check()?;
             Ok(event)
         }
@@ -285,7 +286,8 @@ unsafe fn topic_of(topic: *const rd_kafka_TopicDescription_t) -> Result<Describe
         let partitions = rd_kafka_TopicDescription_partitions(topic, &raw mut count);
         let partitions = list(partitions, count).iter().map(|partition| {
             let partition = *partition;
-            let (mut replicas, mut in_sync) = (0, 0);
+            let mut replicas = 0;
+            let mut in_sync = 0;
             rd_kafka_TopicPartitionInfo_replicas(partition, &raw mut replicas);
             rd_kafka_TopicPartitionInfo_isr(partition, &raw mut in_sync);
             let leader = rd_kafka_TopicPartitionInfo_leader(partition);
@@ -383,8 +385,8 @@ unsafe fn settings_of(resource: *const rd_kafka_ConfigResource_t) -> Settings {
     // SAFETY: guaranteed by the caller; the out-pointer is valid, and a value may be absent.
     unsafe {
         let entries = rd_kafka_ConfigResource_configs(resource, &raw mut count);
-        let entries = list(entries, count).iter();
-        entries
+        list(entries, count)
+            .iter()
             .filter_map(|entry| {
                 let name = text(rd_kafka_ConfigEntry_name(*entry))?;
                 Some((name, text(rd_kafka_ConfigEntry_value(*entry))?))
@@ -424,7 +426,8 @@ pub(crate) fn send_with_header<C: ClientContext>(
     // client takes ownership of the headers when it accepts the record.
     unsafe {
         let headers = rd_kafka_headers_new(1);
-        let (key, text) = (name.as_ptr().cast(), value.as_ptr().cast());
+        let key = name.as_ptr().cast();
+        let text = value.as_ptr().cast();
         let added = rd_kafka_header_add(headers, key, length(name), text, length(value));
         assert_eq!(added, OK);
         let sent = rd_kafka_producev(

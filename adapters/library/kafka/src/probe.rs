@@ -89,7 +89,8 @@ impl Connection {
     /// # Errors
     /// The rejected login, the missing topic or ACL, or `BROKER_UNAVAILABLE`.
     pub fn probe(&self, topic: &str, access: Access) -> Result<(), Failure> {
-        let (start, diagnostics) = (Instant::now(), Diagnostics::default());
+        let start = Instant::now();
+        let diagnostics = Diagnostics::default();
         let producer = self.admin(diagnostics.clone()).map_err(|error| creation_failure(&error))?;
         while let Err(error) = producer.client().fetch_metadata(Some(topic), ATTEMPT) {
             if let Some(rejection) = diagnostics.rejection(start) {

@@ -116,7 +116,8 @@ impl Authorities {
             let certificate =
                 Certificate::from_pem(block).map_err(|_| MaterialError::Malformed(index + 1))?;
             let validity = certificate.tbs_certificate.validity;
-            let (from, until) = (instant(&validity.not_before), instant(&validity.not_after));
+            let from = instant(&validity.not_before);
+            let until = instant(&validity.not_after);
             if from <= now.plus(Self::CLOCK_BOUND) && now <= until {
                 expire_at =
                     Some(expire_at.map_or(until, |first: DatabaseInstant| first.min(until)));

@@ -104,17 +104,17 @@ impl AuditResults {
 
     /// The approval of the row with this number.
     pub fn approval(&self, number: i64) -> Option<&Approval> {
-        let mut approvals = self.extra.approvals.iter();
-        approvals.find(|approval| approval.number == number)
+        self.extra.approvals.iter().find(|approval| approval.number == number)
     }
 }
 
 impl fmt::Display for Approval {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let given = self.approved_by.iter();
-        let given = given.map(|approver| format!("approved by {approver}"));
-        let typed = self.unverified_reference.iter();
-        let typed = typed.map(|text| format!("unverified approval reference \"{text}\""));
+        let given = self.approved_by.iter().map(|approver| format!("approved by {approver}"));
+        let typed = self
+            .unverified_reference
+            .iter()
+            .map(|text| format!("unverified approval reference \"{text}\""));
         out.write_str(&given.chain(typed).collect::<Vec<_>>().join("; "))
     }
 }

@@ -135,7 +135,8 @@ impl BulkDetails {
         fn only(values: Option<&[String]>) -> Option<&String> {
             values.filter(|all| all.len() == 1)?.first()
         }
-        let (events, extra) = (&self.events, &self.extra);
+        let events = &self.events;
+        let extra = &self.extra;
         let requested_at = extra.requested.as_ref().map(|request| &request.at);
         let members = [
             ("state", events.state.as_ref()),

@@ -272,8 +272,7 @@ query_parameters!(TailQuery);
 impl HistoryPage {
     /// Gives each event its outcomes.
     pub fn new(page: FoundPage, outcomes: &[ConsumerOutcome], erased: Vec<ErasedEvents>) -> Self {
-        let events = page.events.into_iter();
-        let events = events.map(|event| HistoryLine::new(event, outcomes));
+        let events = page.events.into_iter().map(|event| HistoryLine::new(event, outcomes));
         Self {
             events: events.collect(),
             next_cursor: page.next.map(|next| next.to_string()),
@@ -386,7 +385,8 @@ impl EventTimeline {
         approvals: &[Approval],
         outcomes: &[ConsumerOutcome],
     ) -> Self {
-        let (notes, records) = (EventNotes::default(), BTreeMap::new());
+        let notes = EventNotes::default();
+        let records = BTreeMap::new();
         Self::with_failures(event_id, details, history, approvals, outcomes, notes, records)
     }
 
@@ -412,7 +412,8 @@ impl EventTimeline {
             };
             (at, entry)
         };
-        let (appended, user) = ("appended".to_owned(), details.created_by.clone());
+        let appended = "appended".to_owned();
+        let user = details.created_by.clone();
         let mut steps = vec![entry(details.created_at, "append", appended, user)];
         for attempt in &history.attempts {
             let what = HistoryEntry::from(attempt.clone()).what;

@@ -126,7 +126,8 @@ impl Republish {
             filter if filter.is_empty() => "the filter".to_owned(),
             filter => filter,
         };
-        let (selected, later) = (self.selected, matched.saturating_sub(self.selected));
+        let selected = self.selected;
+        let later = matched.saturating_sub(self.selected);
         let scope = format!("{selected} matching {filter}, and {later} that followed them");
         match self.past_horizon {
             0 => scope,

@@ -160,10 +160,15 @@ impl From<Status> for DeploymentStatus {
     fn from(Status { snapshot, problems }: Status) -> Self {
         let (notices, problems): (Vec<_>, Vec<_>) =
             problems.into_iter().partition(|one| one.severity == Severity::Notice);
-        let destinations = snapshot.deployment.inventory.destinations.iter();
-        let destinations = destinations.map(|one| destination(one, &snapshot));
-        let destinations = destinations.collect();
-        let (outbox, deployment) = (snapshot.outbox, snapshot.deployment);
+        let destinations = snapshot
+            .deployment
+            .inventory
+            .destinations
+            .iter()
+            .map(|one| destination(one, &snapshot))
+            .collect();
+        let outbox = snapshot.outbox;
+        let deployment = snapshot.deployment;
         let contracts = (deployment.inventory.contracts.into_iter()).map(|one| ContractLine {
             name: one.name,
             version: one.version,
@@ -180,8 +185,10 @@ impl From<Status> for DeploymentStatus {
             quarantined: one.quarantined,
         });
         let subscriptions = snapshot.subscriptions.into_iter().map(|one| {
-            let mut retries = deployment.inventory.retries.iter();
-            let oldest = retries
+            let oldest = deployment
+                .inventory
+                .retries
+                .iter()
                 .find(|retry| retry.subscription == one.consumer && retry.topic == one.topic);
             let mut line = SubscriptionLine {
                 oldest_retry_seconds: oldest.map(|retry| retry.seconds),
@@ -251,7 +258,8 @@ fn relay(relay: LiveRelay) -> RelayLine {
 }
 
 fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> DestinationLine {
-    let (name, depth) = (&destination.name, &snapshot.deployment.depth);
+    let name = &destination.name;
+    let depth = &snapshot.deployment.depth;
     let relays = snapshot.relays_of(name).count();
     let findings = snapshot.relays_of(name).flat_map(|relay| &relay.findings);
     let is_stalled = findings

@@ -375,17 +375,16 @@ impl EventDetails {
     /// Merges delivery attempts and operator actions into one history.
     pub fn new(event_id: &EventId, details: ports::EventDetails, history: EventHistory) -> Self {
         let compensating = history.compensating().map(|event| event.to_string());
-        let attempts = history.attempts.into_iter();
-        let attempts = attempts.map(|one| (one.sent_at, HistoryEntry::from(one)));
-        let decisions = history.decisions.into_iter();
-        let decisions = decisions.map(|one| (one.acted_at, HistoryEntry::from(one)));
+        let attempts =
+            history.attempts.into_iter().map(|one| (one.sent_at, HistoryEntry::from(one)));
+        let decisions =
+            history.decisions.into_iter().map(|one| (one.acted_at, HistoryEntry::from(one)));
         let mut entries: Vec<_> = attempts.chain(decisions).collect();
         entries.sort_by_key(|(at, _)| *at);
         let (contract, payload_version) = details.contract;
         let is_pending = details.standing.state == State::Ready;
         let kept_back = history.kept_back.filter(|_| is_pending);
-        let failure = details.failure.as_ref();
-        let failure = failure.filter(|_| details.standing.state.is_trouble());
+        let failure = details.failure.as_ref().filter(|_| details.standing.state.is_trouble());
         Self {
             event_id: event_id.to_string(),
             state: details.standing.state.to_string(),

@@ -153,7 +153,9 @@ impl Callback {
     }
 
     fn request(&self, event: &Received) -> Request<Vec<u8>> {
-        let (id, time, record) = (event.event_id.as_str(), now().as_secs(), &event.record);
+        let id = event.event_id.as_str();
+        let time = now().as_secs();
+        let record = &event.record;
         let body = event.envelope(&self.destination);
         // Receivers deduplicate on `webhook-id`.
         let mut request = Request::post(&self.url)
@@ -186,9 +188,10 @@ impl Endpoint for Callback {
             match timeout(self.timeout, self.client.send(self.request(event))).await {
                 Ok(Ok(mut answer)) => {
                     let status = answer.status();
-                    let failure = match status.is_success() {
-                        true => None,
-                        false => Some(response::read(&mut answer, now()).await),
+                    let failure = if status.is_success() {
+                        None
+                    } else {
+                        Some(response::read(&mut answer, now()).await)
                     };
                     // Reading the body to its end lets the connection be reused.
                     let rest = Limited::new(answer.into_body(), DRAIN_BYTES).collect();

@@ -18,7 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let bundle = Bundle::read(folder.path())?;
         let between = processor()?;
         let proof = bundle.check(&Options::default())?;
-        let (read, proved) = (between - start, processor()? - between);
+        let read = between - start;
+        let proved = processor()? - between;
         assert!(proof.to_string().starts_with(&format!("{contracts} contracts")));
         println!("{contracts:9}  {:8}  {read:6.2}  {proved:7.2}", contracts * 10);
     }
@@ -46,8 +47,11 @@ fn write(folder: &Path, contracts: usize) -> std::io::Result<()> {
 }
 
 fn contract(at: usize, next: Option<&str>) -> Result<String, std::fmt::Error> {
-    let (mut channels, mut operations, mut links) = (String::new(), String::new(), String::new());
-    let (mut parameters, mut profile) = (String::new(), String::new());
+    let mut channels = String::new();
+    let mut operations = String::new();
+    let mut links = String::new();
+    let mut parameters = String::new();
+    let mut profile = String::new();
     let before = at.checked_sub(1);
     for number in 0..5 {
         let ends = [("out", Some(at), "send"), ("in", before, "receive")];

@@ -83,7 +83,8 @@ pub struct Locked {
 impl Bundle {
     /// Reads a directory and validates each document against its schema.
     pub fn read(folder: &Path) -> Result<Self, Refused> {
-        let (mut findings, mut paths) = (Findings::default(), Findings::default());
+        let mut findings = Findings::default();
+        let mut paths = Findings::default();
         let unusable = |error| Refused::Folder(folder.to_owned(), error);
         let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
         Self::parse(folder, files, findings, paths)
@@ -127,9 +128,13 @@ impl Bundle {
         let mut findings = Findings::default();
         lock::contents(self, previous, &mut findings);
         self.refuse(findings, true)?;
-        let entries = self.files.0.keys().filter(|path| *path != LOCK);
-        let mut entries: BTreeMap<String, String> =
-            entries.filter_map(|path| Some((path.clone(), self.files.sha256(path)?))).collect();
+        let mut entries: BTreeMap<String, String> = self
+            .files
+            .0
+            .keys()
+            .filter(|path| *path != LOCK)
+            .filter_map(|path| Some((path.clone(), self.files.sha256(path)?)))
+            .collect();
         for (path, text) in validate::PROFILE {
             entries.insert(path.to_owned(), crate::files::sha256(text.as_bytes()));
         }
@@ -225,8 +230,10 @@ fn application(documents: &Documents, path: &str, findings: &mut Findings) -> Op
     if !errors.is_empty() {
         return None;
     }
-    let server = extension.pointer("/deployment/minimumServerVersion");
-    let server = server.and_then(|version| version.as_str()).unwrap_or_default();
+    let server = extension
+        .pointer("/deployment/minimumServerVersion")
+        .and_then(|version| version.as_str())
+        .unwrap_or_default();
     let server: Vec<u32> = server.split('.').filter_map(|part| part.parse().ok()).collect();
     if server < OLDEST_SERVER.to_vec() {
         let at = "/x-nats-contract/deployment/minimumServerVersion";
@@ -289,8 +296,10 @@ impl Proof {
 
 impl std::fmt::Display for Proof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let counts = self.counts.iter().filter(|(count, _)| *count > 0);
-        let counts: Vec<_> = counts
+        let counts: Vec<_> = self
+            .counts
+            .iter()
+            .filter(|(count, _)| *count > 0)
             .map(|(count, name)| format!("{count} {name}{}", if *count == 1 { "" } else { "s" }))
             .collect();
         write!(f, "{}: verified offline", counts.join(", "))?;

@@ -137,7 +137,8 @@ impl Command {
     }
 
     fn execute(self, json: bool) -> Result<Report, Refused> {
-        let (mut passed, mut warnings) = (true, Vec::new());
+        let mut passed = true;
+        let mut warnings = Vec::new();
         let mut verify = |bundle: &Bundle, options: &Options<'_>| {
             warnings = bundle.warnings();
             bundle.check(options)
@@ -267,7 +268,9 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
 fn lock(bundle: &Path, previous: Option<&Path>, json: bool) -> Result<String, Refused> {
     let bundle = Bundle::read(bundle)?;
     let locked = bundle.lock(previous.map(Bundle::read).transpose()?.as_ref())?;
-    let (path, files, sha256) = (locked.path.display(), locked.files, &locked.sha256);
+    let path = locked.path.display();
+    let files = locked.files;
+    let sha256 = &locked.sha256;
     Ok(if json {
         serde_json::json!({"path": path.to_string(), "files": files, "sha256": sha256}).to_string()
     } else {
@@ -296,9 +299,12 @@ fn write(out: &Path, files: &[Generated]) -> Result<Vec<String>, Refused> {
 }
 
 fn rows<T: Display + Serialize>(rows: &[T], json: bool) -> Vec<String> {
-    let render = |row: &T| match json {
-        true => serde_json::to_string(row).expect("a row has only string keys"),
-        false => row.to_string(),
+    let render = |row: &T| {
+        if json {
+            serde_json::to_string(row).expect("a row has only string keys")
+        } else {
+            row.to_string()
+        }
     };
     rows.iter().map(render).collect()
 }

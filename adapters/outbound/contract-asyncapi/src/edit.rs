@@ -37,7 +37,8 @@ pub(crate) fn replace(text: &str, changes: &[(String, String)]) -> Option<String
         edits.push((begin, begin + length, format!("{quote}{new}{quote}")));
     }
     edits.sort();
-    let (mut edited, mut done) = (String::new(), 0);
+    let mut edited = String::new();
+    let mut done = 0;
     for (begin, end, new) in edits {
         edited.extend([text.get(done..begin)?, &new]);
         done = end;

@@ -51,7 +51,8 @@ impl<'a> Source<'a> {
                     Some("integer") => Some("number"),
                     kind => kind,
                 };
-                let (one, other) = (kind(source), kind(destination));
+                let one = kind(source);
+                let other = kind(destination);
                 match identities {
                     [Ok(one), Ok(other)] if one == other => Fit::Yes,
                     _ if one.is_some() && other.is_some() && one != other => Fit::Never,

@@ -27,10 +27,12 @@ struct Pin {
 /// # Errors
 /// If the folder cannot be read or written, or a value cannot be edited in place. In the second case nothing is written.
 pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
-    let (mut sizes, mut paths) = (Findings::default(), Findings::default());
+    let mut sizes = Findings::default();
+    let mut paths = Findings::default();
     let mut files = Files::open(folder, &mut sizes, &mut paths)
         .map_err(|error| Refused::Folder(folder.to_owned(), error))?;
-    let (mut pins, mut versions) = (BTreeMap::new(), BTreeMap::new());
+    let mut pins = BTreeMap::new();
+    let mut versions = BTreeMap::new();
     for path in files.0.keys().filter(|path| is_application(path)) {
         if let Some(document) = files.text(path).and_then(edit::parse) {
             let version = document.pointer("/info/version").and_then(Value::as_str);
@@ -38,11 +40,13 @@ pub fn update_imports(folder: &Path) -> Result<Vec<String>, Refused> {
             pins.insert(path.clone(), pins_of(&document));
         }
     }
-    let (mut changed, mut findings) = (Vec::new(), Findings::default());
+    let mut changed = Vec::new();
+    let mut findings = Findings::default();
     for path in imported_first(&pins) {
         let mut changes = Vec::new();
         for pin in &pins[path] {
-            let (digest, version) = (files.sha256(&pin.path), versions.get(&pin.path).cloned());
+            let digest = files.sha256(&pin.path);
+            let version = versions.get(&pin.path).cloned();
             for (field, pinned, actual) in
                 [("sha256", Some(&pin.sha256), digest), ("version", pin.version.as_ref(), version)]
             {
@@ -99,7 +103,8 @@ fn pins_of(document: &Value) -> Vec<Pin> {
 
 /// Orders contracts after those that they import, because an edit changes a contract's own digest.
 fn imported_first(pins: &BTreeMap<String, Vec<Pin>>) -> Vec<&str> {
-    let (mut order, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut order = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut stack: Vec<_> = pins.keys().map(|path| (path.as_str(), false)).collect();
     while let Some((path, visited)) = stack.pop() {
         if visited {

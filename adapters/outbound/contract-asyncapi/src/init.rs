@@ -26,7 +26,8 @@ const STARTER: [(&str, &str); 4] = [
 pub fn init(folder: &Path) -> Result<Vec<String>, Refused> {
     let unusable = |error| Refused::Folder(folder.to_owned(), error);
     std::fs::create_dir_all(folder).map_err(unusable)?;
-    let (mut findings, mut paths) = (Findings::default(), Findings::default());
+    let mut findings = Findings::default();
+    let mut paths = Findings::default();
     let files = Files::open(folder, &mut findings, &mut paths).map_err(unusable)?;
     let empty = files.0.is_empty() && findings.is_empty();
     let written = if empty {
@@ -117,8 +118,10 @@ fn with_profile(root: &Node<'_>, text: &str) -> Option<String> {
     let mut lines = Vec::new();
     if root.value.get("id").is_none() {
         let title = root.value["info"]["title"].as_str().unwrap_or_default();
-        let words = title.split(|next: char| !next.is_ascii_alphanumeric());
-        let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+        let words: Vec<_> = title
+            .split(|next: char| !next.is_ascii_alphanumeric())
+            .filter(|word| !word.is_empty())
+            .collect();
         let name = match words.join("-").to_lowercase() {
             name if name.is_empty() => "application".to_owned(),
             name => name,

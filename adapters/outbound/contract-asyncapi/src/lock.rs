@@ -129,8 +129,7 @@ fn identities(bundle: &Bundle) -> BTreeMap<(&str, &str), String> {
 impl Bundle {
     /// Each application's file, id and version.
     fn applications(&self) -> impl Iterator<Item = (&str, (&str, &str))> {
-        let documents = self.documents.0.iter();
-        let applications = documents.filter(|(path, _)| is_application(path));
+        let applications = self.documents.0.iter().filter(|(path, _)| is_application(path));
         applications.filter_map(|(path, document)| {
             let text = |pointer| document.pointer(pointer)?.as_str();
             Some((path.as_str(), (text("/id")?, text("/info/version")?)))

@@ -124,8 +124,8 @@ impl<'m> OperationRef<'m, '_> {
 
     /// Whether the reply goes to an address that comes with the request.
     pub(crate) fn has_native_reply(&self) -> bool {
-        let channel = self.operation.reply_channel();
-        let channel = channel.and_then(|name| self.contract.channels.get(name));
+        let channel =
+            self.operation.reply_channel().and_then(|name| self.contract.channels.get(name));
         channel.is_some_and(|channel| channel.address.is_none())
     }
 }

@@ -207,8 +207,7 @@ impl Interaction {
 
     /// The pointer of a payload binding that contains this field.
     pub(crate) fn bound_parent(&self, pointer: &str) -> Option<&String> {
-        let mut bound = self.bindings.payload.keys();
-        bound.find(|parent| pointer.starts_with(&format!("{parent}/")))
+        self.bindings.payload.keys().find(|parent| pointer.starts_with(&format!("{parent}/")))
     }
 }
 

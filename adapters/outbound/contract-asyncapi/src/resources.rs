@@ -138,7 +138,8 @@ fn named(
     consumer: &Consumer<'_>,
     values: &BTreeMap<String, Vec<String>>,
 ) -> Result<Vec<(String, String)>, ResourcesError> {
-    let (name, filter) = (consumer.name(), consumer.filter());
+    let name = consumer.name();
+    let filter = consumer.filter();
     let placeholder = name.split_once('{').and_then(|(_, rest)| rest.split_once('}'));
     let Some((parameter, _)) = placeholder else {
         return Ok(vec![(name.to_owned(), filter.to_owned())]);

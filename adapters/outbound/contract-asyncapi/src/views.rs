@@ -135,7 +135,8 @@ impl Bundle {
 
     /// Lists the changes in a newer bundle.
     pub fn changes(&self, newer: &Self) -> Result<Vec<Change>, Refused> {
-        let (old, new) = (self.draft()?, newer.draft()?);
+        let old = self.draft()?;
+        let new = newer.draft()?;
         // A bundle may hold several versions of a contract. Those are matched by version too.
         let mut several = BTreeSet::new();
         for model in [&old, &new] {
@@ -143,13 +144,19 @@ impl Bundle {
             let ids = model.contracts.iter().map(|contract| contract.id);
             several.extend(ids.filter(|id| !seen.insert(*id)));
         }
-        let named = |contract: &Contract<'_>| match several.contains(contract.id) {
-            true => format!("{} {}", contract.id, contract.version),
-            false => contract.id.to_owned(),
+        let named = |contract: &Contract<'_>| {
+            if several.contains(contract.id) {
+                format!("{} {}", contract.id, contract.version)
+            } else {
+                contract.id.to_owned()
+            }
         };
         let [before, after] = [&old, &new].map(|model| {
-            let contracts = model.contracts.iter();
-            contracts.map(|contract| (named(contract), contract)).collect::<BTreeMap<_, _>>()
+            model
+                .contracts
+                .iter()
+                .map(|contract| (named(contract), contract))
+                .collect::<BTreeMap<_, _>>()
         });
         let mut changes = Vec::new();
         let mut add = |breaks, subject: &str, text: String| {
@@ -184,7 +191,8 @@ impl Bundle {
                     _ => add(false, &subject, "added".to_owned()),
                 }
             }
-            let (one, other) = (settings(&old, one), settings(&new, other));
+            let one = settings(&old, one);
+            let other = settings(&new, other);
             for resource in one.keys().chain(other.keys()).collect::<BTreeSet<_>>() {
                 let texts = match (one.get(resource), other.get(resource)) {
                     (Some(one), Some(other)) => changed_fields(one, other),
@@ -210,7 +218,9 @@ impl Bundle {
             .map(|(position, contract)| (contract.file, format!("app{position}")))
             .collect();
         for contract in &model.contracts {
-            let (name, id, version) = (&names[contract.file], contract.id, contract.version);
+            let name = &names[contract.file];
+            let id = contract.id;
+            let version = contract.version;
             lines.push(format!("  {name}[\"{} {version}\"]", quoted(id)));
         }
         let linked = linked(&model);
@@ -241,7 +251,8 @@ fn differences(
     old: (&Model<'_>, &OperationRef<'_, '_>),
     new: (&Model<'_>, &OperationRef<'_, '_>),
 ) -> Vec<String> {
-    let ((before, one), (after, other)) = (old, new);
+    let (before, one) = old;
+    let (after, other) = new;
     let mut texts = Vec::new();
     if one.operation.sends != other.operation.sends {
         texts.push("direction changed".to_owned());

@@ -68,8 +68,9 @@ pub fn export_valid(
         OpenedFile::open(from, Access::Read).map_err(ExportError::Open)?;
     let file = Arc::new(file);
     let _lock = Lock::take(Arc::clone(&file), from, Access::Read).map_err(ExportError::Open)?;
-    let length = file.metadata().map(|metadata| metadata.len());
-    let length = length
+    let length = file
+        .metadata()
+        .map(|metadata| metadata.len())
         .map_err(|source| ExportError::Open(OpenError::Open { path: from.to_owned(), source }))?;
     let unwritten = |source| ExportError::Write { path: to.to_owned(), source };
     if fs::symlink_metadata(to).is_ok() {

@@ -45,7 +45,8 @@ impl Limits {
         max_batch_bytes: usize,
         max_queued_records: usize,
     ) -> Result<Limits, InvalidLimit> {
-        let (any, fitting) = (1..=usize::MAX, MAX_RECORD_BYTES..=MAX_BATCH_BYTES);
+        let any = 1..=usize::MAX;
+        let fitting = MAX_RECORD_BYTES..=MAX_BATCH_BYTES;
         for (name, value, possible) in [
             ("max_batch_records", max_batch_records, &any),
             ("max_batch_bytes", max_batch_bytes, &fitting),

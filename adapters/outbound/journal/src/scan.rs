@@ -136,8 +136,7 @@ impl<S: Source> Scanner<S> {
         };
         let parsed = record::parse(record).map_err(reject)?;
         let broken = |source| reject(Fault::Integrity(IntegrityError::Chain(source)));
-        let sequence = self.head.next_sequence().ok_or(ChainBreak::Exhausted);
-        let sequence = sequence.map_err(broken)?;
+        let sequence = self.head.next_sequence().ok_or(ChainBreak::Exhausted).map_err(broken)?;
         let head = self.head.accept(&parsed.link).map_err(broken)?;
         if let Schemas::Registry(registry) = &self.schemas {
             registry

@@ -105,15 +105,17 @@ impl ConnectClient {
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
-        let request = request.body(body.unwrap_or_default());
-        let request = request.map_err(|error| ConnectError::Rejected(error.to_string()))?;
+        let request = request
+            .body(body.unwrap_or_default())
+            .map_err(|error| ConnectError::Rejected(error.to_string()))?;
         let host = self.client.route(request.uri());
         let timeout = if method == "GET" { READ_TIMEOUT } else { WRITE_TIMEOUT };
         let started = Instant::now();
         let response = loop {
-            let response = self.client.fetch(request.clone(), MAX_RESPONSE_BYTES, timeout).await;
-            let response = response
-                .map_err(|error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))))?;
+            let response =
+                self.client.fetch(request.clone(), MAX_RESPONSE_BYTES, timeout).await.map_err(
+                    |error| ConnectError::Unavailable(format!("{host}: {}", chain(&error))),
+                )?;
             if !is_rebalancing(&response) || started.elapsed() >= REBALANCE_LIMIT {
                 break response;
             }
@@ -199,7 +201,8 @@ impl KafkaConnect for ConnectClient {
     async fn set_offset(&self, name: &str, offset: &SourceOffset) -> Result<(), ConnectError> {
         let SourceOffset { partition, offset } = offset;
         let body = serde_json::json!({ "offsets": [{ "partition": partition, "offset": offset }] });
-        let (path, body) = (connector(name, "/offsets"), body.to_string().into_bytes());
+        let path = connector(name, "/offsets");
+        let body = body.to_string().into_bytes();
         let response = self.send_body("PATCH", &path, Some(body), None).await?;
         (response.map(drop)).ok_or_else(|| ConnectError::NotFound(name.to_owned()))
     }

@@ -67,8 +67,7 @@ struct ValidatedValue {
 
 impl From<Config> for ConnectorConfig {
     fn from(config: Config) -> Self {
-        let properties = config.0.into_iter();
-        properties.filter_map(|(key, value)| Some((key, value?))).collect()
+        config.0.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()
     }
 }
 

@@ -153,9 +153,10 @@ impl ClusterStatus {
 
     /// The request timeout of the next probe, given the configured one.
     pub(crate) fn probe_timeout(&self, request: Duration) -> Duration {
-        match self.last_probe_failed.load(Ordering::Relaxed) {
-            true => request.max(PROBE_TIMEOUT),
-            false => PROBE_TIMEOUT,
+        if self.last_probe_failed.load(Ordering::Relaxed) {
+            request.max(PROBE_TIMEOUT)
+        } else {
+            PROBE_TIMEOUT
         }
     }
 
@@ -203,7 +204,8 @@ impl ClusterStatus {
 impl View {
     /// Asks the brokers about every bound topic. Blocks.
     pub(crate) fn probe(producer: &Producer, setup: &Setup, timeout: Duration) -> Self {
-        let (configuration, options) = (&setup.configuration, &setup.options);
+        let configuration = &setup.configuration;
+        let options = &setup.options;
         let since = Instant::now();
         let topics: Vec<_> =
             configuration.destinations.values().map(|one| one.topic.as_str()).collect();
@@ -227,8 +229,9 @@ impl View {
                     .destinations
                     .iter()
                     .map(|(destination, binding)| {
-                        let topic = found.remove(&binding.topic);
-                        let topic = topic.unwrap_or_else(|| Err(unbound(destination)));
+                        let topic = found
+                            .remove(&binding.topic)
+                            .unwrap_or_else(|| Err(unbound(destination)));
                         (
                             destination.clone(),
                             topic.and_then(|topic| partitions(binding, &topic, options)),
@@ -263,11 +266,13 @@ impl View {
 
     fn first_failure(&self) -> Option<&Failure> {
         let topics = self.topics.values();
-        let partitions = topics.clone().filter_map(|topic| topic.as_ref().ok());
-        let partitions = partitions.flat_map(BTreeMap::values).filter_map(|one| one.as_ref().err());
+        let partitions = topics
+            .clone()
+            .filter_map(|topic| topic.as_ref().ok())
+            .flat_map(BTreeMap::values)
+            .filter_map(|one| one.as_ref().err());
         let topics = topics.filter_map(|topic| topic.as_ref().err());
-        let brokers = self.brokers.as_ref().err().into_iter();
-        brokers.chain(topics).chain(partitions).next()
+        self.brokers.as_ref().err().into_iter().chain(topics).chain(partitions).next()
     }
 }
 
@@ -291,8 +296,11 @@ fn warnings(configuration: &Configuration, options: &Options, found: &Topics) ->
         let warnings = options.durability_of(name).warnings(topic);
         (!warnings.is_empty()).then(|| warnings.join("; "))
     };
-    let destinations = configuration.destinations.iter();
-    destinations.filter_map(|(id, binding)| Some((id.clone(), of_topic(&binding.topic)?))).collect()
+    configuration
+        .destinations
+        .iter()
+        .filter_map(|(id, binding)| Some((id.clone(), of_topic(&binding.topic)?)))
+        .collect()
 }
 
 fn partitions(

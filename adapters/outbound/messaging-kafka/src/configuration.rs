@@ -94,7 +94,8 @@ impl Configuration {
     pub(crate) fn client_config(&self, role: Role, compression: Compression) -> ClientConfig {
         let millis = |duration: Duration| duration.as_millis().to_string();
         let limits = self.destinations.values().map(|binding| binding.message_bytes);
-        let (smallest, largest) = (limits.clone().min(), limits.max());
+        let smallest = limits.clone().min();
+        let largest = limits.max();
         let largest = largest.unwrap_or(TopicBinding::MESSAGE_BYTES);
         // The broker rejects a whole batch that exceeds the topic's limit. 1 KiB is reserved for framing.
         let batch =

@@ -136,7 +136,8 @@ impl Kafka {
     /// The brokers are unavailable or do not have the topic.
     pub async fn identify(&self, topic: &str) -> Result<TopicIdentity, Failure> {
         self.parts.cluster.reachable()?;
-        let (producer, topic) = (self.parts.producer(Role::MAIN)?, topic.to_owned());
+        let producer = self.parts.producer(Role::MAIN)?;
+        let topic = topic.to_owned();
         let timeout = self.parts.cluster.probe_timeout(Duration::ZERO);
         let identify = move || {
             let (identity, _) = library_kafka::identify(producer.client(), &topic, timeout)?;
@@ -172,8 +173,12 @@ impl Kafka {
     /// Each destination with its topic, as last configured.
     pub fn destination_topics(&self) -> Vec<(String, String)> {
         let setup = self.parts.setup();
-        let destinations = setup.configuration.destinations.iter();
-        destinations.map(|(id, binding)| (id.to_string(), binding.topic.clone())).collect()
+        setup
+            .configuration
+            .destinations
+            .iter()
+            .map(|(id, binding)| (id.to_string(), binding.topic.clone()))
+            .collect()
     }
 
     /// The longest quota delay in force during the last 15 seconds.
@@ -264,7 +269,8 @@ impl Broker for Kafka {
         batch: Batch,
         records: WireRecords,
     ) -> BoxFuture<'static, PublishResult> {
-        let (called, routes) = (Instant::now(), self.parts.cluster.routes());
+        let called = Instant::now();
+        let routes = self.parts.cluster.routes();
         let parts = Arc::clone(&self.parts);
         let (ended, end) = oneshot::channel::<()>();
         let before = lock(&self.last_batches).insert(batch.lane.number, end);
@@ -334,9 +340,10 @@ impl Parts {
         routes: &Routes,
         called: Instant,
     ) -> PublishResult {
-        let role = match batch.alone {
-            true => Role::Isolated,
-            false => lock(&self.producers).role_of(batch.lane.number),
+        let role = if batch.alone {
+            Role::Isolated
+        } else {
+            lock(&self.producers).role_of(batch.lane.number)
         };
         let ready = self.topic(&batch.lane.destination);
         let (topic, producer) = match ready.and_then(|topic| Ok((topic, self.producer(role)?))) {
@@ -366,9 +373,11 @@ impl Parts {
             None if outcome.offsets.len() == batch.events.len() => BatchOutcome::Complete,
             None => BatchOutcome::Short,
             Some(record_error) => {
-                let unacknowledged = batch.events.iter().skip(outcome.offsets.len());
-                let unacknowledged =
-                    unacknowledged.filter_map(|event| records.get(&event.position));
+                let unacknowledged = batch
+                    .events
+                    .iter()
+                    .skip(outcome.offsets.len())
+                    .filter_map(|event| records.get(&event.position));
                 let record_error = record_error.blame_timestamp(unacknowledged);
                 self.handle_failure(&producer, role, batch.lane.number, since, record_error)
             }
@@ -423,7 +432,8 @@ impl Parts {
         batch: &Batch,
         records: &WireRecords,
     ) -> SendOutcome {
-        let (since, partition) = (Instant::now(), batch.lane.partition);
+        let since = Instant::now();
+        let partition = batch.lane.partition;
         let limit = self.setup().configuration.deadline() / 2;
         let mut combined = SendOutcome { offsets: Vec::new(), record_error: None };
         for event in batch.events.iter() {
@@ -492,7 +502,8 @@ fn purged_by_other_lane(code: Code, producer: &Producer) -> bool {
 }
 
 async fn probe(producer: &Arc<Producer>, setup: &Arc<Setup>, timeout: Duration) -> View {
-    let (producer, setup) = (Arc::clone(producer), Arc::clone(setup));
+    let producer = Arc::clone(producer);
+    let setup = Arc::clone(setup);
     let run_probe = move || View::probe(&producer, &setup, timeout);
     let probed = tokio::task::spawn_blocking(run_probe).await;
     probed.unwrap_or_else(|_| View::of(closed()))

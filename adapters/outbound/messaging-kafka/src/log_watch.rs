@@ -40,7 +40,8 @@ impl LogWatch {
     /// Like [`Self::bounds`], and assumes the declared settings where the brokers report none.
     #[doc(hidden)]
     pub fn bounds_with(&self, name: &str, options: &Options) -> Option<LogBounds> {
-        let (read_at, client) = (Instant::now(), self.consumer.client());
+        let read_at = Instant::now();
+        let client = self.consumer.client();
         // The client queues its connection errors until it is polled.
         self.consumer.serve_events();
         let topic = options.inspect_settings(client, name, self.timeout).ok()?;

@@ -68,14 +68,20 @@ impl Producer {
     ) -> Result<Arc<Self>, Failure> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         let mut config = configuration.client_config(role, options.compression);
-        let (connection, explain) = (&configuration.connection, |error| creation_failure(&error));
+        let connection = &configuration.connection;
+        let explain = |error| creation_failure(&error);
         let health = ClientWatch::new(connection, &mut config).map_err(explain)?;
         let reports = Reports::new(Arc::clone(cluster), Arc::clone(&health));
         let client = connection.create(&config, reports, BaseProducer::client).map_err(explain)?;
         poll_in_background(Arc::clone(&client)).map_err(explain)?;
-        let topic = configuration.destinations.values().next();
-        let topic = topic.map(|binding| binding.topic.clone()).unwrap_or_default();
-        let (owner, cluster) = (Arc::downgrade(&client), Arc::clone(cluster));
+        let topic = configuration
+            .destinations
+            .values()
+            .next()
+            .map(|binding| binding.topic.clone())
+            .unwrap_or_default();
+        let owner = Arc::downgrade(&client);
+        let cluster = Arc::clone(cluster);
         let (expire, outdated) = watch::channel(false);
         let checks = tokio::spawn(async move {
             health.outdated(owner, BaseProducer::client, &topic).await;
@@ -171,15 +177,16 @@ impl Producer {
         let allowed = allowed.min(events.len());
         // Build all records first. One that missed `linger.ms` would go into a second Kafka batch, which has to wait
         // for the first to be acknowledged.
-        let records = events[..allowed].iter();
-        let records: Vec<_> = records
+        let records: Vec<_> = events[..allowed]
+            .iter()
             .map(|event| match formatted.get(&event.position) {
                 Some(wire) => Ok(formatted_record(topic, partition, wire)),
                 None => record(topic, partition, event),
             })
             .collect();
         let pending = self.begin(lane_batch, allowed);
-        let (mut enqueued, mut refused) = (0, None);
+        let mut enqueued = 0;
+        let mut refused = None;
         for record in records {
             let sent = record.and_then(|record| {
                 let sent = self.send(pending.tag + enqueued, record);

@@ -65,7 +65,8 @@ impl KafkaTopicReader {
 
     /// Returns the end offsets and, unless `from` is `None`, the records up to them.
     async fn start(&self, topic: &str, from: Option<ReadFrom>) -> Result<Cursor, TopicReadError> {
-        let (connection, name) = (self.connection.clone(), topic.to_owned());
+        let connection = self.connection.clone();
+        let name = topic.to_owned();
         let (opened, ends) = oneshot::channel();
         let (sender, batches) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || {
@@ -108,7 +109,8 @@ impl TopicReader for KafkaTopicReader {
 #[async_trait]
 impl TopicDescriber for KafkaTopicReader {
     async fn describe(&self, topic: &str) -> Result<TopicFacts, TopicReadError> {
-        let (reader, name) = (self.clone(), topic.to_owned());
+        let reader = self.clone();
+        let name = topic.to_owned();
         let facts = tokio::task::spawn_blocking(move || {
             Client::new(&reader.connection, &name, COMMITTED)?.describe(&reader.options)
         });
@@ -116,7 +118,8 @@ impl TopicDescriber for KafkaTopicReader {
     }
 
     async fn wait_for_transactions(&self, topic: &str) -> Result<(), TopicReadError> {
-        let (connection, name) = (self.connection.clone(), topic.to_owned());
+        let connection = self.connection.clone();
+        let name = topic.to_owned();
         let waited = tokio::task::spawn_blocking(move || {
             // The end offset is the high watermark for this client, and the last stable offset for the other.
             let written = Client::new(&connection, &name, "read_uncommitted")?.ends()?;
@@ -136,8 +139,7 @@ impl TopicCursor for Cursor {
         if self.finished {
             return Ok(None);
         }
-        let batch = self.batches.recv().await;
-        let batch = batch.ok_or_else(|| interrupted(&self.topic))??;
+        let batch = self.batches.recv().await.ok_or_else(|| interrupted(&self.topic))??;
         self.finished = batch.is_none();
         Ok(batch)
     }
@@ -169,7 +171,8 @@ impl Client {
     fn describe(&self, options: &Options) -> Result<TopicFacts, TopicReadError> {
         let starts = (self.partitions()).and_then(|all| self.look_up(&all, Offset::Beginning));
         let start_offsets = starts.map_err(|error| self.explain(&error))?;
-        let (client, name) = (self.consumer.client(), self.topic.as_str());
+        let client = self.consumer.client();
+        let name = self.topic.as_str();
         let explain = |failure: Failure| match failure.class {
             FailureClass::Unauthorized => TopicReadError::Unauthorized(name.to_owned()),
             _ => unavailable(name, failure.reason),
@@ -245,7 +248,8 @@ impl Client {
                 starts
             }
         };
-        let (mut assignment, mut unread) = (TopicPartitionList::new(), Offsets::new());
+        let mut assignment = TopicPartitionList::new();
+        let mut unread = Offsets::new();
         for (partition, start) in starts {
             if start < ends[&partition] {
                 assignment.add_partition_offset(&self.topic, partition, Offset::Offset(start))?;
@@ -284,7 +288,9 @@ impl Client {
     }
 
     fn fill(&self, unread: &mut Offsets, cancelled: impl Fn() -> bool) -> Batch {
-        let (mut records, mut bytes, mut progressed) = (Vec::new(), 0, Instant::now());
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut progressed = Instant::now();
         while !unread.is_empty() && records.len() < BATCH_RECORDS && bytes < BATCH_BYTES {
             if cancelled() || progressed.elapsed() > self.timeout * 3 {
                 return Err(unavailable(&self.topic, "the brokers stopped responding"));

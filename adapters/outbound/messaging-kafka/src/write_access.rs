@@ -15,8 +15,9 @@ impl WriteAccess for KafkaWriteAccess {
         principal: Option<&str>,
         topics: &[String],
     ) -> Result<Vec<String>, StepError> {
-        let (connection, principal, topics) =
-            (self.0.clone(), principal.map(str::to_owned), topics.to_vec());
+        let connection = self.0.clone();
+        let principal = principal.map(str::to_owned);
+        let topics = topics.to_vec();
         let ask = move || connection.writable_topics(principal.as_deref(), &topics);
         match tokio::task::spawn_blocking(ask).await {
             Ok(Ok(writable)) => Ok(writable),

@@ -137,8 +137,11 @@ impl Connection {
         let mut fallback = Err(crate::publish::timed_out());
         let acknowledged = async {
             let inbox = self.client.new_inbox();
-            let responses = self.client.subscribe(inbox.clone()).await;
-            let mut responses = responses.map_err(|error| Failure::Refused(error.to_string()))?;
+            let mut responses = self
+                .client
+                .subscribe(inbox.clone())
+                .await
+                .map_err(|error| Failure::Refused(error.to_string()))?;
             let sent = self.client.publish_with_reply_and_headers(
                 subject.to_owned(),
                 inbox,

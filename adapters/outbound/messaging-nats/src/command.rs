@@ -113,9 +113,12 @@ impl ProvisionArgs {
     }
 
     async fn connect(&self) -> Result<Connection, Error> {
-        let password =
-            self.password_file.as_deref().map(|file| connection::read(file, library_input::SECRET));
-        let password = password.transpose().map_err(Error::Credentials)?;
+        let password = self
+            .password_file
+            .as_deref()
+            .map(|file| connection::read(file, library_input::SECRET))
+            .transpose()
+            .map_err(Error::Credentials)?;
         let settings = Settings {
             servers: vec![self.server.expose_secret().to_owned()],
             credentials_file: self.credentials.clone(),

@@ -151,8 +151,12 @@ impl Provisioner {
 
     async fn request(&self, wanted: &Wanted, subject: &str, body: &Value) -> Result<Value, Error> {
         let subject = format!("{}.{subject}", self.connection.api);
-        let response = self.connection.client.request(subject, body.to_string().into()).await;
-        let response = response.map_err(|source| Error::Unknown { what: name(wanted), source })?;
+        let response = self
+            .connection
+            .client
+            .request(subject, body.to_string().into())
+            .await
+            .map_err(|source| Error::Unknown { what: name(wanted), source })?;
         serde_json::from_slice(&response.payload).map_err(|_| Error::Answer(name(wanted)))
     }
 }

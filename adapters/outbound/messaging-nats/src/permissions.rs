@@ -36,7 +36,8 @@ impl ServerErrors {
 
     /// Completes once the server has denied a publish to the subject within the last minute.
     pub(crate) async fn recent_denial(&self, subject: &str) {
-        let (denial, mut errors) = (denial(subject), self.0.subscribe());
+        let denial = denial(subject);
+        let mut errors = self.0.subscribe();
         let denied = errors.wait_for(|recent| {
             recent.iter().any(|(error, at)| at.elapsed() < QUIET && error.contains(&denial))
         });
@@ -50,7 +51,8 @@ impl ServerErrors {
         subject: &str,
         limit: Duration,
     ) -> bool {
-        let (started, denial) = (Instant::now(), denial(subject));
+        let started = Instant::now();
+        let denial = denial(subject);
         // No stream has a dot in its name, so none would store the message if a server let it through.
         let mut headers = HeaderMap::new();
         headers.insert("Nats-Expected-Stream", RESERVED_REPLY);

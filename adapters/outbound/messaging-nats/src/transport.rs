@@ -162,7 +162,8 @@ impl Transport for Connection {
             let framing = "NATS/1.0\r\nNats-Msg-Id: \r\nNats-Expected-Stream: \r\n\r\n";
             framing.len() + message.message_id.len() + stream.len()
         });
-        let (size, limit) = (headers + message.payload.len(), self.client.max_payload());
+        let size = headers + message.payload.len();
+        let limit = self.client.max_payload();
         // Before the first connection, the limit is only the client's default.
         if size <= limit || self.client.try_server_info().is_none() {
             return Ok(());

@@ -73,9 +73,10 @@ impl Guard {
     /// # Errors
     /// The statement failed.
     pub async fn arm(tx: &mut PgConnection, may_commit: bool) -> sqlx::Result<Self> {
-        let committable = match may_commit {
-            true => Some(scalar(&tx.fetch_one(TRANSACTION_ID).await?)?),
-            false => tx.execute(DECLARE).await.map(|_| None)?,
+        let committable = if may_commit {
+            Some(scalar(&tx.fetch_one(TRANSACTION_ID).await?)?)
+        } else {
+            tx.execute(DECLARE).await.map(|_| None)?
         };
         Ok(Self { committable })
     }
@@ -108,15 +109,17 @@ impl Guard {
         let status = rows.next().ok_or(sqlx::Error::RowNotFound)?;
         let (open, committed): (bool, bool) = sqlx::FromRow::from_row(&status)?;
         let rows = rows.collect();
-        match open || committed {
-            true => Ok(Released { committed, rows }),
-            false => Err(Ended::ByHandler.into()),
+        if open || committed {
+            Ok(Released { committed, rows })
+        } else {
+            Err(Ended::ByHandler.into())
         }
     }
 
     /// The means to find out later whether the handler committed, if it may.
     pub fn owned_transaction(self, store: &PostgresStore) -> Option<Box<dyn OwnedTransaction>> {
-        let (store, id) = (store.clone(), self.committable?);
+        let store = store.clone();
+        let id = self.committable?;
         Some(Box::new(TransactionStatus { store, id }))
     }
 }

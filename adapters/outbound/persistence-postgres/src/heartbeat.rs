@@ -122,10 +122,8 @@ impl Heartbeat {
         let _permit = reads.acquire().await;
         let (version, drained) =
             self.with(consumer, |one| (one.version(&partition), one.drained.remove(&partition)));
-        let records = match version.is_some() && version == drained {
-            true => Vec::new(),
-            false => read.await?,
-        };
+        let records =
+            if version.is_some() && version == drained { Vec::new() } else { read.await? };
         if let Some(version) = version.filter(|_| records.is_empty()) {
             self.with(consumer, |one| one.drained.insert(partition, version));
         }

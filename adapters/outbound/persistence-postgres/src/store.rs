@@ -174,7 +174,8 @@ impl PostgresStore {
         work: Work<'a, T>,
     ) -> Boxed<'a, T> {
         Box::pin(async move {
-            let (mut fault, mut retries) = (None, 0);
+            let mut fault = None;
+            let mut retries = 0;
             loop {
                 let (tx, rows) = self.next_attempt(deadline, first, fault, &mut retries).await?;
                 match work(tx, rows).await {
@@ -215,7 +216,8 @@ impl PostgresStore {
     /// Runs `statements` as a transaction of one round trip. They must be safe to repeat, and return rows only if they find
     /// work. The rows are in text format.
     pub(crate) async fn poll(&self, statements: &str) -> Result<Vec<PgRow>, StoreError> {
-        let (settings, mut retries) = (settings(self.deadline), 0);
+        let settings = settings(self.deadline);
+        let mut retries = 0;
         loop {
             match self.pool.poll(&settings, statements).await {
                 Ok(rows) => return Ok(rows),
@@ -415,7 +417,8 @@ fn limits(deadline: Duration) -> String {
 }
 
 fn settings(deadline: Duration) -> String {
-    let (limits, idle) = (limits(deadline), server_timeout_millis(deadline));
+    let limits = limits(deadline);
+    let idle = server_timeout_millis(deadline);
     format!("{limits}; SET LOCAL idle_in_transaction_session_timeout = {idle}; {PLANS}")
 }
 

@@ -159,7 +159,8 @@ pub(crate) async fn admit(tx: &mut SqliteConnection, command: &Command) -> Resul
     if let Some(receipt) = fetch(&mut *tx, known).await?.first(rows::receipt)? {
         return Ok(receipt);
     }
-    let (kind, name) = (UpdateKind::Accepted, Some(&command.name));
+    let kind = UpdateKind::Accepted;
+    let name = Some(&command.name);
     let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
     if let Some(sequence) = admitted {
         return Ok(Receipt::Accepted(sequence));

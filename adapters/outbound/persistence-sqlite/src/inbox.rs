@@ -82,9 +82,9 @@ impl SqliteInbox {
         let failed = |reason| ApplyError::Failed(Trouble::new(TroubleClass::HandlerFailed, reason));
         tx.execute("SAVEPOINT countersign_guard").await.map_err(store_error)?;
         let limit = self.handler_timeout;
-        let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event)).await;
-        let handled =
-            handled.map_err(|_| failed(format!("the handler timed out after {limit:?}")))?;
+        let handled = tokio::time::timeout(limit, call_handler(&self.handler, tx, event))
+            .await
+            .map_err(|_| failed(format!("the handler timed out after {limit:?}")))?;
         let mut tx = handled.map_err(|error| {
             Later::find(&*error).map_or_else(|| failed(error.to_string()), ApplyError::Later)
         })?;

@@ -66,7 +66,8 @@ impl SqliteInteractions {
     }
 
     async fn write(&self, change: &Commit) -> Result<Committed> {
-        let (row, revision) = (&change.summary, signed(change.expected) + 1);
+        let row = &change.summary;
+        let revision = signed(change.expected) + 1;
         let upsert = if change.expected == 0 {
             "INSERT INTO interaction_operation
                     (operation_id, invocation, name, closure_digest, state, revision, created_ms, updated_ms, due_ms)
@@ -132,8 +133,9 @@ impl SqliteInteractions {
             now_ms!(),
             " + ?2
               WHERE operation_id IN (SELECT value FROM json_each(?1))"
-        ));
-        let postpone = postpone.bind(serde_json::json!(ids).to_string()).bind(signed(postpone_ms));
+        ))
+        .bind(serde_json::json!(ids).to_string())
+        .bind(signed(postpone_ms));
         postpone.execute(&mut *tx).await?;
         commit(tx).await?;
         Ok(ids)

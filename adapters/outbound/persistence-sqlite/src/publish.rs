@@ -16,8 +16,8 @@ use std::time::Duration;
 impl Catalog for SqliteStore {
     async fn publish(&self, publication: &Publication) -> Result<(), StoreError> {
         let limits = |name: &str| {
-            let mut destinations = publication.destinations.iter();
-            let found = destinations.find(|destination| destination.name == name)?;
+            let found =
+                publication.destinations.iter().find(|destination| destination.name == name)?;
             Some((found.maximum_payload_bytes.unsigned_abs(), found.tenants))
         };
         self.publish_with(&publication.contracts, limits).await

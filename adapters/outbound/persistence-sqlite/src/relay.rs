@@ -118,7 +118,8 @@ async fn write(
     let mut tx = store.begin().await?;
     let lane = "SELECT revision, owner IS $1 AND lease_until > (SELECT now FROM outbox_clock) AS held FROM outbox_lane";
     let lane = sqlx::query(lane).bind(token.as_bytes().to_vec()).fetch_one(&mut *tx).await?;
-    let (held, revision) = (lane.try_get("held")?, lane.try_get("revision")?);
+    let held = lane.try_get("held")?;
+    let revision = lane.try_get("revision")?;
     let mut written = Vec::new();
     for entry in entries {
         written.push(write_entry(&mut tx, entry, held, revision).await?);

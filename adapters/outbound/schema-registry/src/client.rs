@@ -144,7 +144,8 @@ impl Registry {
             let find = |name: &String| links.iter().find(|link| link.name == *name).cloned();
             imports.iter().filter_map(find).collect()
         };
-        let (mut links, mut pending) = (Vec::new(), Vec::from_iter(&schema.references));
+        let mut links = Vec::new();
+        let mut pending = Vec::from_iter(&schema.references);
         while !pending.is_empty() {
             let has_pending_import =
                 |one: &&Reference| pending.iter().any(|other| one.imports.contains(&other.name));

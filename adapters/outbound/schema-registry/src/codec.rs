@@ -47,12 +47,12 @@ pub fn is_union(schema: &RegistrySchema) -> bool {
 /// Checks the limits on a schema's size.
 pub(crate) fn admit(schema: &RegistrySchema) -> Result<(), SchemaError> {
     let bytes: usize = schema.references.iter().map(|one| one.schema.len()).sum();
-    match schema.schema.len() + bytes > MAX_SCHEMA_BYTES || schema.references.len() > MAX_REFERENCES
-    {
-        true => Err(SchemaError(format!(
+    if schema.schema.len() + bytes > MAX_SCHEMA_BYTES || schema.references.len() > MAX_REFERENCES {
+        Err(SchemaError(format!(
             "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes and {MAX_REFERENCES} references; remove unused types"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

@@ -105,12 +105,10 @@ impl Cache {
     }
 
     async fn fetch(self, key: Key, is_new: bool) {
-        let (id, subject) = (key.0, key.1.as_deref());
+        let id = key.0;
+        let subject = key.1.as_deref();
         let look_up = || self.registry.by_id_with_rules(id, subject);
-        let found = match is_new {
-            true => despite_lag(look_up).await,
-            false => look_up().await,
-        };
+        let found = if is_new { despite_lag(look_up).await } else { look_up().await };
         let unreadable = |reason: String| DecodeError::Unreadable(format!("schema {id}: {reason}"));
         let codec = match found {
             Ok((schema, rules)) => match rules.for_reading() {

@@ -11,8 +11,11 @@ const LARGEST: f64 = 18_446_744_073_709_551_616.0;
 
 /// The same JSON, without a fraction or exponent in any integer that a double could round.
 pub(crate) fn with_plain_integers(json: &str) -> Cow<'_, str> {
-    let (bytes, mut place) = (json.as_bytes(), 0);
-    let (mut rewritten, mut copied, mut in_string) = (String::new(), 0, false);
+    let bytes = json.as_bytes();
+    let mut place = 0;
+    let mut rewritten = String::new();
+    let mut copied = 0;
+    let mut in_string = false;
     while let Some(byte) = bytes.get(place) {
         let start = place;
         place += 1;

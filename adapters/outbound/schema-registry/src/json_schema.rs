@@ -46,8 +46,10 @@ pub(crate) fn integer_pattern(minimum: i64, maximum: u64) -> String {
         let shorter = format!("[1-9][0-9]{{0,{}}}", digits.len() - 2);
         // A smaller number of the same length has a smaller digit at its first difference.
         let smaller = digits.bytes().enumerate().filter_map(|(place, digit)| {
-            let (low, high) = (u8::from(place == 0), (digit - b'0').checked_sub(1)?);
-            let (prefix, free) = (&digits[..place], digits.len() - place - 1);
+            let low = u8::from(place == 0);
+            let high = (digit - b'0').checked_sub(1)?;
+            let prefix = &digits[..place];
+            let free = digits.len() - place - 1;
             (low <= high).then(|| format!("{prefix}[{low}-{high}][0-9]{{{free}}}"))
         });
         Vec::from_iter([shorter, digits.clone()].into_iter().chain(smaller)).join("|")

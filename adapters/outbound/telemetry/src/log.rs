@@ -12,7 +12,8 @@ pub fn log_health(lines: Vec<Line>) {
 #[doc(hidden)]
 pub fn log_entries(entries: Vec<LogEntry>) {
     for entry in entries {
-        let (Line { level, code, text }, event_id) = (entry.line, entry.event_id);
+        let Line { level, code, text } = entry.line;
+        let event_id = entry.event_id;
         let (destination, subscription) = match &entry.about {
             Some(About::Destination(name)) => (Some(name.as_str()), None),
             Some(About::Subscription(name)) => (None, Some(name.as_str())),

@@ -55,12 +55,15 @@ impl Spans {
 /// Parses a W3C `traceparent` header. Returns `None` if it cannot be parsed or is not sampled.
 fn sampled(traceparent: &str) -> Option<SpanContext> {
     let mut parts = traceparent.split('-').skip(1);
-    let (trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?);
+    let trace = parts.next()?;
+    let span = parts.next()?;
+    let flags = parts.next()?;
     let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
     if !flags.is_sampled() {
         return None;
     }
-    let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
+    let trace = TraceId::from_hex(trace).ok()?;
+    let span = SpanId::from_hex(span).ok()?;
     Some(SpanContext::new(trace, span, flags, true, TraceState::NONE))
 }
 

@@ -142,10 +142,7 @@ impl<'s> Subject<'s> {
         let (period, elapsed) = (before.at..after.at, (after.at - before.at).as_secs_f64());
         let cores = |group| (after.groups[group] - before.groups[group]) / elapsed;
         // The Connect worker also runs during Countersign's turn, with its connector stopped.
-        let unused = match self.relays.is_empty() {
-            true => 0.0,
-            false => cores("connect"),
-        };
+        let unused = if self.relays.is_empty() { 0.0 } else { cores("connect") };
         let mut figures = vec![
             ("cores", (after.machine - before.machine) / elapsed - unused),
             ("transactions_per_s", (after.transactions - before.transactions) / elapsed),

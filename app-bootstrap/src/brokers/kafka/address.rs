@@ -30,7 +30,8 @@ pub(super) async fn check(
     };
     let mut errors = Vec::new();
     for recorded in store.destination_clusters().await? {
-        let (destination, active) = (&recorded.destination, &recorded.cluster_id);
+        let destination = &recorded.destination;
+        let active = &recorded.cluster_id;
         let mut configured = profile.destinations.iter();
         if *active == new || !configured.any(|one| one.id.as_str() == destination) {
             continue;

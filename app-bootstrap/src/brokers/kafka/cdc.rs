@@ -57,8 +57,10 @@ pub(super) fn spawn(
     stores: &Stores,
 ) -> anyhow::Result<()> {
     const NAME: &str = "CDC monitor";
-    let (profile, store) = (live.get(), stores.relay.clone());
-    let (health, metrics) = (runtime.health.clone(), runtime.metrics.clone());
+    let profile = live.get();
+    let store = stores.relay.clone();
+    let health = runtime.health.clone();
+    let metrics = runtime.metrics.clone();
     if profile.connect_endpoint().is_none() {
         let watch = async move { watch_unconfigured(store.as_ref(), &ProcessTimer, &health).await };
         runtime.supervisor.spawn_background(NAME, watch);

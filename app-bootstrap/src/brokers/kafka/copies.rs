@@ -101,8 +101,8 @@ impl Watch {
             self.survey.disconnect();
         }
         let refusal = job.call(self.store.enter_service()).await?;
-        let findings = refusal.iter().map(ToString::to_string);
-        let findings = findings.map(Finding::database_copy).collect();
+        let findings =
+            refusal.iter().map(ToString::to_string).map(Finding::database_copy).collect();
         self.health.set_findings(COPIES, findings);
         Ok(refusal.is_some())
     }

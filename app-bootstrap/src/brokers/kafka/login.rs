@@ -78,7 +78,8 @@ pub(crate) async fn probe(
     topic: &str,
     access: Access,
 ) -> anyhow::Result<Result<(), Failure>> {
-    let (connection, topic) = (connection(profile, login)?, topic.to_owned());
+    let connection = connection(profile, login)?;
+    let topic = topic.to_owned();
     Ok(tokio::task::spawn_blocking(move || connection.probe(&topic, access)).await?)
 }
 
@@ -119,7 +120,8 @@ fn tls(login: &Login) -> anyhow::Result<Tls> {
 fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError> {
     // The parser requires these keys, and the constructors reject empty values.
     let secret = |key| secrets.get(login_key(key)).cloned().unwrap_or_default();
-    let (username, password) = (secret(keys::KAFKA_USERNAME), secret(keys::KAFKA_PASSWORD));
+    let username = secret(keys::KAFKA_USERNAME);
+    let password = secret(keys::KAFKA_PASSWORD);
     Ok(Some(match login.kind {
         LoginKind::Plaintext | LoginKind::MutualTls => return Ok(None),
         LoginKind::Plain => Sasl::plain(username, password)?,
@@ -150,7 +152,8 @@ fn sasl(login: &Login, secrets: &Secrets<'_>) -> Result<Option<Sasl>, LoginError
 }
 
 fn read(login: &Login) -> anyhow::Result<Secrets<'_>> {
-    let (mut secrets, mut errors) = (Secrets::new(), Vec::new());
+    let mut secrets = Secrets::new();
+    let mut errors = Vec::new();
     for (key, full_key, secret) in login.secrets() {
         match secret.read() {
             Ok(value) => {

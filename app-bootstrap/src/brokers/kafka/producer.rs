@@ -66,7 +66,8 @@ impl ManagedBroker for KafkaBroker {
     }
 
     fn status(&self) -> anyhow::Result<BrokerStatus> {
-        let (usage, destinations) = (self.producer.usage(), self.producer.destination_topics());
+        let usage = self.producer.usage();
+        let destinations = self.producer.destination_topics();
         let warnings = self.producer.topic_warnings().into_iter();
         Ok(BrokerStatus {
             findings: warnings

@@ -16,7 +16,8 @@ pub(crate) async fn warnings(profile: &Profile, store: &PostgresStore) -> Vec<(S
     let reader = KafkaTopicReader::new(connection);
     let written = store.written_topics().await.unwrap_or_default();
     for destination in &profile.destinations {
-        let (name, topic) = (destination.id.as_str(), &destination.topic);
+        let name = destination.id.as_str();
+        let topic = &destination.topic;
         if written.get(name) == Some(topic) {
             continue;
         }

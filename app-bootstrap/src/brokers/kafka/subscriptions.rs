@@ -53,7 +53,8 @@ pub(super) fn spawn(
         stores: stores.clone(),
         traces: traces.clone(),
     });
-    let (supervisor, metrics) = (&mut runtime.supervisor, &runtime.metrics);
+    let supervisor = &mut runtime.supervisor;
+    let metrics = &runtime.metrics;
     let mut states = BTreeMap::new();
     for subscription in &profile.get().subscriptions {
         let name = subscription.consumer.to_string();
@@ -80,7 +81,9 @@ async fn monitor(
     health: Arc<HealthMonitor>,
     metrics: Arc<Metrics>,
 ) {
-    let (mut held, mut is_known, mut ticks) = (BTreeMap::new(), false, 0_u64);
+    let mut held = BTreeMap::new();
+    let mut is_known = false;
+    let mut ticks = 0_u64;
     let job = health.job("subscription check", None);
     loop {
         if ticks.is_multiple_of(capped(HEALTH_INTERVAL).as_secs().max(1)) {
@@ -106,12 +109,12 @@ async fn monitor(
                 Ok(status) => status.stall_reasons(),
                 Err(reason) => vec![reason.clone()],
             };
-            let stalled =
-                (!reasons.is_empty()).then(|| Finding::subscription_stalled(name, &reasons));
-            let stalled = stalled.or_else(|| {
-                let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
-                Some(Finding::subscription_without_progress(name, reason))
-            });
+            let stalled = (!reasons.is_empty())
+                .then(|| Finding::subscription_stalled(name, &reasons))
+                .or_else(|| {
+                    let reason = state.as_ref().ok()?.without_progress(health.delivery_limit())?;
+                    Some(Finding::subscription_without_progress(name, reason))
+                });
             let held = held.get(name).map(|records| Finding::records_held(name, *records));
             let delay = state.as_ref().ok().and_then(|status| status.throttling());
             let throttled =
@@ -206,9 +209,10 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
     configuration.record_bytes = subscription.record_bytes;
     // Replays post one event at a time.
     configuration.window_records = 1;
-    let mut contracts = contracts::Subscription::new(match profile.is_external(subscription) {
-        true => subscription.record_bytes as usize,
-        false => usize::MAX,
+    let mut contracts = contracts::Subscription::new(if profile.is_external(subscription) {
+        subscription.record_bytes as usize
+    } else {
+        usize::MAX
     });
     for contract in &subscription.contracts {
         contracts.add_unchecked(contract);

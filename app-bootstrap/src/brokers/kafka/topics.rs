@@ -56,14 +56,16 @@ pub(super) async fn group_to_join(
     store: &PostgresStore,
     subscription: &Subscription,
 ) -> anyhow::Result<String> {
-    let (name, prefix) = (subscription.consumer.as_str(), profile.group_prefix(subscription));
+    let name = subscription.consumer.as_str();
+    let prefix = profile.group_prefix(subscription);
     let group = group(profile, store, subscription).await?;
     let Some(former) = store.change_group_prefix(name, prefix, &group, None).await? else {
         return Ok(group);
     };
     let login = connection(profile, &profile.subscription_login(subscription))?;
-    let is_vacant = GroupSurvey::new(&subscription.topic).is_vacant(store, &former, login).await;
-    let is_vacant = is_vacant
+    let is_vacant = GroupSurvey::new(&subscription.topic)
+        .is_vacant(store, &former, login)
+        .await
         .context("`group-prefix` has changed, and the former group cannot be inspected")?;
     let vacated = is_vacant.then_some(former.as_str());
     let remaining = store.change_group_prefix(name, prefix, &group, vacated).await?;
@@ -161,7 +163,9 @@ impl TopicInspector for KafkaInspector {
         }
         let (mut slot, generation) =
             (self.log_watch.lock().await, self.producer.usage().generation);
-        let (open, profile, topic) = (slot.take(), self.profile.get(), topic.to_owned());
+        let open = slot.take();
+        let profile = self.profile.get();
+        let topic = topic.to_owned();
         let read = tokio::task::spawn_blocking(move || {
             let watch = match open {
                 Some((known, watch)) if known == generation => watch,

@@ -55,8 +55,7 @@ impl Account {
         for id in business.committed().await? {
             account.committed += 1;
             account.retried += u64::from(broker.get(&id).is_some_and(|times| *times > 1));
-            let details = store.story(&EventId::parse(id.as_str())?).await?;
-            let details = details.with_context(|| {
+            let details = store.story(&EventId::parse(id.as_str())?).await?.with_context(|| {
                 format!("event {id} was committed but is missing from the outbox")
             })?;
             match details.standing.state {

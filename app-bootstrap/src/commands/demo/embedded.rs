@@ -21,7 +21,8 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
     let folder = demo.data_dir.unwrap_or_else(|| passing.path().to_owned());
     std::fs::create_dir_all(&folder)
         .with_context(|| format!("cannot create directory {}", folder.display()))?;
-    let (file, journal) = (folder.join("countersign.db"), folder.join("events.journal"));
+    let file = folder.join("countersign.db");
+    let journal = folder.join("events.journal");
     let store = Arc::new(
         SqliteStore::open(&file)
             .await
@@ -51,7 +52,8 @@ pub(super) async fn run(demo: Demo, input: &str) -> anyhow::Result<Account> {
 
     let inbox = store.inbox(super::consumer()?, portfolio::effect_in_file(), 0);
     let subscription = portfolio::subscription();
-    let (mut reader, mut times) = (broker.journal().reader()?, BTreeMap::new());
+    let mut reader = broker.journal().reader()?;
+    let mut times = BTreeMap::new();
     for offset in 0.. {
         let Some(record) = reader.next_record()? else {
             break;

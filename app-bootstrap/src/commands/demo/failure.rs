@@ -44,7 +44,8 @@ pub(super) async fn requeue(
     api.act(&format!("{BASE}/outbox/{id}/dispositions"), "demo-requeue", &requeue).await?;
     let audited =
         store.history(&id).await?.decisions.pop().context("the requeue was not audited")?;
-    let (number, entry) = (audited.number, audited.entry);
+    let number = audited.number;
+    let entry = audited.entry;
     Ok(vec![
         format!("The broker rejects event {id}:"),
         format!("{:>6} failed ({})", count(status.state), status.state),

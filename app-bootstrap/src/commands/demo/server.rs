@@ -54,10 +54,8 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
     let catalog = Arc::new(Published::from_catalog(store.clone()));
     relay(&store, broker.producer(), catalog).await?;
 
-    let (brokers, topic) = (
-        profile.kafka.brokers.clone(),
-        topic.context("the profile lacks [destinations.portfolio-events]")?,
-    );
+    let brokers = profile.kafka.brokers.clone();
+    let topic = topic.context("the profile lacks [destinations.portfolio-events]")?;
     let read = topic.clone();
     let copies = tokio::task::spawn_blocking(move || {
         let mut copies = BTreeMap::new();

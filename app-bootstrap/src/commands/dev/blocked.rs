@@ -30,9 +30,10 @@ struct Reporter {
 }
 
 pub(super) async fn report(store: Arc<PostgresStore>, profile: PathBuf) {
-    let program = match profile == Path::new(DEFAULT_FILE) {
-        true => "countersign".to_owned(),
-        false => format!("countersign --profile {}", shell_word(&profile.to_string_lossy())),
+    let program = if profile == Path::new(DEFAULT_FILE) {
+        "countersign".to_owned()
+    } else {
+        format!("countersign --profile {}", shell_word(&profile.to_string_lossy()))
     };
     let mut reporter = Reporter { store, program, failed: Vec::new(), parked: BTreeSet::new() };
     loop {
@@ -55,7 +56,8 @@ impl Reporter {
                 (old.position, old.standing) == (event.position, event.standing)
             };
             if !self.failed.iter().any(is_known) {
-                let (aggregate, id) = (printable(&event.aggregate), &event.event_id);
+                let aggregate = printable(&event.aggregate);
+                let id = &event.event_id;
                 print_stderr(format_args!(
                     "{aggregate} is blocked by the failed event {id}. {}",
                     self.remedies(id)

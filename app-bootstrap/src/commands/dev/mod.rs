@@ -142,9 +142,12 @@ async fn migrate(store: &PostgresStore) -> anyhow::Result<()> {
     const ROUTINE: [&str; 3] =
         ["applied migration", "recorded existing migration", "installed functions"];
     let mut migrated = false;
-    let report = |line: String| match ROUTINE.iter().any(|start| line.starts_with(start)) {
-        true => migrated = true,
-        false => print_stderr(line),
+    let report = |line: String| {
+        if ROUTINE.iter().any(|start| line.starts_with(start)) {
+            migrated = true;
+        } else {
+            print_stderr(line);
+        }
     };
     store.migrate_for_development(report).await?;
     if migrated {

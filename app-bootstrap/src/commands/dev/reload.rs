@@ -129,16 +129,17 @@ impl Reloader {
 /// The files' contracts, and the published ones that have no file. `Published` keeps the first of each version.
 fn overlay(files: Vec<PublishedContract>, store: Arc<PostgresStore>) -> Published {
     Published::new(Box::new(move || {
-        let (files, store) = (files.clone(), Arc::clone(&store));
+        let files = files.clone();
+        let store = Arc::clone(&store);
         Box::pin(async move { Ok([files, PostgresStore::contracts(&store).await?].concat()) })
     }))
 }
 
 fn snapshot(profile: &Path, folder: &Path) -> Snapshot {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let paths = entries.map(|entry| entry.path());
-    let paths =
-        paths.filter(|path| path.extension().is_some_and(|end| end == "toml" || end == "json"));
+    let paths = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|end| end == "toml" || end == "json"));
     let read = |path: PathBuf| Some((path.clone(), library_input::SCHEMA.read(path).ok()?));
     paths.chain([profile.to_owned()]).filter_map(read).collect()
 }

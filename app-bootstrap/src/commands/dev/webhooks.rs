@@ -49,7 +49,8 @@ pub(super) fn start<Stop: Future<Output = ()> + Send + 'static>(
         timer: Arc::new(ProcessTimer),
         observer: printer,
     };
-    let (clock, policy) = (Arc::new(ProcessClock::start()), profile.webhook(subscription).policy);
+    let clock = Arc::new(ProcessClock::start());
+    let policy = profile.webhook(subscription).policy;
     let keyed = Keyed::new(Arc::new(consume), inbox, clock, policy, std::process::id().into());
     let feed = JournalFeed {
         reader: Mutex::new(journal.reader()?),

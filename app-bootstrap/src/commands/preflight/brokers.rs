@@ -37,7 +37,8 @@ pub(super) async fn check(profile: &Profile, bound: &[Destination], findings: &m
         }
     }
     for subscription in &profile.subscriptions {
-        let (login, topic) = (profile.subscription_login(subscription), &subscription.topic);
+        let login = profile.subscription_login(subscription);
+        let topic = &subscription.topic;
         let label = format!("reading topic {topic}");
         if checked.insert((label.clone(), login.table.clone())) {
             let result = login::probe(profile, &login, topic, Access::Read).await;
@@ -103,7 +104,8 @@ async fn destinations(
             findings.warn(format!("records in topic {topic}"), warning);
         }
     }
-    let (partitions, warnings) = (kafka.topics(), kafka.topic_warnings());
+    let partitions = kafka.topics();
+    let warnings = kafka.topic_warnings();
     if let Some(routes) = kafka.routes().filter(|_| !bound.is_empty()) {
         super::clusters::check(profile, &routes, findings).await;
     }

@@ -14,7 +14,8 @@ pub(super) async fn check(profile: &Profile, routes: &Routes, findings: &mut Fin
         return;
     };
     for recorded in store.destination_clusters().await.unwrap_or_default() {
-        let (destination, active) = (&recorded.destination, &recorded.cluster_id);
+        let destination = &recorded.destination;
+        let active = &recorded.cluster_id;
         if active == own || !routes.destinations.iter().any(|one| one.as_str() == destination) {
             continue;
         }

@@ -14,7 +14,8 @@ pub(super) fn check(profile: &Profile, findings: &mut Findings) {
     let Some(largest) = profile.subscriptions.iter().max_by_key(|one| one.record_bytes) else {
         return;
     };
-    let (budget, count) = (profile.consumer_memory(), profile.subscriptions.len() as u64);
+    let budget = profile.consumer_memory();
+    let count = profile.subscriptions.len() as u64;
     let needed = count * RECORDS * u64::from(largest.record_bytes);
     if budget < needed {
         findings.warn(KEY, format!(
@@ -42,7 +43,8 @@ fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
     });
     let limits =
         files.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
-    let (limit, needed) = (limits.min()?, BASE + 2 * budget);
+    let limit = limits.min()?;
+    let needed = BASE + 2 * budget;
     (limit < needed).then(|| {
         format!(
             "this container may use {} MiB, but `serve` can need {} MiB during a backlog; raise its memory limit or lower \

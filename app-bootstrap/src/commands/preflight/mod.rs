@@ -66,9 +66,10 @@ pub(super) async fn passes(profile: &Profile, stage: Stage, json: bool) -> anyho
             findings.warn("operators.person-claim", warning);
         }
     }
-    match profile.uses_jetstream() {
-        true => streams::check(profile, &mut findings).await,
-        false => brokers::check(profile, &bound, &mut findings).await,
+    if profile.uses_jetstream() {
+        streams::check(profile, &mut findings).await;
+    } else {
+        brokers::check(profile, &bound, &mut findings).await;
     }
     let ready = !findings.results.iter().any(|(_, verdict)| matches!(verdict, Verdict::Failed(_)));
     if ready && !stage.is_last() {
@@ -229,13 +230,14 @@ fn database_problems(
             "the database's clock differs from this host's by more than 5 seconds: synchronise both with NTP",
         ),
     ];
-    let problems = checks.into_iter().filter(|(failed, _)| *failed);
-    let problems = problems.map(|(_, message)| message.to_owned());
+    let problems =
+        checks.into_iter().filter(|(failed, _)| *failed).map(|(_, message)| message.to_owned());
     let missing = roles.iter().filter(|role| !fitness.roles.iter().any(|one| one == *role));
     let missing = missing.map(|role| {
-        let alternative = match *role == "countersign_operator" {
-            true => ", or set operators.database to a user who has it",
-            false => "",
+        let alternative = if *role == "countersign_operator" {
+            ", or set operators.database to a user who has it"
+        } else {
+            ""
         };
         format!(
             "the database user lacks a role: run `countersign migrate`, then \
@@ -362,8 +364,11 @@ async fn published(
              change in a new contract version",
         );
     }
-    let missing = local.iter().filter(|contract| published(contract).is_none());
-    let missing: Vec<_> = missing.map(contracts::Contract::stem).collect();
+    let missing: Vec<_> = local
+        .iter()
+        .filter(|contract| published(contract).is_none())
+        .map(contracts::Contract::stem)
+        .collect();
     match missing.as_slice() {
         [] if contracts.is_empty() && !profile.destinations.is_empty() => findings.unpublished(
             "contracts",

@@ -10,10 +10,7 @@ pub(super) async fn check(profile: &Profile, findings: &mut Findings) {
     let stage = findings.stage;
     let try_one = |subscription| async move {
         let callback = callback(profile, subscription)?;
-        anyhow::Ok(match stage.is_last() {
-            true => callback.handshake().await,
-            false => Ok(()),
-        })
+        anyhow::Ok(if stage.is_last() { callback.handshake().await } else { Ok(()) })
     };
     let results = join_all(profile.subscriptions.iter().map(try_one)).await;
     for (subscription, result) in profile.subscriptions.iter().zip(results) {

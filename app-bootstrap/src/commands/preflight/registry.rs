@@ -31,7 +31,8 @@ async fn run(
     local: &[Contract],
     findings: &mut Findings,
 ) -> anyhow::Result<()> {
-    let (registrations, registry) = (registrations(profile, local)?, profile.registry()?);
+    let registrations = registrations(profile, local)?;
+    let registry = profile.registry()?;
     if registrations.is_empty() && registry.is_none() {
         return Ok(());
     }

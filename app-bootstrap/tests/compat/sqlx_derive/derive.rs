@@ -25,9 +25,10 @@ pub fn derive(input: TokenStream) -> TokenStream {
             [TokenTree::Ident(field), TokenTree::Punct(colon)]
                 if *colon == ':' && colon.spacing() == Spacing::Alone =>
             {
-                fields += &match std::mem::take(&mut is_flattened) {
-                    true => format!("{field}: sqlx::FromRow::from_row(row)?,"),
-                    false => format!("{field}: sqlx::Row::try_get(row, \"{field}\")?,"),
+                fields += &if std::mem::take(&mut is_flattened) {
+                    format!("{field}: sqlx::FromRow::from_row(row)?,")
+                } else {
+                    format!("{field}: sqlx::Row::try_get(row, \"{field}\")?,")
                 };
             }
             _ => {}

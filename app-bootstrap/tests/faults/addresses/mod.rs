@@ -252,13 +252,13 @@ impl AddressFaultRun {
             append(app, "order", 1, 1).await;
             let letters = read(app, &dead_letters(app));
             let requests = receiver.requests();
-            let is_finished =
-                |event @ (_, aggregate, sequence): &Event| match is_rejected(aggregate) {
-                    true => letters.contains(event),
-                    false => requests
-                        .iter()
-                        .any(|it| it.aggregate == *aggregate && it.sequence == *sequence),
-                };
+            let is_finished = |event @ (_, aggregate, sequence): &Event| {
+                if is_rejected(aggregate) {
+                    letters.contains(event)
+                } else {
+                    requests.iter().any(|it| it.aggregate == *aggregate && it.sequence == *sequence)
+                }
+            };
             published.iter().all(is_finished).then_some(())
         })
         .await;

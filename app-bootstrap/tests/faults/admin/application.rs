@@ -128,10 +128,7 @@ impl Writer {
     }
 
     async fn transaction(&mut self) -> Result<(), sqlx::Error> {
-        let number = match self.is_slow {
-            true => 0,
-            false => 1 + self.random.below(AGGREGATES - 1),
-        };
+        let number = if self.is_slow { 0 } else { 1 + self.random.below(AGGREGATES - 1) };
         let contract = if self.random.one_in(4) { PAID } else { PLACED };
         let mut transaction = self.pool.begin().await?;
         let write = sqlx::query_scalar(WRITE).bind(contract).bind(aggregate(number)).bind(PAYLOAD);

@@ -44,10 +44,7 @@ impl Status {
         accounts.retain(|account| account["destination"] == "shop-events");
         let list = |counts: &[&str], command| {
             let has_any = |account: &Value| counts.iter().any(|count| account[count] != 0);
-            match accounts.iter().any(has_any) {
-                true => system.query(command),
-                false => Vec::new(),
-            }
+            if accounts.iter().any(has_any) { system.query(command) } else { Vec::new() }
         };
         Self {
             is_verifying,
@@ -81,9 +78,10 @@ impl Status {
         });
         let accounts = self.accounts.iter().filter(|account| {
             let state = text(&account["state"]);
-            match is_idle {
-                true => state != "CHECKED" || account["inTransit"] != 0,
-                false => state != "CHECKED" && state != "CHECKING",
+            if is_idle {
+                state != "CHECKED" || account["inTransit"] != 0
+            } else {
+                state != "CHECKED" && state != "CHECKING"
             }
         });
         alarms.extend(subscriptions.chain(accounts).map(Value::to_string));

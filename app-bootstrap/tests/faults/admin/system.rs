@@ -235,10 +235,7 @@ consumer-groups = ["{}.{LEDGER}"]
     }
 
     pub(super) fn start_process(&mut self) {
-        let profile = match self.is_consuming() {
-            true => PROFILE,
-            false => RELAY_ONLY,
-        };
+        let profile = if self.is_consuming() { PROFILE } else { RELAY_ONLY };
         self.processes.push(self.serve(profile));
     }
 

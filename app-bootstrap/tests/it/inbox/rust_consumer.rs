@@ -40,9 +40,10 @@ impl Revenue {
         let pool = PgPool::connect_lazy(&app.url).unwrap();
         let consumer = Consumer::new("revenue", &pool)
             .on(|tx, order: Received<OrderPlaced>| async move {
-                match order.event.event_id.as_str().starts_with("bad") {
-                    true => Err("rejected".into()),
-                    false => Ok(tx),
+                if order.event.event_id.as_str().starts_with("bad") {
+                    Err("rejected".into())
+                } else {
+                    Ok(tx)
                 }
             })
             .subscribe(configuration)

@@ -100,9 +100,8 @@ async fn poison_keys_are_held_while_healthy_keys_are_delivered() {
 async fn a_throttled_customer_does_not_starve_the_others() {
     const BURST: usize = 380;
     let (app, receiver) = subscribed(&format!("retry-schedule = {:?}", ["1s"; 20])).await;
-    receiver.answer(|aggregate, _| match aggregate.starts_with("limited") {
-        true => "429 Too Many Requests",
-        false => "200 OK",
+    receiver.answer(|aggregate, _| {
+        if aggregate.starts_with("limited") { "429 Too Many Requests" } else { "200 OK" }
     });
     // The control subscription gets the same events under the same load, and its receiver throttles none.
     let control = Receiver::start(Duration::ZERO);

@@ -167,10 +167,8 @@ async fn a_topic_grows_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_failed_events_do_not_block_other_aggregates() {
     let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
-    let (aggregates, behind, limit) = match large {
-        true => (100_000, 10, Duration::from_hours(1)),
-        false => (2_000, 1, LIMIT),
-    };
+    let (aggregates, behind, limit) =
+        if large { (100_000, 10, Duration::from_hours(1)) } else { (2_000, 1, LIMIT) };
     let app = TestApp::ready().await;
     let relay = app.serve();
     // Each aggregate starts with an invalid event, followed by valid ones.
@@ -239,9 +237,10 @@ const COPIES: &str = "
 #[tokio::test(flavor = "multi_thread")]
 async fn operator_pages_stay_fast_with_many_failed_events() {
     let large = std::env::var_os("COUNTERSIGN_TEST_LARGE").is_some();
-    let (recorded, failed, limit) = match large {
-        true => (10_000_000, 1_000_000, Duration::from_millis(300)),
-        false => (10_000, 20_000, Duration::from_secs(5)),
+    let (recorded, failed, limit) = if large {
+        (10_000_000, 1_000_000, Duration::from_millis(300))
+    } else {
+        (10_000, 20_000, Duration::from_secs(5))
     };
     let app = app().await;
     let relay = app.serve();

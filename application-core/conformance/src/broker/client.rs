@@ -146,10 +146,7 @@ impl Producers {
     /// The producer of a batch; a new generation when the last one has ended.
     fn producer(&mut self, cluster: &Cluster, batch: &Batch) -> Arc<Producer> {
         let lane = batch.lane.number;
-        let current = match batch.alone {
-            true => self.dedicated.get(&lane),
-            false => self.shared.as_ref(),
-        };
+        let current = if batch.alone { self.dedicated.get(&lane) } else { self.shared.as_ref() };
         if let Some(producer) = current.filter(|producer| !lock(&producer.state).ended) {
             return Arc::clone(producer);
         }
@@ -159,9 +156,10 @@ impl Producers {
             name: format!("producer-{number}").into(),
             state: Mutex::default(),
         });
-        match batch.alone {
-            true => drop(self.dedicated.insert(lane, Arc::clone(&producer))),
-            false => self.shared = Some(Arc::clone(&producer)),
+        if batch.alone {
+            drop(self.dedicated.insert(lane, Arc::clone(&producer)));
+        } else {
+            self.shared = Some(Arc::clone(&producer));
         }
         producer
     }
@@ -181,9 +179,10 @@ impl Producer {
         }
         let end = loop {
             if remaining.is_empty() {
-                break match offsets.len() < batch.events.len() {
-                    true => BatchOutcome::Short,
-                    false => BatchOutcome::Complete,
+                break if offsets.len() < batch.events.len() {
+                    BatchOutcome::Short
+                } else {
+                    BatchOutcome::Complete
                 };
             }
             let size = 1 + usize::try_from(cluster.draw(40)).unwrap_or(0);
@@ -255,10 +254,8 @@ async fn request(cluster: &Cluster, chunk: &RecordBatch) -> Option<Result<i64, R
         cluster.time.sleep(REQUEST_TIMEOUT).await;
         return None;
     }
-    let latency = match cluster.happens(faults.late_one_in) {
-        true => DEADLINE + latency * 100,
-        false => latency,
-    };
+    let latency =
+        if cluster.happens(faults.late_one_in) { DEADLINE + latency * 100 } else { latency };
     let request = cluster.send(chunk.clone(), latency);
     cluster.time.sleep((latency * 2).min(REQUEST_TIMEOUT)).await;
     let answer = cluster.answer(request);

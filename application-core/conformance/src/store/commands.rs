@@ -164,10 +164,7 @@ impl Tables {
         let equal = *session == command.session
             && accepted.name.as_ref() == Some(&command.name)
             && accepted.data == command.input;
-        Some(match equal {
-            true => Receipt::Duplicate(accepted.sequence),
-            false => Receipt::Conflict,
-        })
+        Some(if equal { Receipt::Duplicate(accepted.sequence) } else { Receipt::Conflict })
     }
 
     pub(super) fn admit(&mut self, command: &Command, now: DatabaseInstant) -> Receipt {

@@ -144,9 +144,10 @@ impl ControlTransaction for Tx<'_> {
     }
 
     async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
-        let changed = match paused {
-            true => self.tables.pauses.insert(fence.clone()),
-            false => self.tables.pauses.remove(fence),
+        let changed = if paused {
+            self.tables.pauses.insert(fence.clone())
+        } else {
+            self.tables.pauses.remove(fence)
         };
         if changed {
             if let Fence::Scope(key) = fence {
@@ -248,9 +249,12 @@ impl EventTransaction for Tx<'_> {
     }
 
     async fn set_legal_hold(&mut self, id: &EventId, held: bool) -> Result<Option<bool>> {
-        Ok(self.tables.find(id).map(|position| match held {
-            true => self.tables.legal_holds.insert(position),
-            false => self.tables.legal_holds.remove(&position),
+        Ok(self.tables.find(id).map(|position| {
+            if held {
+                self.tables.legal_holds.insert(position)
+            } else {
+                self.tables.legal_holds.remove(&position)
+            }
         }))
     }
 }

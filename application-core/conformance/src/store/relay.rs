@@ -34,10 +34,7 @@ impl RelayStore for FakeStore {
             .filter(|(_, row)| tables.may_send(&row.lane))
             .map(|(number, _)| *number)
             .collect();
-        let share = match lease.leaving {
-            true => 0,
-            false => open.len().div_ceil(tables.workers.len()),
-        };
+        let share = if lease.leaving { 0 } else { open.len().div_ceil(tables.workers.len()) };
         // Prefer busy lanes, then the worker's current lanes, then free ones.
         let mut wanted: Vec<(u8, i32)> = tables
             .lanes
@@ -79,9 +76,10 @@ impl RelayStore for FakeStore {
         let mut tables = self.tables();
         let mut reads = Vec::new();
         for request in requests {
-            let after = match self.has(StoreBug::ReadsForward) {
-                true => tables.forward_cursor(request.lane),
-                false => 0,
+            let after = if self.has(StoreBug::ReadsForward) {
+                tables.forward_cursor(request.lane)
+            } else {
+                0
             };
             let Some(row) = tables.lanes.get(&request.lane) else {
                 continue;

@@ -205,9 +205,8 @@ impl OperatorView for FakeStore {
             let wanted = |wanted: &Option<String>, one: &str| {
                 wanted.as_deref().is_none_or(|wanted| wanted == one)
             };
-            let beyond = from.is_none_or(|from| match filter.newest_first {
-                true => row.number < from,
-                false => row.number > from,
+            let beyond = from.is_none_or(|from| {
+                if filter.newest_first { row.number < from } else { row.number > from }
             });
             beyond
                 && wanted(&filter.subject, &row.entry.subject)
@@ -215,9 +214,10 @@ impl OperatorView for FakeStore {
         };
         let rows = tables.audit.iter().filter(is_match).cloned();
         let limit = limit as usize;
-        Ok(match filter.newest_first {
-            true => rows.rev().take(limit).collect(),
-            false => rows.take(limit).collect(),
+        Ok(if filter.newest_first {
+            rows.rev().take(limit).collect()
+        } else {
+            rows.take(limit).collect()
         })
     }
 }

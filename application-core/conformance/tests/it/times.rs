@@ -185,9 +185,10 @@ fn stall_ends_on_an_acknowledgement_not_on_a_resend() {
     let observed = Arc::new(LaneObservations::default());
     let relay = relay(&time, Arc::new(mute), observed.clone());
     let recorded = std::future::poll_fn(|_| {
-        match observed.0.lock().expect("one thread").contains(&"recorded") {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if observed.0.lock().expect("one thread").contains(&"recorded") {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     });
     futures_executor::block_on(relay.run(recorded));
@@ -266,9 +267,10 @@ fn run_on_slow_store(orders: u32, after: Duration) -> (u32, u32, u32) {
     (relay.store, relay.settings.limits.records) = (busy.clone(), 10_000);
     let done = std::future::poll_fn(|_| {
         let counted = [&counts.recorded, &counts.given_up].map(|one| one.load(Ordering::Relaxed));
-        match counted[0] > 0 || counted[1] >= orders || time.now() > until {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if counted[0] > 0 || counted[1] >= orders || time.now() > until {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     });
     futures_executor::block_on(relay.run(done));
@@ -316,10 +318,7 @@ fn new_relay_gets_lanes_while_all_are_busy() {
     let done = || {
         std::future::poll_fn(|_| {
             let took_part = counts[1].recorded.load(Ordering::Relaxed) > 0;
-            match took_part || time.now() > until {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
-            }
+            if took_part || time.now() > until { Poll::Ready(()) } else { Poll::Pending }
         })
     };
     let both = futures_util::future::join(first.run(done()), second.run(done()));

@@ -414,9 +414,10 @@ fn a_lease_survives_an_outage_that_only_the_connection_or_only_a_renewal_notices
         );
         let id = harness.start("inspect", site_input());
         harness.pass(2 * LEASE_MS);
-        match reconnects {
-            true => harness.scheduler.freeze(0, 3 * LEASE_MS),
-            false => lock(&harness.shared.broker).down = true,
+        if reconnects {
+            harness.scheduler.freeze(0, 3 * LEASE_MS);
+        } else {
+            lock(&harness.shared.broker).down = true;
         }
         harness.pass(3 * LEASE_MS);
         let mut broker = lock(&harness.shared.broker);

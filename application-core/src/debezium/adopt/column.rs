@@ -121,7 +121,8 @@ impl Column {
             },
             "timestamptz" => (Kind::Zoned, "string", "time.ZonedTimestamp", EPOCH),
             other => {
-                let (column, type_name) = (self.name.clone(), other.to_owned());
+                let column = self.name.clone();
+                let type_name = other.to_owned();
                 return Err(ColumnError::Type { column, type_name });
             }
         };

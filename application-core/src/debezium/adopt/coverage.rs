@@ -71,7 +71,8 @@ impl TableLists {
 impl Reader<'_> {
     /// The parts of the table that the connector does not read.
     pub(super) async fn gaps(&self) -> Result<Vec<Remark>, StoreError> {
-        let (coverage, mut gaps) = (self.coverage().await?, Vec::new());
+        let coverage = self.coverage().await?;
+        let mut gaps = Vec::new();
         if !coverage.unpublished.is_empty() {
             let text = format!(
                 "publication {} does not carry the inserts of {}; add the table with CREATE PUBLICATION or ALTER PUBLICATION",
@@ -183,7 +184,8 @@ impl Reader<'_> {
 
 /// One expression for a list of Java expressions. A comma that is escaped or in brackets does not separate them.
 fn any_of(list: &str) -> Result<String, PatternError> {
-    let (mut depth, mut escaped) = (0, false);
+    let mut depth = 0;
+    let mut escaped = false;
     let is_separator = |letter: char| {
         match (std::mem::take(&mut escaped), letter) {
             (false, '\\') => escaped = true,

@@ -119,8 +119,10 @@ impl Planner<'_> {
                 }
                 let routed = self.tables.routed_topics(&table, &translation.mapping.route).await?;
                 let prefix = &translation.topic_prefix;
-                let active = request.active_topics.into_iter();
-                let active = active.filter(|topic| !is_connectors_own(topic, prefix));
+                let active = request
+                    .active_topics
+                    .into_iter()
+                    .filter(|topic| !is_connectors_own(topic, prefix));
                 let found = active.chain(routed).chain(translation.constant_topic);
                 topics.extend(found.filter(|topic| is_topic(topic)));
                 let mut plan = Plan {

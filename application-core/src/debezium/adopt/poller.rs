@@ -120,11 +120,12 @@ impl PollerTakeover {
         let seconds = mapping.view.as_ref().map_or(0, |view| view.quiet_seconds);
         let (now, activity) = self.rows.activity(table).await?;
         let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(match silence.observe(now, activity).as_secs() >= u64::from(seconds) {
-            true => Outcome::Done,
-            false => Outcome::NeedsPlatform(format!(
+        Ok(if silence.observe(now, activity).as_secs() >= u64::from(seconds) {
+            Outcome::Done
+        } else {
+            Outcome::NeedsPlatform(format!(
                 "stop the poller and any cleanup job now; this continues once {table} has had no update or delete for {seconds} s"
-            )),
+            ))
         })
     }
 
@@ -188,11 +189,10 @@ impl Procedure for PollerTakeover {
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
         let plan = &self.handover.plan;
         match step {
-            "await-relay" => Ok(match self.ports.capture.relay_is_running().await? {
-                true => Outcome::Done,
-                false => {
-                    Outcome::Waiting("no relay is running; start `countersign serve`".to_owned())
-                }
+            "await-relay" => Ok(if self.ports.capture.relay_is_running().await? {
+                Outcome::Done
+            } else {
+                Outcome::Waiting("no relay is running; start `countersign serve`".to_owned())
             }),
             "import-history" => self.import(Pass::History, cx).await,
             "stop-poller" => self.await_silence().await,

@@ -193,7 +193,8 @@ impl Procedure for Revert {
     }
 
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
-        let (Ports { capture, slots, .. }, plan) = (&self.ports, &self.handover.plan);
+        let Ports { capture, slots, .. } = &self.ports;
+        let plan = &self.handover.plan;
         match (step, &plan.source) {
             ("create-slot", Some(source)) => {
                 let stopped = self.ports.stop_connector(&self.handover, source).await?;

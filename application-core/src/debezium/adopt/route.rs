@@ -32,8 +32,10 @@ impl Pattern {
     /// The construct that cannot be translated.
     pub(super) fn translate(java: &str) -> Result<Self, PatternError> {
         let unsupported = |construct| Err(PatternError::Unsupported(construct));
-        let (mut text, mut groups) = (String::new(), Vec::new());
-        let (mut in_class, mut after_quantifier) = (false, false);
+        let mut text = String::new();
+        let mut groups = Vec::new();
+        let mut in_class = false;
+        let mut after_quantifier = false;
         let mut rest = java;
         while let Some(next) = rest.chars().next() {
             rest = &rest[next.len_utf8()..];
@@ -63,9 +65,10 @@ impl Pattern {
                 '[' | ']' => in_class = next == '[',
                 _ if in_class => {}
                 '(' => {
-                    let named = rest.strip_prefix("?<").and_then(|named| named.split_once('>'));
-                    let named =
-                        named.filter(|(name, _)| name.chars().all(|c| c.is_ascii_alphanumeric()));
+                    let named = rest
+                        .strip_prefix("?<")
+                        .and_then(|named| named.split_once('>'))
+                        .filter(|(name, _)| name.chars().all(|c| c.is_ascii_alphanumeric()));
                     if let Some((name, after)) = named {
                         groups.push(name.to_owned());
                         rest = after;
@@ -91,7 +94,8 @@ impl Pattern {
     /// # Errors
     /// A reference to a group that does not exist.
     pub(super) fn replacement(&self, java: &str) -> Result<Replacement, PatternError> {
-        let (mut text, mut constant) = (String::new(), true);
+        let mut text = String::new();
+        let mut constant = true;
         let mut rest = java;
         while let Some((literal, reference)) = rest.split_once('$') {
             let named = reference.strip_prefix('{').and_then(|named| named.split_once('}'));

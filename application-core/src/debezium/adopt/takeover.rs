@@ -124,7 +124,8 @@ impl Ports {
         }
         if let (Some(replication), Some(source)) = (self.slots.replication(), &handover.plan.source)
         {
-            let (table, config) = (handover.plan.table.as_str(), &self.config(handover).await?);
+            let table = handover.plan.table.as_str();
+            let config = &self.config(handover).await?;
             let reader = Reader { replication, table, source, config };
             problems.extend(reader.gaps().await?.into_iter().map(|gap| gap.text));
             for (key, planned) in
@@ -140,10 +141,7 @@ impl Ports {
                 }
             }
         }
-        match problems.is_empty() {
-            true => Ok(()),
-            false => Err(StepError::Failed(problems.join("\n"))),
-        }
+        if problems.is_empty() { Ok(()) } else { Err(StepError::Failed(problems.join("\n"))) }
     }
 
     /// Stops the connector. Its task commits its final offset before it closes the slot.
@@ -189,9 +187,10 @@ impl Takeover {
     pub const KIND: &str = "adopt-table";
 
     async fn await_relay(&self) -> Result<Outcome, StepError> {
-        Ok(match self.ports.capture.relay_is_running().await? {
-            true => Outcome::Done,
-            false => Outcome::Waiting("no relay is running; start `countersign serve`".to_owned()),
+        Ok(if self.ports.capture.relay_is_running().await? {
+            Outcome::Done
+        } else {
+            Outcome::Waiting("no relay is running; start `countersign serve`".to_owned())
         })
     }
 
@@ -201,7 +200,8 @@ impl Takeover {
         source: &Source,
         cx: &Context<'_>,
     ) -> Result<Outcome, StepError> {
-        let (slots, connector) = (&self.ports.slots, self.ports.connector(&self.handover));
+        let slots = &self.ports.slots;
+        let connector = self.ports.connector(&self.handover);
         if let Some(replication) = slots.replication() {
             let copy = replication.copy_name(&source.slot).await?;
             if slots.slot(&copy).await? != Slot::Missing {
@@ -262,7 +262,8 @@ impl Takeover {
     }
 
     async fn drop_slots(&self, source: &Source, cx: &Context<'_>) -> Result<Outcome, StepError> {
-        let (Ports { capture, slots, .. }, plan) = (&self.ports, &self.handover.plan);
+        let Ports { capture, slots, .. } = &self.ports;
+        let plan = &self.handover.plan;
         let status = self.ports.status(&plan.table).await?;
         if status.is_some_and(|status| !status.trigger_enabled) {
             return match capture.update(plan, cx.action()).await? {
@@ -367,7 +368,8 @@ impl Procedure for Takeover {
         } else if let (Some(_), Some(replication)) =
             (&self.handover.offset, self.ports.slots.replication())
         {
-            let (published, end) = (self.published().await?, replication.wal_end().await?);
+            let published = self.published().await?;
+            let end = replication.wal_end().await?;
             if published.lsn.max(published.commit_lsn) > Some(end) {
                 problems.push(format!(
                     "--offset is beyond the end of the WAL, {end}, so it belongs to another server or predates a restore; \
@@ -379,7 +381,8 @@ impl Procedure for Takeover {
     }
 
     async fn run(&self, step: &str, cx: &Context<'_>) -> Result<Outcome, StepError> {
-        let (Ports { capture, slots, .. }, plan) = (&self.ports, &self.handover.plan);
+        let Ports { capture, slots, .. } = &self.ports;
+        let plan = &self.handover.plan;
         match (step, &plan.source) {
             ("await-relay", _) => self.await_relay().await,
             ("stop-connector", Some(source)) => {

@@ -67,8 +67,9 @@ pub fn translate(table: &Table, mut settings: Settings) -> Translation {
         Some(_) => None,
     };
     let default_key = default_key.as_deref().unwrap_or("aggregateid");
-    let topic_prefix = topic_prefix.or_else(|| translator.settings.take("database.server.name"));
-    let topic_prefix = topic_prefix.unwrap_or_default();
+    let topic_prefix = topic_prefix
+        .or_else(|| translator.settings.take("database.server.name"))
+        .unwrap_or_default();
     let (mapping, constant_topic) = translator.mapping(is_connector, &topic_prefix, default_key);
     Translation {
         mapping,
@@ -84,7 +85,8 @@ fn find_router(settings: &mut Settings) -> String {
     let mut router = None;
     let aliases = settings.take("transforms").unwrap_or_default();
     for alias in aliases.split(',').map(str::trim).filter(|alias| !alias.is_empty()) {
-        let (prefix, key) = (format!("transforms.{alias}."), format!("transforms.{alias}.type"));
+        let prefix = format!("transforms.{alias}.");
+        let key = format!("transforms.{alias}.type");
         if router.is_none() && settings.take_is(&key, "io.debezium.transforms.outbox.EventRouter") {
             router = Some(prefix);
         } else {
@@ -119,7 +121,8 @@ impl Translator<'_> {
     }
 
     fn source(&mut self, is_connector: bool) -> Option<Source> {
-        let (table, settings) = (self.table, &mut self.settings);
+        let table = self.table;
+        let settings = &mut self.settings;
         let slot = settings.take("slot.name");
         if !is_connector && slot.is_none() {
             if !table.publications.is_empty() && !table.slots.is_empty() {
@@ -196,11 +199,11 @@ impl Translator<'_> {
                 self.settings.block(&encoding, "records are always encoded in UTF-8");
             }
             for unused in self.settings.take_all(&format!("{key}.")) {
-                match unused.ends_with(".encoding") {
-                    true => self.settings.block(&unused, "records are always encoded in UTF-8"),
-                    false => self
-                        .settings
-                        .note(&unused, "the converter ignores this setting, and so does the plan"),
+                if unused.ends_with(".encoding") {
+                    self.settings.block(&unused, "records are always encoded in UTF-8");
+                } else {
+                    self.settings
+                        .note(&unused, "the converter ignores this setting, and so does the plan");
                 }
             }
         }
@@ -312,7 +315,8 @@ impl Translator<'_> {
         const SETTING: &str = "table.fields.additional.placement";
         let ignore_missing = self.take_is("table.field.additional.missing", "ignore")
             | self.take_is("table.fields.additional.error.on.missing", "false");
-        let (mut headers, mut envelope) = (Vec::new(), Vec::new());
+        let mut headers = Vec::new();
+        let mut envelope = Vec::new();
         for entry in self.take(SETTING).iter().flat_map(|list| list.split(',')) {
             let mut parts = entry.split(':').map(str::trim);
             let column = parts.next().unwrap_or_default();
@@ -399,8 +403,11 @@ impl Translator<'_> {
         let versioned = self.take("table.field.event.schema.version").is_some();
         let adjusted = self.settings.take_or("schema.name.adjustment.mode", "none") != "none";
         let raw_bytes = self.settings.take_or("binary.handling.mode", "bytes") == "bytes";
-        let mut columns = self.table.columns.iter();
-        let binary = columns.any(|column| column.name == name && column.type_name == "bytea");
+        let binary = self
+            .table
+            .columns
+            .iter()
+            .any(|column| column.name == name && column.type_name == "bytea");
         if converter == Converter::Bytes {
             if !(binary && raw_bytes && envelope.is_empty()) {
                 let text = "a binary converter needs a bytea payload, binary.handling.mode=bytes and no envelope fields";

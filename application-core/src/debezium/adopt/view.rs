@@ -19,10 +19,13 @@ impl Planner<'_> {
         mut request: Request,
         mut view: View,
     ) -> Result<Draft, PlanError> {
-        let table = self.tables.describe(&request.table).await?;
-        let table = table.ok_or(PlanError::NoTable(request.table))?;
-        let declared = self.tables.describe(&view.name).await?;
-        let declared = declared.ok_or_else(|| PlanError::NoTable(view.name.clone()))?;
+        let table =
+            self.tables.describe(&request.table).await?.ok_or(PlanError::NoTable(request.table))?;
+        let declared = self
+            .tables
+            .describe(&view.name)
+            .await?
+            .ok_or_else(|| PlanError::NoTable(view.name.clone()))?;
         let type_in = |relation: &super::Table, name: &str| {
             let column = relation.columns.iter().find(|column| column.name == name);
             column.map(|column| column.type_name.clone())

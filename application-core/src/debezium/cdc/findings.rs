@@ -78,7 +78,8 @@ pub(crate) fn unmonitored() -> Finding {
 
 /// The findings that need an operator, one per code. An inactive production connector is expected to be stopped.
 pub(crate) fn alerts(status: CdcStatus) -> Vec<Finding> {
-    let (connector, mut alerts) = (status.connector, Vec::<Finding>::new());
+    let connector = status.connector;
+    let mut alerts = Vec::<Finding>::new();
     for mut finding in status.findings {
         if connector.role == ConnectorRole::Shadow && finding.code != WAL {
             finding.code = SHADOW;

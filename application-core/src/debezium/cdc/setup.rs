@@ -272,8 +272,12 @@ impl Cdc {
 }
 
 pub(super) fn version_problem(versions: &ConnectVersions) -> Option<String> {
-    let installed = versions.plugins.iter().filter(|(class, _)| class == CONNECTOR_CLASS);
-    let installed: Vec<_> = installed.map(|(_, version)| version.as_str()).collect();
+    let installed: Vec<_> = versions
+        .plugins
+        .iter()
+        .filter(|(class, _)| class == CONNECTOR_CLASS)
+        .map(|(_, version)| version.as_str())
+        .collect();
     let supported = !installed.is_empty()
         && installed.iter().all(|version| version.starts_with(DEBEZIUM_SERIES));
     (!supported).then(|| {

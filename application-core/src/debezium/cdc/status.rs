@@ -137,8 +137,7 @@ impl Cdc {
                 "properties were changed in Kafka Connect ({keys}); run `countersign cdc update`"
             ));
         }
-        let mut offsets = self.connect.offsets(name).await?.into_iter();
-        let offset = offsets.find(|offset| {
+        let offset = self.connect.offsets(name).await?.into_iter().find(|offset| {
             offset.partition.get("server").is_some_and(|server| server == name.as_str())
         });
         Ok(Some(Live { status, offset, drift }))

@@ -106,9 +106,10 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn check_interrupt(&self) -> Result<(), StepError> {
-        match self.runner.observer.is_interrupted() && !self.undoing.load(Ordering::Relaxed) {
-            true => Err(StepError::Failed("the run was interrupted".to_owned())),
-            false => Ok(()),
+        if self.runner.observer.is_interrupted() && !self.undoing.load(Ordering::Relaxed) {
+            Err(StepError::Failed("the run was interrupted".to_owned()))
+        } else {
+            Ok(())
         }
     }
 

@@ -88,7 +88,8 @@ impl<'a> Execution<'a> {
         index: usize,
         blocked_until: Option<MonotonicInstant>,
     ) -> Result<(), StepError> {
-        let (step, total) = (&self.steps[index], self.steps.len());
+        let step = &self.steps[index];
+        let total = self.steps.len();
         self.cx.check_interrupt()?;
         self.observe(Event::Started {
             number: index + 1,
@@ -206,7 +207,8 @@ impl<'a> Execution<'a> {
         match self.repeat(step, Direction::Undo, deadline).await {
             Ok(()) => self.observe(Event::Undone(step.name)),
             Err(error) if force => {
-                let (step, reason) = (step.name, &error.to_string());
+                let step = step.name;
+                let reason = &error.to_string();
                 details["skipped"] = reason.as_str().into();
                 self.observe(Event::NotUndone { step, reason });
             }

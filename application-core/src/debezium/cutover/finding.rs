@@ -9,9 +9,10 @@ impl Finding {
     pub fn cutover_stalled(cutover: &Cutover) -> Option<Self> {
         let Cutover { id, kind, .. } = cutover;
         let step = cutover.next_step().map_or("finish", |step| &step.name);
-        let appends = match cutover.frozen {
-            true => "it has frozen appends, so they fail",
-            false => "it does not hold appends frozen",
+        let appends = if cutover.frozen {
+            "it has frozen appends, so they fail"
+        } else {
+            "it does not hold appends frozen"
         };
         let remedy = match (cutover.state, cutover.committed) {
             (CutoverState::Aborting, _) => "Finish its abort with `countersign cutover abort`",

@@ -178,7 +178,8 @@ impl Runner {
     ) -> Result<Cutover, Error> {
         let state = next(&cutover, Transition::Approve)?;
         if action.approval.is_none() && action.operator.is_person(&cutover.planned_by) {
-            let (subject, planner) = (cutover.audit_subject(), &cutover.planned_by);
+            let subject = cutover.audit_subject();
+            let planner = &cutover.planned_by;
             let entry = self_approval_entry(&action.operator, "approve_cutover", &subject, planner);
             self.store.save(&cutover, Some(&entry)).await?;
             return Err(no_approval());

@@ -95,7 +95,8 @@ impl Sample {
                 })
                 .count()
         };
-        let (keys, moving) = (self.keys.len(), moved(configured));
+        let keys = self.keys.len();
+        let moving = moved(configured);
         if moving == 0 {
             return None;
         }
@@ -104,13 +105,12 @@ impl Sample {
             .iter()
             .filter(|other| moved(**other) < moving && moved(**other) * 10 <= keys);
         let names: Vec<_> = fitting.map(|other| format!("{:?}", other.as_str())).collect();
-        let remedy = match names.is_empty() {
-            true => "no other partitioner fits, so check for a custom partitioner, \
+        let remedy = if names.is_empty() {
+            "no other partitioner fits, so check for a custom partitioner, \
                      several kinds of producer or recently added partitions"
-                .to_owned(),
-            false => {
-                format!("set {table}.partitioner = {} before the first append", names.join(" or "))
-            }
+                .to_owned()
+        } else {
+            format!("set {table}.partitioner = {} before the first append", names.join(" or "))
         };
         Some(format!(
             "{} would move {moving} of {keys} sampled keys to another partition, which breaks their order; {remedy}",

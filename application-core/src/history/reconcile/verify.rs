@@ -98,9 +98,10 @@ impl Verifier {
                 | ReconcileError::Topic(TopicReadError::Unauthorized(_))
         );
         let reason = crate::error_chain(&error);
-        let end = match is_permanent || claimed.attempt >= ATTEMPTS {
-            true => RunEnd::Failed(&reason),
-            false => RunEnd::Retry(&reason),
+        let end = if is_permanent || claimed.attempt >= ATTEMPTS {
+            RunEnd::Failed(&reason)
+        } else {
+            RunEnd::Retry(&reason)
         };
         claimed.run.end(end).await
     }
@@ -230,16 +231,17 @@ fn expected_digest(DeliveredEvent { event, format }: &DeliveredEvent) -> RecordD
         let value = Sha256Digest::from_bytes(event.envelope_sha256);
         return digest_of_parts(Some(event.key.as_bytes()), Some(value), [], None);
     };
-    let headers = record.headers.iter();
-    let headers =
-        headers.map(|(name, value)| (name.as_str(), value.as_ref().map(String::as_bytes)));
+    let headers = record
+        .headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_ref().map(String::as_bytes)));
     digest(record.key.as_deref(), record.value.as_deref(), headers, record.timestamp)
 }
 
 pub(super) fn observed(record: &TopicRecord) -> ObservedRecord {
-    let (key, value) = (record.key.as_deref(), record.value.as_deref());
-    let headers = record.headers.iter();
-    let headers = headers.map(|(name, value)| (name.as_str(), value.as_deref()));
+    let key = record.key.as_deref();
+    let value = record.value.as_deref();
+    let headers = record.headers.iter().map(|(name, value)| (name.as_str(), value.as_deref()));
     let in_value = |start: &str| {
         let rest = value?.strip_prefix(start.as_bytes())?;
         std::str::from_utf8(rest.split(|byte| *byte == b'"').next()?).ok()
@@ -296,7 +298,8 @@ fn fingerprint(record: &TopicRecord, id: &EventId) -> Option<String> {
         };
         (record.header(field.header)).or_else(|| record.header(&attribute)).or_else(member)
     };
-    let (sequence, time) = (field(metadata::SEQUENCE)?, field(metadata::OCCURRED_AT)?);
+    let sequence = field(metadata::SEQUENCE)?;
+    let time = field(metadata::OCCURRED_AT)?;
     // PostgreSQL cannot receive a NUL character, which another producer's header may have.
     Some(format!("{sequence} {time}").replace('\0', ""))
 }

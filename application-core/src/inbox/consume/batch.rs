@@ -84,7 +84,8 @@ impl Consume {
             // The next batch meets the same outage and reports it.
             Err(_) => return Ok(false),
         };
-        let (mut any_finished, mut blocked_keys) = (false, HashSet::new());
+        let mut any_finished = false;
+        let mut blocked_keys = HashSet::new();
         for mut record in released {
             let key = record.scope();
             // A record behind an unfinished one would only be stored again.
@@ -127,14 +128,14 @@ impl Consume {
         mut state: State,
         source: &dyn Source,
     ) -> Result<(), StoreError> {
-        let dead_letters = self.dead_letters.as_deref();
-        let dead_letters = dead_letters.filter(|_| state != State::Released);
+        let dead_letters = self.dead_letters.as_deref().filter(|_| state != State::Released);
         // A released record is not part of the fetched range, so it must not move the offset.
         let offsets: &dyn Source = match state {
             State::Released => &|_| (),
             _ => source,
         };
-        let (mut failures, mut backoffs) = (0, 0);
+        let mut failures = 0;
+        let mut backoffs = 0;
         // The store writes an inbox row for the whole batch, even if a slow handler finishes only part of it.
         // The next batch is then limited to twice that part.
         let mut limit = usize::MAX;
@@ -165,9 +166,10 @@ impl Consume {
             let finished = match action {
                 Action::Advance(answers) => {
                     self.observer.observe(Observation::Applied(partition, &answers));
-                    limit = match answers.len() < batch.len() {
-                        true => 2 * answers.len(),
-                        false => limit.saturating_mul(2),
+                    limit = if answers.len() < batch.len() {
+                        2 * answers.len()
+                    } else {
+                        limit.saturating_mul(2)
                     };
                     answers.len()
                 }

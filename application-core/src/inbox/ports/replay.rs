@@ -130,7 +130,8 @@ impl ReplayStatus {
 
     /// Describes the person or process that must act next; `None` if the replay is progressing or over.
     pub fn waits_for(&self) -> Option<String> {
-        let (consumer, topic) = (&self.consumer.id, &self.topic);
+        let consumer = &self.consumer.id;
+        let topic = &self.topic;
         Some(match self.state {
             BulkState::Previewed if self.counted.is_none() => format!(
                 "a running consumer named {consumer} to count the events; \

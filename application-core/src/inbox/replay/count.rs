@@ -26,8 +26,10 @@ pub(super) async fn count(
     replay: &Replay,
     selector: Selector,
 ) -> Result<ReplayReport, ReplayError> {
-    let (topic, requested) = (&replay.topic, replay.scope.part);
-    let (mut ranges, mut incomplete) = (Vec::new(), Vec::new());
+    let topic = &replay.topic;
+    let requested = replay.scope.part;
+    let mut ranges = Vec::new();
+    let mut incomplete = Vec::new();
     for Bounds { log, since, until } in session.bounds().await? {
         let mut range = requested.unwrap_or(log);
         if range.begin < log.begin {
@@ -57,7 +59,8 @@ pub(super) async fn count(
 impl Tally {
     /// Counts a record if the replay selects it.
     pub fn add(&mut self, record: Record) {
-        let (partition, offset) = (record.partition, record.offset);
+        let partition = record.partition;
+        let offset = record.offset;
         let value = Sha256Digest::of(&record.value);
         if !self.selector.selects(record) {
             return;

@@ -172,8 +172,7 @@ pub async fn pin_topic(
     let Some(store) = inbox.topics() else {
         return Ok(());
     };
-    let pinned = store.pin_replay(id, observed).await;
-    let pinned = pinned.map_err(|error| chain(&error))?;
+    let pinned = store.pin_replay(id, observed).await.map_err(|error| chain(&error))?;
     if pinned.change_to(observed).is_none() {
         return Ok(());
     }

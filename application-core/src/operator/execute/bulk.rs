@@ -89,8 +89,10 @@ pub(super) async fn step<T: BulkTransaction>(
         return Ok(Err(Refusal::Bulk(None)));
     };
     let republish = tx.republish_approval(id).await?;
-    let starter = republish.as_ref().and_then(|one| one.started_by.as_deref());
-    let starter = starter.unwrap_or(context.operator.as_str());
+    let starter = republish
+        .as_ref()
+        .and_then(|one| one.started_by.as_deref())
+        .unwrap_or(context.operator.as_str());
     if let Some(approver) = &bulk.approver
         && tx.may_share_identity(starter, approver).await?
     {

@@ -224,9 +224,10 @@ impl ActionContext {
     ) -> Result<BulkState, Refusal> {
         let after = state.after(step).ok_or(Refusal::Bulk(Some(state)))?;
         let approved = is_second_operator(self.operator.as_str(), approver);
-        match step == BulkStep::Apply && disposition.is_destructive() && !approved {
-            true => Err(Refusal::NoApproval),
-            false => Ok(after),
+        if step == BulkStep::Apply && disposition.is_destructive() && !approved {
+            Err(Refusal::NoApproval)
+        } else {
+            Ok(after)
         }
     }
 }

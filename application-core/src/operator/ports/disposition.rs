@@ -101,8 +101,7 @@ impl DispositionRequest {
         if (current.generation, current.row_version) != (self.generation, self.row_version) {
             return Err(Refusal::Changed(current));
         }
-        let state = current.state.after(self.disposition);
-        let state = state.ok_or(Refusal::State(current.state))?;
+        let state = current.state.after(self.disposition).ok_or(Refusal::State(current.state))?;
         if self.disposition == Disposition::Requeue && horizon_passed {
             // An unverified event may never have been sent, so an approval can override the horizon.
             match self.is_resend(current.state) {

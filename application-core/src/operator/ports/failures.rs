@@ -43,8 +43,8 @@ impl FailingField {
     pub fn tally<'r>(reasons: impl IntoIterator<Item = &'r str>, schemas: &str) -> Vec<Self> {
         let mut counts = BTreeMap::new();
         for reason in reasons {
-            let fields = reason.split("; ").filter_map(|error| parse(error, schemas));
-            let mut fields: BTreeSet<_> = fields.collect();
+            let mut fields: BTreeSet<_> =
+                reason.split("; ").filter_map(|error| parse(error, schemas)).collect();
             if fields.is_empty() {
                 fields.insert(("payload".to_owned(), "invalid"));
             }
@@ -52,9 +52,10 @@ impl FailingField {
                 *counts.entry(field).or_insert(0) += 1;
             }
         }
-        let fields =
-            counts.into_iter().map(|((field, problem), events)| Self { field, problem, events });
-        let mut fields: Vec<_> = fields.collect();
+        let mut fields: Vec<_> = counts
+            .into_iter()
+            .map(|((field, problem), events)| Self { field, problem, events })
+            .collect();
         fields.sort_by_key(|field| Reverse(field.events));
         fields.truncate(MAX_FIELDS);
         fields

@@ -198,13 +198,13 @@ impl RepublishApproval {
         if (bulk.state, step) == (BulkState::Paused, BulkStep::Approve) {
             return Ok(BulkState::Paused);
         }
-        let state = bulk.state.after(step);
-        let state = state.ok_or(Refusal::Bulk(Some(bulk.state)))?;
+        let state = bulk.state.after(step).ok_or(Refusal::Bulk(Some(bulk.state)))?;
         let starter = self.started_by.as_deref().unwrap_or(operator.as_str());
         let approved = is_second_operator(starter, bulk.approver.as_deref());
-        match state == BulkState::Running && self.past_horizon && !approved {
-            true => Err(Refusal::NoApproval),
-            false => Ok(state),
+        if state == BulkState::Running && self.past_horizon && !approved {
+            Err(Refusal::NoApproval)
+        } else {
+            Ok(state)
         }
     }
 }

@@ -193,7 +193,9 @@ impl AuditCriteria {
             operator: self.operator.clone(),
             newest_first: page.newest_first,
         };
-        let (mut found, mut from, limit) = (Vec::new(), page.cursor, page.limit as usize);
+        let mut found = Vec::new();
+        let mut from = page.cursor;
+        let limit = page.limit as usize;
         loop {
             let rows = view.audit(&filter, from, BATCH).await?;
             let last = rows.len() < BATCH as usize;

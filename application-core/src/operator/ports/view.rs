@@ -371,7 +371,8 @@ pub trait OperatorView: Send + Sync {
                 own.is_some_and(|own| own.iter().all(|one| allowed.contains(one)))
             })
         }
-        let (mut bulks, mut listed) = (self.bulks(u32::MAX).await?, 0);
+        let mut bulks = self.bulks(u32::MAX).await?;
+        let mut listed = 0;
         bulks.retain(|bulk| {
             let is_visible = is_within(bulk.filter.destinations.as_deref(), destinations)
                 && is_within(bulk.filter.tenants.as_deref(), tenants);

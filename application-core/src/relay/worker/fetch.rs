@@ -49,7 +49,8 @@ impl Worker<'_> {
         }
         let busy = self.lanes.values().filter(|lane| lane.is_busy()).count();
         let budget = u32::try_from(PREFETCH_BUDGET / busy.max(1)).unwrap_or_default();
-        let (mut requests, lanes) = (Vec::new(), self.lanes.len());
+        let mut requests = Vec::new();
+        let lanes = self.lanes.len();
         for lane in self.lanes.values_mut() {
             let Some(request) = lane.fetch_request(now, budget, lanes) else {
                 continue;
@@ -134,9 +135,13 @@ impl Worker<'_> {
         deadline: MonotonicInstant,
         cycle: &mut Cycle,
     ) {
-        let (id, revision, fetched) = (LaneId(read.lane), read.revision, read.events.len());
+        let id = LaneId(read.lane);
+        let revision = read.revision;
+        let fetched = read.events.len();
         let batch_size = self.lanes.get(&id).map_or(0, ActiveLane::batch_size);
-        let (mut batch, mut parked, mut age) = (Vec::new(), Vec::new(), Duration::ZERO);
+        let mut batch = Vec::new();
+        let mut parked = Vec::new();
+        let mut age = Duration::ZERO;
         let mut records = WireRecords::new();
         // Keys with an event that is not sent now. A later fetch finds their other events again, and may park them.
         let mut deferred_keys = HashSet::new();

@@ -136,7 +136,8 @@ impl Worker<'_> {
                 Err(error @ StoreError::Refused { .. }) => {
                     self.store_failed(&error);
                     for entry in entries {
-                        let (class, reason) = (FailureClass::Unknown, error.to_string());
+                        let class = FailureClass::Unknown;
+                        let reason = error.to_string();
                         let failure = Failure::new(Certainty::NotAccepted, class, reason);
                         self.fail(LaneId(entry.lane()), failure);
                     }

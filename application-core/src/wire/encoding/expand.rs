@@ -120,7 +120,8 @@ impl Expansion {
                         fields.insert(name.clone(), schema);
                     }
                 }
-                let (name, optional) = (path.map(str::to_owned), true);
+                let name = path.map(str::to_owned);
+                let optional = true;
                 Some(Schema::Struct { name, optional, fields })
             }
             scalar => primitive(scalar.type_name()),
@@ -234,7 +235,8 @@ fn parse(raw: &RawValue, depth: usize) -> Result<Node, Unreadable> {
     if depth > MAXIMUM_DEPTH {
         return Err(Unreadable::TooDeep);
     }
-    let (text, invalid) = (raw.get(), |_| Unreadable::Invalid);
+    let text = raw.get();
+    let invalid = |_| Unreadable::Invalid;
     Ok(match text.as_bytes().first() {
         Some(b'{') => {
             let mut members = Members::new();

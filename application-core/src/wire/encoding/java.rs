@@ -38,9 +38,12 @@ pub(super) fn struct_value<'a>(
     fields: impl Iterator<Item = (&'a str, Option<String>)>,
     json: bool,
 ) -> String {
-    let field = |(name, value): (&str, Option<String>)| match json {
-        true => Some(format!("{}:{}", quote(name), value.as_deref().unwrap_or("null"))),
-        false => Some(format!("{name}={}", value?)),
+    let field = |(name, value): (&str, Option<String>)| {
+        if json {
+            Some(format!("{}:{}", quote(name), value.as_deref().unwrap_or("null")))
+        } else {
+            Some(format!("{name}={}", value?))
+        }
     };
     let fields: Vec<_> = fields.filter_map(field).collect();
     format!("{}{{{}}}", if json { "" } else { "Struct" }, fields.join(","))

@@ -203,7 +203,8 @@ impl<T> Scheduler<T> {
             partition.unfinished.insert(entry.offset);
             self.skip(assignment, entry.offset);
         }
-        let (id, origin) = ((assignment, key), entry.origin);
+        let id = (assignment, key);
+        let origin = entry.origin;
         let known = self.keys.get(&id).map(|key| key.state);
         let key = self
             .keys
@@ -293,7 +294,8 @@ impl<T> Scheduler<T> {
         failure: &Trouble,
         now: Duration,
     ) -> Verdict {
-        let (class, is_leftover) = (task.entry.class(), self.is_leftover(task));
+        let class = task.entry.class();
+        let is_leftover = self.is_leftover(task);
         let mut outage = None;
         if !is_leftover {
             outage = self.breaker.failed(&task.key, class, kind == FailureKind::Gone, now);
@@ -338,7 +340,8 @@ impl<T> Scheduler<T> {
 
     /// Ends a task and lets its key continue.
     pub fn finish(&mut self, task: Task<T>, outcome: Outcome, now: Duration) {
-        let (started, is_leftover) = (task.started, self.is_leftover(&task));
+        let started = task.started;
+        let is_leftover = self.is_leftover(&task);
         self.rate.finished(started);
         let Task { mut entry, key: id, .. } = task;
         let Some(partition) = self.partitions.get_mut(&id.0) else {

@@ -129,7 +129,8 @@ impl Configuration {
     }
 
     pub(crate) fn connect(self) -> Result<Kafka, ConfigurationError> {
-        let (mut destinations, mut options) = (BTreeMap::new(), Options::default());
+        let mut destinations = BTreeMap::new();
+        let mut options = Options::default();
         for destination in self.destinations {
             let problem = |reason| {
                 ConfigurationError(vec![format!("destination {}: {reason}", destination.name)])

@@ -144,8 +144,7 @@ impl BestEffort {
         let unusable =
             |reason: &str| Error::Contract { contract: contract.id(), reason: reason.to_owned() };
         let version = contract.version().unsigned_abs();
-        let route = enabled.routes.get(&(contract.id().to_owned(), version));
-        let route = route.ok_or_else(|| {
+        let route = enabled.routes.get(&(contract.id().to_owned(), version)).ok_or_else(|| {
             unusable(
                 "this version is not in the contracts folder; deploy the folder with the program",
             )
@@ -188,7 +187,8 @@ impl BestEffort {
             metadata.traceparent.as_deref(),
             metadata.tracestate.as_deref(),
         );
-        let (traceparent, tracestate) = (traceparent.as_deref(), tracestate.as_deref());
+        let traceparent = traceparent.as_deref();
+        let tracestate = tracestate.as_deref();
         let record = record(&envelope, &route.format, traceparent, tracestate).map_err(invalid)?;
 
         let mut attempt =

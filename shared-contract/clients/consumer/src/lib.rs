@@ -325,8 +325,9 @@ impl Consumer {
         mut topic: Configuration,
     ) -> Result<KafkaConsumer, ConfigurationError> {
         topic.group.get_or_insert_with(|| format!("{}.{}", self.store.database(), self.name));
-        let (policy, connections, drain_timeout) =
-            (self.policy.take(), self.connections, self.drain_timeout);
+        let policy = self.policy.take();
+        let connections = self.connections;
+        let drain_timeout = self.drain_timeout;
         let Parts { identity, inbox, subscription } = self.into_parts()?;
         let mut consumer = KafkaConsumer::new(topic, identity, inbox.clone(), subscription)?;
         if let Some(timeout) = drain_timeout {

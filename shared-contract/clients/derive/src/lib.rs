@@ -68,8 +68,10 @@ fn body(input: &DeriveInput, source: &str) -> syn::Result<TokenStream> {
         }
     }
 
-    let (contract, version) = (&declared.contract, declared.version);
-    let (schema, settings) = (literal(&schema), literal(&settings));
+    let contract = &declared.contract;
+    let version = declared.version;
+    let schema = literal(&schema);
+    let settings = literal(&settings);
     Ok(quote! {
         // Including the file makes Cargo rebuild the crate when it changes.
         const _: &str = include_str!(#settings);

@@ -176,15 +176,17 @@ impl Operations {
                 Err(error) => return Err(OpenError::Store(path, error)),
             },
         };
-        let connection = match config.require_connection {
-            true => Connection::open(&config.nats).await?,
-            false => Connection::open_in_background(&config.nats).await?,
+        let connection = if config.require_connection {
+            Connection::open(&config.nats).await?
+        } else {
+            Connection::open_in_background(&config.nats).await?
         };
         let connection = connection.with_minimum_version(runtime.minimum_server_version());
         if config.require_connection {
             connection.check_version().map_err(OpenError::ServerVersion)?;
         }
-        let (contract, schemas) = (runtime.contract().clone(), runtime.schemas());
+        let contract = runtime.contract().clone();
+        let schemas = runtime.schemas();
         let mismatches = runtime.aggregation_mismatches().clone();
         let Policy { groups, revoked, attestation } = config.policy;
         let evidence =
@@ -255,7 +257,8 @@ impl Operations {
     /// Whether the store answers, and NATS is connected, recent enough and has the streams and
     /// consumers that the operations need. A missing one is logged.
     pub async fn is_ready(&self) -> bool {
-        let (contract, peers) = (&self.contract, self.directory.peers());
+        let contract = &self.contract;
+        let peers = self.directory.peers();
         self.connection.is_connected()
             && self.store.load("", 0).await.is_ok()
             && self.resources.are_ready(&self.connection, contract, &peers).await

@@ -56,8 +56,12 @@ impl State {
             }
         }
         // The user may lack the permission for the other lookups, so only a definite answer counts.
-        let streams = contract.senders.values().flat_map(|it| &it.stream);
-        let streams: BTreeSet<_> = streams.map(|stream| &stream.name).collect();
+        let streams: BTreeSet<_> = contract
+            .senders
+            .values()
+            .flat_map(|it| &it.stream)
+            .map(|stream| &stream.name)
+            .collect();
         for stream in streams {
             // The answer for any consumer name tells whether the stream exists.
             let any = Consumer { stream: stream.clone(), name: "countersign".to_owned() };
@@ -114,8 +118,8 @@ fn peer_consumers(contract: &Contract, peers: &BTreeSet<String>) -> BTreeSet<Con
             Token::Literal(_) => None,
         });
         let filter = request.address.filter();
-        let peers = listed.flatten().chain(peers);
-        let peers = peers.filter(|peer| domain_core::subject::is_token(peer));
+        let peers =
+            listed.flatten().chain(peers).filter(|peer| domain_core::subject::is_token(peer));
         consumers.extend(peers.map(|peer| consumer.of(&filter.replace('*', peer))));
     }
     consumers

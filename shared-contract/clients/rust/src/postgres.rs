@@ -99,8 +99,8 @@ async fn append_many(connection: &mut PgConnection, events: &[Append<'_>]) -> Re
         warn_in_autocommit(connection, event).await?;
     }
     let members = events.iter().map(arguments);
-    let times = events.iter().map(|event| event.occurred_at);
-    let times: Vec<_> = times.map(|time| time.map(epoch_micros)).collect();
+    let times: Vec<_> =
+        events.iter().map(|event| event.occurred_at).map(|time| time.map(epoch_micros)).collect();
     let query = sqlx::query(APPEND_MANY)
         .bind(members.collect::<serde_json::Value>().to_string())
         .bind(times);

@@ -72,7 +72,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     if gate.try_get("frozen")? {
         return Err(Error::Frozen);
     }
-    let (id, version) = (event.contract.id(), event.contract.version());
+    let id = event.contract.id();
+    let version = event.contract.version();
     let published =
         sqlx::query(CONTRACT).bind(id).bind(version).fetch_one(&mut *connection).await?;
     let mut findings = findings(event, occurred_at, &published)?;
@@ -87,8 +88,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
         return Err(Error::Refused(Findings(findings)));
     }
 
-    let (position, aggregate_type) =
-        (gate.try_get("position")?, published.try_get("aggregate_type")?);
+    let position = gate.try_get("position")?;
+    let aggregate_type = published.try_get("aggregate_type")?;
     let envelope = Envelope {
         event_id: event.event_id,
         contract_id: id,
@@ -107,7 +108,8 @@ async fn append(connection: &mut SqliteConnection, event: &Append<'_>) -> Result
     let scope = event.tenant_id.unwrap_or(SYSTEM_SCOPE);
     let key = PartitionKey::derive(scope, destination, aggregate_type, event.aggregate_id);
     let document = envelope.write().into_bytes();
-    let (bytes, maximum) = (document.len(), published.try_get::<u32, _>("maximum_envelope_bytes")?);
+    let bytes = document.len();
+    let maximum = published.try_get::<u32, _>("maximum_envelope_bytes")?;
     if bytes > maximum as usize {
         let finding = format!(
             "payload: with its envelope at most {maximum} bytes for this destination, not {bytes}"
@@ -140,7 +142,8 @@ fn findings(
     occurred_at: Option<i64>,
     published: &SqliteRow,
 ) -> Result<Vec<String>, sqlx::Error> {
-    let (correlation, causation) = (event.correlation_id, event.causation_id);
+    let correlation = event.correlation_id;
+    let causation = event.causation_id;
     let identities = [
         field_error("aggregate_id", AggregateId::parse(event.aggregate_id)),
         field_error("event_id", EventId::parse(event.event_id)),
@@ -173,10 +176,10 @@ fn findings(
     ];
     let tenants: Option<&str> = published.try_get("tenants")?;
     let tenants = tenants.and_then(TenantMode::from_name);
-    let tenant = tenants.and_then(|mode| mode.refusal(event.tenant_id.is_some()));
-    let tenant = tenant.map(|why| format!("tenant_id: {why}"));
-    let broken = rules.into_iter().filter(|(is_met, _)| !is_met);
-    let broken = broken.map(|(_, rule)| rule.to_owned());
+    let tenant = tenants
+        .and_then(|mode| mode.refusal(event.tenant_id.is_some()))
+        .map(|why| format!("tenant_id: {why}"));
+    let broken = rules.into_iter().filter(|(is_met, _)| !is_met).map(|(_, rule)| rule.to_owned());
     Ok(identities.into_iter().flatten().chain(tenant).chain(broken).collect())
 }
 

@@ -233,7 +233,8 @@ impl Actor {
     ) -> Result<Arc<dyn sessions::Actor>, Vec<String>> {
         let mut findings = self.findings;
         let id = ActorId::parse(&self.id).map_err(|error| findings.push(error.to_string()));
-        let (mut checks, mut hooks) = (BTreeMap::new(), self.hooks);
+        let mut checks = BTreeMap::new();
+        let mut hooks = self.hooks;
         for Handler { name, check, external, step } in self.commands {
             let hook = hooks.iter().position(|(of, _)| external && *of == name);
             let calls = external.then_some(calls);
@@ -252,7 +253,8 @@ impl Actor {
                 }
                 (Ok(name), Ok(id)) => {
                     checks.insert(name.clone(), check);
-                    let (actor, profile) = (id.clone(), self.profile.clone());
+                    let actor = id.clone();
+                    let profile = self.profile.clone();
                     handlers.insert(CommandRoute { actor, profile, name }, handler);
                 }
                 (Ok(_), Err(())) => {}
@@ -321,7 +323,8 @@ impl sessions::Actor for Admission {
             Err(_) => Err(format!("the authorizer timed out after {:?}", self.timeout).into()),
         };
         decision.inspect_err(|error| {
-            let (actor, error) = (self.id.as_str(), classify(error));
+            let actor = self.id.as_str();
+            let error = classify(error);
             tracing::warn!(
                 actor,
                 ?error,

@@ -106,7 +106,8 @@ impl Builder {
         if self.timeout.is_zero() || self.timeout > Duration::from_hours(24) {
             findings.push("the timeout must be above zero and at most 24 hours".to_owned());
         }
-        let (mut handlers, calls) = (BTreeMap::new(), RunningCalls::default());
+        let mut handlers = BTreeMap::new();
+        let calls = RunningCalls::default();
         let mut actors: Vec<Arc<dyn sessions::Actor>> = Vec::new();
         for actor in self.actors {
             match actor.register(&self.database, &calls, self.timeout, &mut handlers) {
@@ -199,7 +200,8 @@ impl Service {
                 let worker = ClaimToken::from_random(*uuid::Uuid::new_v4().as_bytes());
                 match self.executor.claim(worker).await {
                     Ok(Some(claim)) => {
-                        let (executor, claim) = (Arc::clone(&self.executor), Arc::new(claim));
+                        let executor = Arc::clone(&self.executor);
+                        let claim = Arc::new(claim);
                         claims.retain(|claim| claim.strong_count() > 0);
                         claims.push(Arc::downgrade(&claim));
                         running.spawn(async move { log(&claim, executor.execute(&claim).await) });
@@ -241,8 +243,10 @@ impl Service {
 }
 
 fn log(claim: &ClaimedCommand, executed: Result<Executed, StoreError>) {
-    let (session, command) = (claim.command.session.as_str(), claim.command.id.as_str());
-    let (name, attempt) = (claim.command.name.as_str(), claim.attempt);
+    let session = claim.command.session.as_str();
+    let command = claim.command.id.as_str();
+    let name = claim.command.name.as_str();
+    let attempt = claim.attempt;
     match executed {
         Ok(Executed::Settled) => tracing::debug!(session, command, name, "command settled"),
         Ok(Executed::Retried(reason)) => {

@@ -108,7 +108,8 @@ impl UserStep {
         store: &PostgresStore,
         calls: Option<&RunningCalls>,
     ) -> Step<Transaction> {
-        let (shared, calls) = (Arc::new((self, store.clone())), calls.cloned());
+        let shared = Arc::new((self, store.clone()));
+        let calls = calls.cloned();
         Arc::new(move |tx, execution| {
             let call = calls.as_ref().map(|calls| {
                 let command = &execution.command.id;
@@ -130,12 +131,14 @@ impl UserStep {
         mut tx: Transaction,
         execution: Arc<Execution>,
     ) -> Result<Evidence, HandlerError> {
-        let guard = Guard::arm(&mut tx, self.may_commit).await;
-        let guard = guard.map_err(|error| HandlerError::Later(error.to_string()))?;
+        let guard = Guard::arm(&mut tx, self.may_commit)
+            .await
+            .map_err(|error| HandlerError::Later(error.to_string()))?;
         if let Some(transaction) = guard.owned_transaction(store) {
             execution.watch(transaction);
         }
-        let (name, command) = (execution.command.name.as_str(), execution.command.id.as_str());
+        let name = execution.command.name.as_str();
+        let command = execution.command.id.as_str();
         let checked = async {
             let mut evidence = (self.call)(tx, Arc::clone(&execution)).await?;
             if let Evidence::Completed(tx, _) = &mut evidence
@@ -151,12 +154,11 @@ impl UserStep {
             Ok::<_, Error>(evidence)
         };
         let span = tracing::info_span!("handle_command", name, command);
-        checked.instrument(span).await.or_else(|error| match error.is::<Ended>() {
-            true => {
-                tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
+        checked.instrument(span).await.or_else(|error| if error.is::<Ended>() {
+            tracing::error!(command, name, reason = %Ended::ByHandler, "a command's effect is unknown");
                 Ok(Evidence::Unknown)
-            }
-            false => Err(classify(&error)),
+        } else {
+            Err(classify(&error))
         })
     }
 }

@@ -63,7 +63,8 @@ pub async fn prepare_database(
 
 fn read_contracts(directory: &Path) -> Result<Value, DatabaseError> {
     let unreadable = |error| DatabaseError::Contracts(directory.to_owned(), error);
-    let (mut files, mut subdirectory) = (Map::new(), None);
+    let mut files = Map::new();
+    let mut subdirectory = None;
     for entry in fs::read_dir(directory).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();

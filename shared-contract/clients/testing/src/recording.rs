@@ -82,11 +82,12 @@ impl RecordingWriter {
     }
 
     fn require_open(&self) -> Result<(), Error> {
-        match self.is_aborted {
-            true => Err(Error::Refused(
+        if self.is_aborted {
+            Err(Error::Refused(
                 "an earlier event was rejected, which aborts the transaction".to_owned().into(),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -23,9 +23,10 @@ pub fn tool(class: &str, arguments: &[&str]) -> String {
 /// Runs `kafka-configs.sh`, whose class moved in Kafka 4.4.
 pub fn configs(arguments: &[&str]) -> String {
     let classpath = crate::environment("COUNTERSIGN_TEST_KAFKA_CLASSPATH");
-    let class = match classpath.contains("kafka_4_4") {
-        true => "org.apache.kafka.tools.ConfigCommand",
-        false => "kafka.admin.ConfigCommand",
+    let class = if classpath.contains("kafka_4_4") {
+        "org.apache.kafka.tools.ConfigCommand"
+    } else {
+        "kafka.admin.ConfigCommand"
     };
     tool(class, arguments)
 }

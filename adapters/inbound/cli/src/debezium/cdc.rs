@@ -119,7 +119,8 @@ impl<S: SecretRef> CdcCommand<S> {
     /// # Errors
     /// Any failure that has no exit code of its own.
     pub async fn run(self, session: &CdcSession) -> anyhow::Result<Exit> {
-        let (cdc, wait) = (&session.cdc, Duration::from_secs(self.wait.into()));
+        let cdc = &session.cdc;
+        let wait = Duration::from_secs(self.wait.into());
         match self.action {
             Action::Config(which) => session.print_config(which.role()).await?,
             Action::Verify => return session.verify().await,
@@ -133,9 +134,8 @@ impl<S: SecretRef> CdcCommand<S> {
             Action::Remove { which, without_connect } => {
                 let role = which.role();
                 let name = cdc.store.connector(role).await?.map(|connector| connector.name);
-                let remove = async || match without_connect {
-                    true => cdc.abandon(role).await,
-                    false => cdc.retire(role).await,
+                let remove = async || {
+                    if without_connect { cdc.abandon(role).await } else { cdc.retire(role).await }
                 };
                 session.poll(wait, remove, |()| true).await?;
                 let text = match &name {
@@ -259,12 +259,11 @@ impl CdcSession {
         };
         let mut status = self.poll(wait, compare, settled).await?;
         let counts = status.connector.comparison;
-        let (compared, equal) = (counts.matched > 0, complete(&status) && counts.mismatched == 0);
+        let compared = counts.matched > 0;
+        let equal = complete(&status) && counts.mismatched == 0;
         // Under load the newest events are always in flight, so they are counted apart from the compared ones.
-        let later = match equal {
-            true => std::mem::take(&mut status.connector.comparison.missing),
-            false => 0,
-        };
+        let later =
+            if equal { std::mem::take(&mut status.connector.comparison.missing) } else { 0 };
         let (mut text, mut json) = render_status(&status);
         json["appendedLater"] = later.into();
         if later > 0 {
@@ -302,7 +301,9 @@ impl CdcSession {
                 .context("--approval")?,
         };
         let done = self.cdc.backfill(&context).await?;
-        let (matched, resent, lost) = (done.comparison.matched, done.resent, done.lost);
+        let matched = done.comparison.matched;
+        let resent = done.resent;
+        let lost = done.lost;
         let text = format!(
             "{matched} events are in their topics; {resent} missing events were queued for the relay"
         );

@@ -15,17 +15,15 @@ pub async fn describe<B: AsRef<[u8]>>(
     fetch: impl AsyncFn(&Path) -> Result<Option<B>, Cause>,
     json: bool,
 ) -> anyhow::Result<Exit> {
-    let (mut running, mut ready) = (false, true);
+    let mut running = false;
+    let mut ready = true;
     for socket in sockets {
         match fetch(socket).await {
             Ok(None) => continue,
             Ok(Some(body)) => {
                 let descriptor: Value = serde_json::from_slice(body.as_ref())?;
                 ready &= descriptor["ready"] == true && is_accounted_for(&descriptor);
-                match json {
-                    true => print_line(&descriptor)?,
-                    false => print_line(render(&descriptor))?,
-                }
+                if json { print_line(&descriptor)? } else { print_line(render(&descriptor))? }
             }
             // One hung process must not hide the others.
             Err(error) => {

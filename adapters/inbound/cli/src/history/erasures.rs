@@ -107,7 +107,8 @@ impl Erasures {
             Self::Cancel(step) => step.run(session, ErasureStep::Cancel).await,
             Self::Follow { id } => follow(session, &id).await,
             Self::Offsets { id, limit } => {
-                let (path, limit) = (path(&id) + "/offsets", limit.unwrap_or(usize::MAX));
+                let path = path(&id) + "/offsets";
+                let limit = limit.unwrap_or(usize::MAX);
                 session.list(&path, "offsets", &PageQuery::default(), limit, offset).await
             }
         }
@@ -116,7 +117,8 @@ impl Erasures {
 
 impl Step {
     async fn run(self, session: &Session, step: ErasureStep) -> anyhow::Result<Exit> {
-        let (path, key) = (path(&self.id) + "/steps", self.why.key());
+        let path = path(&self.id) + "/steps";
+        let key = self.why.key();
         let request = ErasureStepRequest { step: step.to_string(), ..self.why.request() };
         with_retry_hint(session.post(&path, &key, &request).await, None, &key)?;
         Ok(after_acceptance(follow(session, &self.id).await, "erasures follow", &self.id))
@@ -129,7 +131,8 @@ fn path(id: &str) -> String {
 
 /// Waits until the erasure needs an operator or has ended, and prints it.
 async fn follow(session: &Session, id: &str) -> anyhow::Result<Exit> {
-    let (store, mut reported) = (session.store.as_deref(), None);
+    let store = session.store.as_deref();
+    let mut reported = None;
     loop {
         let erasure: Erasure = session.get(&path(id)).await?;
         if !matches!(erasure.state.as_str(), "COUNTING" | "RUNNING") {
@@ -156,15 +159,18 @@ fn headline(erasure: &Erasure) -> String {
     let aggregate = erasure.aggregate.clone().or(hash);
     let subject =
         [("aggregate", &aggregate), ("type", &erasure.aggregate_type), ("tenant", &erasure.tenant)];
-    let subject =
-        subject.map(|(label, value)| value.as_ref().map(|value| format!("{label} {value}")));
-    let subject: Vec<_> = subject.into_iter().flatten().collect();
+    let subject: Vec<_> = subject
+        .map(|(label, value)| value.as_ref().map(|value| format!("{label} {value}")))
+        .into_iter()
+        .flatten()
+        .collect();
     let Erasure { erasure_id, state, reference, .. } = erasure;
     format!("{erasure_id}  {state}  {}  ({reference})", subject.join(", "))
 }
 
 fn details(erasure: &Erasure) -> String {
-    let (id, state) = (&erasure.erasure_id, erasure.state.as_str());
+    let id = &erasure.erasure_id;
+    let state = erasure.state.as_str();
     let mut lines = vec![
         headline(erasure),
         format!("  requested by {} at {}", erasure.requested_by, erasure.requested_at),
@@ -225,6 +231,7 @@ fn offset(record: &ErasureOffset) -> String {
     };
     // A foreign record's id header may have any characters.
     let event_id = record.event_id.as_deref().unwrap_or_default().escape_debug();
-    let (partition, offset) = (known(record.partition.map(i64::from)), known(record.offset));
+    let partition = known(record.partition.map(i64::from));
+    let offset = known(record.offset);
     format!("{}  partition {partition}  offset {offset}  {event_id}", record.topic)
 }

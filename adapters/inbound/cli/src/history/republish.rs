@@ -52,7 +52,8 @@ struct Delivered {
 
 impl Republish {
     pub(crate) async fn run(self, session: &Session) -> anyhow::Result<Exit> {
-        let (filter, why) = (self.filter, &self.why);
+        let filter = self.filter;
+        let why = &self.why;
         let request = RepublishRequest {
             events: RepublishFilter {
                 destination: filter.destination,
@@ -66,7 +67,8 @@ impl Republish {
             rate: self.rate,
             ..why.request()
         };
-        let (dry_run, no_input) = (self.dry_run, self.no_input);
+        let dry_run = self.dry_run;
+        let no_input = self.no_input;
         bulk::create_and_apply(session, PATH, &request, why, dry_run, no_input).await
     }
 }

@@ -70,14 +70,12 @@ impl Verify {
         if report.missing + report.different == 0 {
             return Ok(unexplained);
         }
-        let (path, query) = (format!("{path}/events"), PageQuery::default());
+        let path = format!("{path}/events");
+        let query = PageQuery::default();
         session.list(&path, "events", &query, self.limit, item).await?;
         if !session.json {
             let destination = format!("--destination {} {AUDIT_FLAGS}", report.destination);
-            let create = match report.topic_exists {
-                true => "",
-                false => "\n  (create the topic again)",
-            };
+            let create = if report.topic_exists { "" } else { "\n  (create the topic again)" };
             print_line(format_args!(
                 "To restore these events ahead of new ones:\n  countersign outbox pause {destination}{create}\n  \
                  countersign events republish --report {id} {AUDIT_FLAGS} &&\n  countersign outbox unpause {destination}"
@@ -98,8 +96,10 @@ async fn list_unexplained(
         Err(CallError::Refused(problem)) if problem.status == 404 => return Ok(Exit::Done),
         status => status?,
     };
-    let accounts = status.accounts.iter();
-    let accounts = accounts.filter(|account| account.destination.as_deref() == Some(destination));
+    let accounts = status
+        .accounts
+        .iter()
+        .filter(|account| account.destination.as_deref() == Some(destination));
     let records: u64 = accounts.map(|account| account.unexplained).sum();
     if records == 0 {
         return Ok(Exit::Done);
@@ -120,7 +120,8 @@ async fn list_unexplained(
 
 /// Waits until the verification has ended. Without a server, this process runs it unless another one does.
 async fn wait(session: &Session, path: &str) -> anyhow::Result<Verification> {
-    let (mut polls, mut last_error) = (0_u32, None);
+    let mut polls = 0_u32;
+    let mut last_error = None;
     loop {
         let report: Verification = session.get(path).await?;
         if matches!(report.state.as_str(), "DONE" | "FAILED") {
@@ -154,9 +155,10 @@ fn summary(report: &Verification) -> String {
         plural(report.events, "event"),
         report.destination
     );
-    text += &match report.topic_exists {
-        true => format!("{} read from topic {}", plural(report.records, "record"), report.topic),
-        false => format!("topic {} does not exist", report.topic),
+    text += &if report.topic_exists {
+        format!("{} read from topic {}", plural(report.records, "record"), report.topic)
+    } else {
+        format!("topic {} does not exist", report.topic)
     };
     for (count, always, label) in [
         (report.found, true, "found"),

@@ -52,11 +52,10 @@ impl List {
                 return Ok(Exit::Done);
             }
         }
-        match self.retrying {
-            true => {
-                session.list(path, "records", &filter, self.limit, render::retrying_record).await
-            }
-            false => session.list(path, "records", &filter, self.limit, render::held_record).await,
+        if self.retrying {
+            session.list(path, "records", &filter, self.limit, render::retrying_record).await
+        } else {
+            session.list(path, "records", &filter, self.limit, render::held_record).await
         }
     }
 }

@@ -172,7 +172,8 @@ impl RecordAction {
             row_version,
             ..self.why.request()
         };
-        let (path, target) = (path(id) + "/dispositions", format!("{id}@{row_version}"));
+        let path = path(id) + "/dispositions";
+        let target = format!("{id}@{row_version}");
         let outcome =
             with_retry_hint(session.post(&path, key, &request).await, Some(&target), key)?;
         session.print(&outcome, |_| match action {
@@ -237,7 +238,8 @@ async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, Call
 }
 
 async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {
-    let (path, request) = (path(record) + "/attempts", why.request::<ReasonRequest>());
+    let path = path(record) + "/attempts";
+    let request = why.request::<ReasonRequest>();
     let response = session.post(&path, &why.key(), &request).await?;
     for attempt in serde_json::from_value::<FailedAttempts>(response)?.attempts {
         session.print(&attempt, render::failed_attempt)?;

@@ -11,7 +11,9 @@ use library_operator_api::subscriptions::{ReceiveOnlyLine, SubscriptionLine};
 use std::fmt::Write as _;
 
 pub(super) fn replay(replay: &ReplayLine) -> String {
-    let (id, state, consumer) = (&replay.id, &replay.state, &replay.consumer);
+    let id = &replay.id;
+    let state = &replay.state;
+    let consumer = &replay.consumer;
     let mut lines = vec![format!("{id}  {state}  consumer {consumer}  topic {}", replay.topic)];
     if let (Some(matched), Some(sha256)) = (replay.matched, &replay.sha256) {
         lines.push(format!("{}, SHA-256 {sha256}", plural(matched, "matching event")));

@@ -161,8 +161,7 @@ fn django(
     after: Option<&str>,
     inline: Option<&str>,
 ) -> anyhow::Result<String> {
-    let dependency = after.map(django_dependency).transpose()?;
-    let dependency = dependency.unwrap_or_default();
+    let dependency = after.map(django_dependency).transpose()?.unwrap_or_default();
     let (header, operation) = match inline.map(python_constant) {
         None => (
             "from countersign.django import MigrateOutbox\nfrom django.db import migrations"

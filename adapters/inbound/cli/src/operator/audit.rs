@@ -58,7 +58,8 @@ impl Audit {
             Self::Export => {
                 let mut session = connect()?;
                 session.json = true;
-                let (all, render) = (AuditSearch::default(), |_: &AuditLine| String::new());
+                let all = AuditSearch::default();
+                let render = |_: &AuditLine| String::new();
                 session.list("audit", "rows", &all, usize::MAX, render).await
             }
             Self::List { subject, operator, action, reference, since, until, limit } => {
@@ -109,8 +110,10 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
 
 /// Streams both files in step, so memory use is constant.
 fn verify(old: &Path, new: &Path) -> anyhow::Result<Exit> {
-    let (mut older, newer) = (rows(old)?.peekable(), rows(new)?);
-    let (old, new) = (old.display(), new.display());
+    let mut older = rows(old)?.peekable();
+    let newer = rows(new)?;
+    let old = old.display();
+    let new = new.display();
     // A failed export leaves an empty file, which would be a prefix of anything.
     ensure!(
         older.peek().is_some(),

@@ -117,12 +117,13 @@ pub(crate) async fn create_and_apply(
         let needs_approval = bulk.needs_approval() && bulk.approver.is_none();
         if dry_run || needs_approval {
             session.print(&bulk, render::bulk)?;
-            print_stderr(match needs_approval {
-                true => format!(
+            print_stderr(if needs_approval {
+                format!(
                     "nothing was changed yet. Another operator must approve the bulk action:\n  \
                      countersign bulk approve {id} {AUDIT_FLAGS}\nThen start it:\n  {apply}"
-                ),
-                false => format!("preview only; nothing was changed. To start it, run: {apply}"),
+                )
+            } else {
+                format!("preview only; nothing was changed. To start it, run: {apply}")
             });
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
@@ -149,8 +150,10 @@ pub(crate) async fn create_and_apply(
 }
 
 async fn export(session: &Session, id: &str, why: &Justification) -> anyhow::Result<Exit> {
-    let (path, key) = (path(id) + "/export", why.key());
-    let (mut request, mut exported) = (why.request::<ExportRequest>(), 0);
+    let path = path(id) + "/export";
+    let key = why.key();
+    let mut request = why.request::<ExportRequest>();
+    let mut exported = 0;
     loop {
         let page = session.post(&path, &key, &request).await;
         let page: Export = serde_json::from_value(match exported {

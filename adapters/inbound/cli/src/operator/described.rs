@@ -51,12 +51,13 @@ pub(super) fn subcommand(descriptor: &'static Descriptor) -> Command {
     let command = Justification::augment_args(command).about(descriptor.summary);
     // `mut_arg` would reorder the flags in the help.
     command.mut_args(|argument| {
-        match descriptor.needs_approval && argument.get_id() == "approval" {
-            true => argument.help(
+        if descriptor.needs_approval && argument.get_id() == "approval" {
+            argument.help(
                 "Ticket in which another person approved the action, \
                                audited as unverified; required",
-            ),
-            false => argument,
+            )
+        } else {
+            argument
         }
     })
 }

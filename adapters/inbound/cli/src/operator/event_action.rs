@@ -130,7 +130,9 @@ impl ByIdOrFilter {
         session: &Session,
         disposition: Disposition,
     ) -> anyhow::Result<Exit> {
-        let (ids, why, dry_run) = (self.ids, self.why, self.dry_run);
+        let ids = self.ids;
+        let why = self.why;
+        let dry_run = self.dry_run;
         if !self.all {
             let change = Change::State(disposition, None);
             return ById { ids, why, dry_run }.run(session, change).await;

@@ -116,7 +116,8 @@ pub(super) async fn payload(
     path: &str,
     why: &Justification,
 ) -> anyhow::Result<Exit> {
-    let (path, request) = (format!("{path}/payload"), why.request::<PayloadRequest>());
+    let path = format!("{path}/payload");
+    let request = why.request::<PayloadRequest>();
     let response = session.post(&path, &why.key(), &request).await?;
     if session.json {
         print_unescaped(response)?;

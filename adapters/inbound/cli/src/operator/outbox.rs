@@ -126,9 +126,10 @@ pub(crate) async fn set_paused(
     why: &Justification,
 ) -> anyhow::Result<Exit> {
     let target = render::pause_target(kind, &name);
-    let message = match paused {
-        true => format!("paused delivery for {target}; appends continue"),
-        false => format!("removed the pause on {target}"),
+    let message = if paused {
+        format!("paused delivery for {target}; appends continue")
+    } else {
+        format!("removed the pause on {target}")
     };
     let request = PauseRequest { kind: kind.to_owned(), name, raised: paused, ..why.request() };
     session.execute("fences", why, &request, message).await
@@ -161,11 +162,10 @@ async fn rebind(session: &Session, destination: &str, why: &Justification) -> an
 async fn set_frozen(session: &Session, wait: Wait, frozen: bool) -> anyhow::Result<Exit> {
     let Wait { seconds, why } = wait;
     let request = FreezeRequest { frozen, wait_seconds: seconds, ..why.request() };
-    let message = match frozen {
-        true => {
-            "appends are rejected until `countersign outbox unfreeze`; committed events are still delivered"
-        }
-        false => "appends are accepted again",
+    let message = if frozen {
+        "appends are rejected until `countersign outbox unfreeze`; committed events are still delivered"
+    } else {
+        "appends are accepted again"
     };
     session.execute("admission", &why, &request, message).await
 }

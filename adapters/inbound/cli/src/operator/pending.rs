@@ -34,8 +34,7 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         "STALLED" => format!("because delivery to the destination {name} is stalled"),
         _ => "for a running relay to send it".to_owned(),
     };
-    let problems = status.problems.iter();
-    let problems = problems.filter(|one| {
+    let problems = status.problems.iter().filter(|one| {
         one.subscription.is_none() && one.destination.iter().all(|other| other == name)
     });
     let summaries: String = problems.map(|one| format!(" {}", one.summary)).collect();

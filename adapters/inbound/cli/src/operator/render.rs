@@ -77,8 +77,10 @@ pub(crate) fn parked(events: u64) -> String {
 
 /// Renders a blocked or paused aggregate, given its first pending event.
 pub(crate) fn aggregate(first: &EventLine) -> String {
-    let (id, key) = (&first.event_id, &first.record_key);
-    let (aggregate, since) = (&first.aggregate, &first.since);
+    let id = &first.event_id;
+    let key = &first.record_key;
+    let aggregate = &first.aggregate;
+    let since = &first.since;
     match State::from_name(&first.state) {
         Some(State::Ready) => format!(
             "{aggregate}  paused by an operator  {} pending  oldest since {since}\n  \
@@ -148,7 +150,8 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
     ];
     let mut text = format!("{}  {}{}", event.event_id, event.state, labelled(fields));
     for delivery in &event.extra.subscriptions {
-        let (name, state) = (delivery.name(), &delivery.state);
+        let name = delivery.name();
+        let state = &delivery.state;
         let _ = write!(text, "{INDENT}{:<13} {name}: {state}", "subscription");
     }
     for step in &event.extra.timeline {
@@ -157,7 +160,8 @@ pub(crate) fn event_details(actions: Option<&EventActions>, event: &EventTimelin
     // A server of an earlier release sends no timeline.
     if event.extra.timeline.is_empty() {
         for HistoryEntry { at, what, by, why } in &event.history {
-            let (by, why) = (prefixed(" by ", by.as_ref()), prefixed(": ", why.as_ref()));
+            let by = prefixed(" by ", by.as_ref());
+            let why = prefixed(": ", why.as_ref());
             let _ = write!(text, "{INDENT}{at}  {what}{by}{why}");
         }
     }
@@ -202,9 +206,10 @@ fn next_steps(event: &EventDetails, actions: Option<&EventActions>) -> Option<St
             let class = event.failure.as_deref().and_then(|failure| failure.split(':').next());
             let permanent =
                 class.and_then(FailureClass::from_name).is_some_and(FailureClass::is_permanent);
-            let remedy = match actions.map_or(permanent, |_| no_requeue.is_some()) {
-                true => command("compensate", &format!(" --with ID{approval}")),
-                false => command("requeue", ""),
+            let remedy = if actions.map_or(permanent, |_| no_requeue.is_some()) {
+                command("compensate", &format!(" --with ID{approval}"))
+            } else {
+                command("requeue", "")
             };
             // The advice for any other class suggests a requeue.
             let advice = match no_requeue {
@@ -302,7 +307,8 @@ fn bulk_verb(bulk: &BulkDetails) -> (&str, &str) {
 
 /// The effect of a bulk action, as a phrase that starts with its verb.
 pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
-    let ((verb, _), waiting) = (bulk_verb(bulk), bulk.waiting);
+    let (verb, _) = bulk_verb(bulk);
+    let waiting = bulk.waiting;
     if let Some(republish) = &bulk.extra.republish {
         let events = plural(bulk.matched, "event");
         let aggregates = plural(bulk.scopes, "aggregate");
@@ -324,7 +330,9 @@ pub(crate) fn bulk_summary(bulk: &BulkDetails) -> String {
 }
 
 pub(crate) fn bulk(bulk: &BulkDetails) -> String {
-    let (id, state, (_, done)) = (&bulk.bulk_id, &bulk.state, bulk_verb(bulk));
+    let id = &bulk.bulk_id;
+    let state = &bulk.state;
+    let (_, done) = bulk_verb(bulk);
     let mut lines = vec![format!("{id}  {state}  {}", bulk_summary(bulk))];
     if let Some(republish) = &bulk.extra.republish {
         lines.extend(republish.warnings().map(|text| format!("warning: {text}")));
@@ -377,19 +385,19 @@ pub(crate) fn bulk(bulk: &BulkDetails) -> String {
 }
 
 pub(crate) fn approval(approver: Option<&str>, state: &str) -> Option<String> {
-    let next = match state == BulkState::Previewed.as_str() {
-        true => "; a different operator must start it",
-        false => "",
+    let next = if state == BulkState::Previewed.as_str() {
+        "; a different operator must start it"
+    } else {
+        ""
     };
     Some(format!("approved by {}{next}", approver?))
 }
 
 /// Escapes the control characters of another system's text, so that it cannot add lines to a list.
 pub(crate) fn one_line(text: &str) -> String {
-    let escaped = text.chars().map(|one| match one.is_control() {
-        true => one.escape_debug().to_string(),
-        false => one.to_string(),
-    });
+    let escaped = text
+        .chars()
+        .map(|one| if one.is_control() { one.escape_debug().to_string() } else { one.to_string() });
     escaped.collect()
 }
 
@@ -406,10 +414,7 @@ pub(crate) fn audit_row(row: &AuditLine, approval: Option<&Approval>) -> String 
 
 /// Formats a count that the API stops at `limit`.
 fn capped(count: u64, limit: u64) -> String {
-    match count < limit {
-        true => count.to_string(),
-        false => format!("at least {count}"),
-    }
+    if count < limit { count.to_string() } else { format!("at least {count}") }
 }
 
 pub(crate) fn plural(count: u64, noun: &str) -> String {

@@ -67,9 +67,10 @@ impl Session {
         item: &T,
         render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
-        match self.json {
-            true => print_unescaped(serde_json::to_string(item)?)?,
-            false => print_line(render(item))?,
+        if self.json {
+            print_unescaped(serde_json::to_string(item)?)?;
+        } else {
+            print_line(render(item))?;
         }
         Ok(())
     }
@@ -80,9 +81,10 @@ impl Session {
         path: &str,
         render: fn(&T) -> String,
     ) -> anyhow::Result<Exit> {
-        match self.json {
-            true => print_unescaped(self.get::<Value>(path).await?)?,
-            false => print_line(render(&self.get(path).await?))?,
+        if self.json {
+            print_unescaped(self.get::<Value>(path).await?)?;
+        } else {
+            print_line(render(&self.get(path).await?))?;
         }
         Ok(Exit::Done)
     }
@@ -116,7 +118,9 @@ impl Session {
         limit: usize,
         mut print: impl FnMut(Value) -> anyhow::Result<usize>,
     ) -> anyhow::Result<usize> {
-        let (query, mut cursor, mut count) = (query_string(query)?, String::new(), 0);
+        let query = query_string(query)?;
+        let mut cursor = String::new();
+        let mut count = 0;
         while count < limit {
             let size = (limit - count).min(MAX_PAGE);
             let page: Value = self.get(&format!("{path}?{query}&limit={size}{cursor}")).await?;

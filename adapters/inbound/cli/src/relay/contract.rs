@@ -370,8 +370,10 @@ impl Project<'_> {
 /// A period in its largest whole unit, as contract files write it.
 fn largest_unit(period: Duration) -> String {
     let seconds = period.as_secs();
-    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
-    let (size, unit) = units.find(|(size, _)| seconds.is_multiple_of(*size)).unwrap_or((1, 's'));
+    let (size, unit) = [(86_400, 'd'), (3_600, 'h'), (60, 'm')]
+        .into_iter()
+        .find(|(size, _)| seconds.is_multiple_of(*size))
+        .unwrap_or((1, 's'));
     format!("{}{unit}", seconds / size)
 }
 

@@ -110,8 +110,5 @@ fn print(session: &Session, json: Value) -> anyhow::Result<Exit> {
     let status: DeploymentStatus =
         serde::Deserialize::deserialize(&json).context("cannot decode the status")?;
     session.print(&json, |_| render::status(&status))?;
-    Ok(match status.healthy {
-        true => Exit::Done,
-        false => Exit::NotReady,
-    })
+    Ok(if status.healthy { Exit::Done } else { Exit::NotReady })
 }

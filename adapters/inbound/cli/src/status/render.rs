@@ -47,8 +47,7 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
     for (index, step) in problem.next.iter().enumerate() {
         let label = if index == 0 { "next:" } else { "then:" };
         let group = step.command.split(' ').nth(1).unwrap_or_default();
-        let server = REMOTE.contains(&group).then(|| SERVER.to_string());
-        let server = server.unwrap_or_default();
+        let server = REMOTE.contains(&group).then(|| SERVER.to_string()).unwrap_or_default();
         lines.push(format!("{label} {}{server}  # {}", step.command, step.purpose));
     }
     lines.push(format!("runbook: {}", problem.runbook));
@@ -123,8 +122,8 @@ fn table<const N: usize>(head: &str, rows: impl Iterator<Item = [String; N]>) ->
         widths.max().unwrap_or(0)
     });
     let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths);
-        let cells: Vec<_> = cells.map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<_> =
+            row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         cells.join("  ").trim_end().to_owned()
     };
     (rows.len() > 1).then(|| rows.iter().map(line).collect::<Vec<_>>().join("\n"))

@@ -58,7 +58,8 @@ impl Producer {
                 let client = self.client().map_err(|error| creation_failure(&error).reason)?;
                 client.watch.pin(Some(cluster_id));
                 let letter = letter();
-                let (owner, topic) = (Arc::downgrade(&client.producer), letter.topic);
+                let owner = Arc::downgrade(&client.producer);
+                let topic = letter.topic;
                 let outdated = || client.watch.outdated(owner, FutureProducer::client, topic);
                 tokio::select! {
                     biased;

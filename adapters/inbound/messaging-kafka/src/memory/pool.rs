@@ -65,7 +65,8 @@ impl Account {
     /// The bytes that this account could take if no other were waiting.
     pub(crate) fn room(&self, limit: usize) -> usize {
         let pool = lock(&self.pool);
-        let (half, free) = (limit / 2, limit.saturating_sub(pool.bytes));
+        let half = limit / 2;
+        let free = limit.saturating_sub(pool.bytes);
         let even = half.div_ceil(pool.accounts).saturating_sub(self.bytes).min(free);
         // A busy partition holds at most half as much as it leaves free.
         let busy = half.saturating_sub(pool.bytes + 2 * self.bytes) / 3;

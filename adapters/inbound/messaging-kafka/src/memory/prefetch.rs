@@ -78,8 +78,10 @@ impl<C: Context> Prefetcher<C> {
         mut queue: PartitionQueue<C>,
         ready: &Arc<Notify>,
     ) -> Arc<Mutex<Buffer>> {
-        let (has_events, buffer) = (Arc::new(AtomicBool::new(true)), Arc::default());
-        let (flag, wakeup) = (Arc::clone(&has_events), self.wakeup.clone());
+        let has_events = Arc::new(AtomicBool::new(true));
+        let buffer = Arc::default();
+        let flag = Arc::clone(&has_events);
+        let wakeup = self.wakeup.clone();
         queue.set_nonempty_callback(move || {
             flag.store(true, Ordering::Release);
             wakeup.wake();
@@ -116,7 +118,8 @@ impl<C: Context> Prefetcher<C> {
 
     /// Blocks until it is stopped.
     pub(crate) fn run(&self, client: &BaseConsumer<C>) {
-        let (shared, mut swept_at) = (client.context().shared(), Instant::now());
+        let shared = client.context().shared();
+        let mut swept_at = Instant::now();
         self.wakeup.0.get_or_init(std::thread::current);
         while !self.stopped.load(Ordering::Acquire) {
             let mut partitions = lock(&self.partitions);
@@ -231,9 +234,12 @@ impl<C: Context> Partition<C> {
 
     /// Copies records until `room` is used up, and returns their bytes. The last one may exceed it.
     fn fill(&mut self, client: &BaseConsumer<C>, room: usize) -> KafkaResult<usize> {
-        let (shared, number) = (client.context().shared(), self.grant.partition);
-        let (mut records, mut bytes, mut dropped, mut error) =
-            (Vec::new(), 0, None, self.deferred_error.take());
+        let shared = client.context().shared();
+        let number = self.grant.partition;
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut dropped = None;
+        let mut error = self.deferred_error.take();
         while records.len() < CHUNK && dropped.is_none() && error.is_none() {
             match self.queue.poll(Duration::ZERO) {
                 Some(Ok(message)) if bytes >= room => dropped = Some(Position::of(&message)),
@@ -301,7 +307,8 @@ impl<C: Context> Partition<C> {
     }
 
     fn resume(&mut self, client: &BaseConsumer<C>) -> KafkaResult<()> {
-        let (shared, next) = (client.context().shared(), lock(&self.buffer).paused_at);
+        let shared = client.context().shared();
+        let next = lock(&self.buffer).paused_at;
         let Some(next) = next.filter(|_| !shared.session.is_ended()) else {
             return Ok(());
         };

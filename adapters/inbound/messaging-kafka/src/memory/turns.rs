@@ -52,7 +52,8 @@ pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
     waiting.sort_by_key(|(_, one)| (one.starving_since.is_none(), one.starving_since));
     let mut changes = Changes::default();
     for (index, one) in waiting {
-        let (needed, is_starving) = (turn - one.bytes, one.starving_since.is_some());
+        let needed = turn - one.bytes;
+        let is_starving = one.starving_since.is_some();
         while is_starving
             && used + needed > limit
             && let Some((index, one)) = stuck.next()

@@ -149,7 +149,8 @@ impl Ownership<'_> {
     }
 
     async fn try_admit(&mut self, survey: &mut GroupSurvey) -> Result<Admission, NotAdmitted> {
-        let (store, configuration) = (self.store, &self.member.configuration);
+        let store = self.store;
+        let configuration = &self.member.configuration;
         let group = store.own_group(self.member.group()).await?;
         self.probe.take_if(|(name, _)| *name != group);
         let (_, probe) = self.probe.get_or_insert_with(|| {
@@ -209,7 +210,8 @@ impl Ownership<'_> {
 
     /// Returns when a database with precedence has joined the group. A new member usually changes the assignment.
     async fn inspect(&self, admission: &Admission, inspector: &Inspector) {
-        let (mut assignment, mut inspected) = (Vec::new(), Instant::now());
+        let mut assignment = Vec::new();
+        let mut inspected = Instant::now();
         loop {
             Sleep.sleep(RETRY).await;
             let previous = std::mem::replace(&mut assignment, self.member.status.partitions());

@@ -134,7 +134,8 @@ impl Blocking {
     }
 
     fn view(&mut self, client: &Client) -> Result<View, ProbeError> {
-        let (start, timeout) = (Instant::now(), self.connection.timeout);
+        let start = Instant::now();
+        let timeout = self.connection.timeout;
         if let Err(error) = client.fetch_metadata(Some(&self.topic), timeout) {
             self.failing_since = None;
             client.serve_events();

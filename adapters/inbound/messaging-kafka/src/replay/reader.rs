@@ -63,8 +63,9 @@ impl Reader {
                 until: scope.until.map(offset_at).transpose()?,
             })
         };
-        let topics = metadata.topics().iter();
-        topics
+        metadata
+            .topics()
+            .iter()
             .flat_map(|topic| topic.partitions())
             .map(|partition| partition.id())
             .filter(|partition| scope.includes_partition(*partition))
@@ -104,7 +105,8 @@ impl Reader {
                 Some(Err(error)) => return Err(error),
                 Some(Ok(message)) => {
                     let record = copy(&message, &origin).into_record(subscription);
-                    let (partition, offset) = (record.partition, record.offset);
+                    let partition = record.partition;
+                    let offset = record.offset;
                     let end = ends.get(&partition).copied().unwrap_or(0);
                     if offset < end {
                         tally.add(decoded(subscription, record)?);
@@ -129,8 +131,7 @@ impl Reader {
         let partitions = self.list(partitions);
         let committed = (self.client).committed_offsets(partitions, PROGRESS_TIMEOUT)?;
         self.verify(&[])?;
-        let offsets = committed.elements().into_iter();
-        let offsets = offsets.filter_map(|entry| match entry.offset() {
+        let offsets = committed.elements().into_iter().filter_map(|entry| match entry.offset() {
             Offset::Offset(next) => Some((entry.partition(), next, origin_of(entry.metadata()))),
             _ => None,
         });

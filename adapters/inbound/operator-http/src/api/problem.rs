@@ -219,9 +219,10 @@ fn changed(object: &str) -> String {
 
 fn alternatives(allowed: impl Iterator<Item = impl ToString>) -> String {
     let allowed: Vec<_> = allowed.map(|action| action.to_string()).collect();
-    match allowed.is_empty() {
-        true => "No action is possible in this state.".to_owned(),
-        false => format!("This state allows: {}.", allowed.join(", ")),
+    if allowed.is_empty() {
+        "No action is possible in this state.".to_owned()
+    } else {
+        format!("This state allows: {}.", allowed.join(", "))
     }
 }
 
@@ -277,10 +278,7 @@ impl From<StoreError> for ApiError {
                     error = what,
                     "the database rejected an operator request"
                 );
-                match unready {
-                    true => Code::NOT_SET_UP.into(),
-                    false => Code::STORE_REFUSED.into(),
-                }
+                if unready { Code::NOT_SET_UP.into() } else { Code::STORE_REFUSED.into() }
             }
         }
     }

@@ -94,8 +94,8 @@ pub(crate) async fn read_json(request: Request) -> Result<Value, ApiError> {
     if !plain || !kind.is_some_and(|kind| kind.eq_ignore_ascii_case("application/json")) {
         return Err(Code::NOT_JSON.into());
     }
-    let bytes = Bytes::from_request(request, &()).await;
-    let bytes = bytes.map_err(|_| ApiError::from(Code::TOO_LARGE))?;
+    let bytes =
+        Bytes::from_request(request, &()).await.map_err(|_| ApiError::from(Code::TOO_LARGE))?;
     json::read(&bytes, json::MAXIMUM_DEPTH)
         .map_err(|error| ApiError::invalid(format!("request body: invalid JSON: {error}")))
 }

@@ -165,8 +165,10 @@ fn expected(schema: &Value) -> String {
 
 /// Spells out the patterns that the request types use.
 fn describe_pattern(pattern: &str) -> String {
-    let repeated = pattern.strip_suffix("}$").and_then(|rest| rest.rsplit_once(','));
-    let repeated = repeated.and_then(|(start, max)| Some((start, max.parse::<u32>().ok()?)));
+    let repeated = pattern
+        .strip_suffix("}$")
+        .and_then(|rest| rest.rsplit_once(','))
+        .and_then(|(start, max)| Some((start, max.parse::<u32>().ok()?)));
     match repeated {
         Some(("^[A-Za-z0-9][A-Za-z0-9._:-]{0", max)) => format!(
             "1 to {} letters, digits or `._:-` characters, starting with a letter or digit",

@@ -27,14 +27,15 @@ const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; i
 
 /// Rejects cross-origin form submissions, and adds security headers to every page.
 pub(crate) async fn frame(request: Request, next: Next) -> Response {
-    let mut answer = match request.method() == Method::GET || is_same_origin(request.headers()) {
-        true => next.run(request).await,
-        false => ErrorPage::new(
+    let mut answer = if request.method() == Method::GET || is_same_origin(request.headers()) {
+        next.run(request).await
+    } else {
+        ErrorPage::new(
             403,
             "The form was submitted from another site, so it was rejected. \
              Nothing was changed; open the form in the console and submit it there.",
         )
-        .into_response(),
+        .into_response()
     };
     for (name, value) in [
         (CONTENT_SECURITY_POLICY, POLICY),
@@ -142,9 +143,10 @@ pub(crate) async fn link(State(guard): State<Arc<Guard>>, params: Params) -> Res
 
 /// Answers a GET that has produced a verified token. A long one needs several responses, so the browser posts it back.
 pub(super) fn signed_in(guard: &Guard, token: &str, to: &str) -> Response {
-    match cookies::is_last_part(token, 0, to) {
-        true => store_token(guard, token, to, 0),
-        false => page::post_token(token, to),
+    if cookies::is_last_part(token, 0, to) {
+        store_token(guard, token, to, 0)
+    } else {
+        page::post_token(token, to)
     }
 }
 

@@ -34,8 +34,11 @@ impl FromRequestParts<Router> for Context {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, api: &Router) -> Result<Self, Infallible> {
-        let who = parts.extensions.get::<Principal>().cloned();
-        let who = who.expect("the authentication layer sets the principal");
+        let who = parts
+            .extensions
+            .get::<Principal>()
+            .cloned()
+            .expect("the authentication layer sets the principal");
         let token = parts.extensions.get::<VerifiedToken>().cloned();
         let token = token.expect("the authentication layer sets the token");
         let caller = Caller::Here(api.clone().layer((Extension(who.clone()), Extension(token))));
@@ -131,8 +134,9 @@ impl Params {
         &'p self,
         prefix: &'p str,
     ) -> impl Iterator<Item = (&'p str, &'p str)> {
-        let all = self.0.iter();
-        all.filter_map(move |(name, text)| Some((name.strip_prefix(prefix)?, text.as_str())))
+        self.0
+            .iter()
+            .filter_map(move |(name, text)| Some((name.strip_prefix(prefix)?, text.as_str())))
     }
 
     /// The parameters that identify a form's target: all but those that are entered in its `fields`.

@@ -11,8 +11,9 @@ const PARTS: usize = TOKEN_BYTES.div_ceil(PART_BYTES);
 
 /// A cookie's value. Other services' cookies on the same host may contain any bytes.
 pub(super) fn find<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
-    let headers = headers.get_all(COOKIE).iter();
     headers
+        .get_all(COOKIE)
+        .iter()
         .flat_map(|all| all.as_bytes().split(|byte| *byte == b';'))
         .filter_map(|cookie| str::from_utf8(cookie).ok()?.trim().split_once('='))
         .find_map(|(found, value)| (found == name).then_some(value))

@@ -53,7 +53,8 @@ pub(crate) async fn handle(
     let Some(action) = actions.into_iter().find(|action| action.word == word) else {
         return Err(missing().await);
     };
-    let (mut refused, mut moved) = (None, None);
+    let mut refused = None;
+    let mut moved = None;
     if form.sent {
         let request = action.request(&form.params);
         match context.post(&action.path, &form.key, &request).await {

@@ -252,7 +252,9 @@ pub(crate) fn age(from: &str, to: &str) -> String {
 
 /// Formats a duration as `8 s`, `58 min`, `3 h 12 min` or `2 d 1 h`.
 pub(crate) fn duration(seconds: u64) -> String {
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
         (0, 0, _) => format!("{minutes} min"),

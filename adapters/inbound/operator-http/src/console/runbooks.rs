@@ -91,7 +91,8 @@ fn url(name: &str) -> Option<String> {
 
 fn render(markdown: &str) -> Runbook {
     let mut events = Parser::new_ext(markdown, Options::ENABLE_TABLES);
-    let (mut title, mut output) = (String::new(), Vec::new());
+    let mut title = String::new();
+    let mut output = Vec::new();
     // The target of the current link, if the console cannot serve it.
     let mut unserved = None;
     while let Some(event) = events.next() {

@@ -126,9 +126,12 @@ async fn aggregate(context: &Context, id: &str) -> Result<Option<Match>, ErrorPa
 async fn schedule_key(context: &Context, key: &str) -> Result<Option<Match>, ErrorPage> {
     let query = [("scheduleKey", key), ("limit", "1")];
     let found = probe(context, &url("/scheduled", &query)).await?;
-    let page = |id| match found["count"] == 1 {
-        true => format!("/console/scheduled/{}", segment(id)),
-        false => url("/console/scheduled", &query[..1]),
+    let page = |id| {
+        if found["count"] == 1 {
+            format!("/console/scheduled/{}", segment(id))
+        } else {
+            url("/console/scheduled", &query[..1])
+        }
     };
     Ok(found["events"][0]["eventId"].as_str().map(|id| ("Schedule key", page(id))))
 }

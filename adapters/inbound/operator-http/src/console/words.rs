@@ -51,7 +51,10 @@ pub(crate) fn indented(json: &str) -> String {
         return json.to_owned();
     }
     let mut text = String::new();
-    let (mut depth, mut in_string, mut escaped, mut previous) = (0_usize, false, false, ' ');
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
+    let mut previous = ' ';
     for character in json.chars() {
         if in_string {
             in_string = escaped || character != '"';
@@ -62,7 +65,8 @@ pub(crate) fn indented(json: &str) -> String {
         if character.is_ascii_whitespace() {
             continue;
         }
-        let (opened, closes) = (matches!(previous, '{' | '['), matches!(character, '}' | ']'));
+        let opened = matches!(previous, '{' | '[');
+        let closes = matches!(character, '}' | ']');
         depth = depth + usize::from(opened) - usize::from(closes);
         if opened != closes || previous == ',' {
             text.push('\n');

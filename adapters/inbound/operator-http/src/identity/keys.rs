@@ -121,11 +121,12 @@ impl Keys {
                 && !algorithms(key).is_empty()
                 && DecodingKey::from_jwk(key).is_ok()
         };
-        match set.keys.iter().any(usable) {
-            true => Ok(()),
-            false => Err("no signing key has a `kid` and is for RS256, PS256, \
+        if set.keys.iter().any(usable) {
+            Ok(())
+        } else {
+            Err("no signing key has a `kid` and is for RS256, PS256, \
                           ES256 or EdDSA, so every token would be rejected"
-                .to_owned()),
+                .to_owned())
         }
     }
 

@@ -187,9 +187,10 @@ impl Authenticator {
         match self {
             // Comparing hashes keeps the timing from revealing the token.
             Self::OneTime(hash, principal) if Sha256Digest::of(token.as_bytes()) == *hash => {
-                match needs_role && principal.permissions.is_empty() {
-                    true => Err(Reason::MissingRoles.because("the token grants no permission")),
-                    false => Ok(principal.clone()),
+                if needs_role && principal.permissions.is_empty() {
+                    Err(Reason::MissingRoles.because("the token grants no permission"))
+                } else {
+                    Ok(principal.clone())
                 }
             }
             Self::OneTime(..) => Err(Reason::Malformed
@@ -251,7 +252,8 @@ impl Tokens {
                 "the {algorithm:?} signature does not match its key in operators.keys"
             )));
         }
-        let (claims, now) = (&unverified.claims, jsonwebtoken::get_current_timestamp() as f64);
+        let claims = &unverified.claims;
+        let now = jsonwebtoken::get_current_timestamp() as f64;
         let time = |name: &str| {
             let seconds = claims.get(name).and_then(Value::as_f64);
             seconds.filter(|seconds| (0.0..u64::MAX as f64).contains(seconds)).ok_or_else(|| {
@@ -357,9 +359,10 @@ fn operator_name(subject: &Value) -> Option<OperatorId> {
     }
     let mut name = String::new();
     for byte in subject.bytes() {
-        match byte.is_ascii_graphic() {
-            true => name.push(byte.into()),
-            false => name += &format!("%{byte:02X}"),
+        if byte.is_ascii_graphic() {
+            name.push(byte.into());
+        } else {
+            name += &format!("%{byte:02X}");
         }
     }
     if name.len() > NAME_BYTES {

@@ -88,9 +88,10 @@ impl Reason {
 /// A claim as JSON, which escapes line breaks, cut to a bounded length.
 pub(super) fn excerpt(claim: Option<&Value>) -> String {
     let text = claim.map_or_else(|| "missing".to_owned(), Value::to_string);
-    match text.len() > EXCERPT_BYTES {
-        true => format!("{}…", &text[..text.floor_char_boundary(EXCERPT_BYTES)]),
-        false => text,
+    if text.len() > EXCERPT_BYTES {
+        format!("{}…", &text[..text.floor_char_boundary(EXCERPT_BYTES)])
+    } else {
+        text
     }
 }
 

@@ -217,9 +217,10 @@ impl Sso {
         let metadata = self.metadata().await?;
         let methods = &metadata.token_endpoint_auth_methods_supported;
         let supports = |method: &str| methods.iter().any(|one| one == method);
-        let method = match supports("client_secret_post") && !supports("client_secret_basic") {
-            true => AuthType::RequestBody,
-            false => AuthType::BasicAuth,
+        let method = if supports("client_secret_post") && !supports("client_secret_basic") {
+            AuthType::RequestBody
+        } else {
+            AuthType::BasicAuth
         };
         let client = Client::<EndpointNotSet>::new(ClientId::new(self.client.id.clone()))
             .set_auth_type(method)
@@ -268,11 +269,12 @@ impl Metadata {
             url.scheme() == "https"
                 || url.as_str().parse::<Uri>().is_ok_and(|uri| library_http::is_loopback(&uri))
         };
-        match is_private(metadata.authorization_endpoint.url())
+        if is_private(metadata.authorization_endpoint.url())
             && is_private(metadata.token_endpoint.url())
         {
-            true => Ok(metadata),
-            false => Err("its authorization and token endpoints must be https URLs".to_owned()),
+            Ok(metadata)
+        } else {
+            Err("its authorization and token endpoints must be https URLs".to_owned())
         }
     }
 }

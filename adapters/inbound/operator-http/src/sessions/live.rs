@@ -153,7 +153,8 @@ impl Attachment {
 impl Talk {
     async fn run(mut self, mut socket: WebSocket) {
         let end = Instant::now() + MAX_LIFETIME;
-        let (mut second, mut taken) = (poll_timer(), 0);
+        let mut second = poll_timer();
+        let mut taken = 0;
         let why = loop {
             let due = self.followed.values().map(|one| one.due).min();
             let messages = tokio::select! {

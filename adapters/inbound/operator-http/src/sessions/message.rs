@@ -51,8 +51,7 @@ pub(super) fn read(message: &[u8]) -> Result<(String, Result<Operation, Refusal>
         .map_err(|error| Findings::from(format!("message: invalid JSON: {error}")))?;
     let id = value["requestid"].as_str();
     // Request ids have the grammar of command ids. A reply that repeated any other would itself be invalid.
-    let id = id.filter(|id| CommandId::parse(*id).is_ok());
-    let id = id.ok_or_else(|| {
+    let id = id.filter(|id| CommandId::parse(*id).is_ok()).ok_or_else(|| {
         Findings::from(
             "/requestid: must be a string of 1 to 128 characters from A-Z a-z 0-9 . _ : -"
                 .to_owned(),

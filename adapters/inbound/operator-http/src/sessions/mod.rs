@@ -126,9 +126,8 @@ impl Endpoint {
             return Ok(Vec::new());
         }
         let source = self.source().await?;
-        let events = updates.iter();
         let events =
-            events.map(|update| (update.sequence, reply::update(&source, session, update)));
+            updates.iter().map(|update| (update.sequence, reply::update(&source, session, update)));
         Ok(events.collect())
     }
 
@@ -197,7 +196,9 @@ impl Endpoint {
             Operation::Updates { session_id, after, limit } => {
                 let session = known(SessionId::parse(session_id))?;
                 let (updates, head) = self.host.updates(who, &session, after, limit).await?;
-                let (mut events, mut next, mut bytes) = (Vec::new(), after, 0);
+                let mut events = Vec::new();
+                let mut next = after;
+                let mut bytes = 0;
                 for update in &updates {
                     let event = reply::update(source, &session, update);
                     bytes += event.to_string().len();

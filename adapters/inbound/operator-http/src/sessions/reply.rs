@@ -47,9 +47,10 @@ pub(super) fn outcome(update: &Update) -> Value {
         UpdateKind::Cancelled => ("cancelled", false),
         _ => ("completed", false),
     };
-    let (output, error) = match error {
-        true => (Value::Null, payload::readable_error(&update.data)),
-        false => (data(update), Value::Null),
+    let (output, error) = if error {
+        (Value::Null, payload::readable_error(&update.data))
+    } else {
+        (data(update), Value::Null)
     };
     json!({ "status": status, "output": output, "error": error })
 }

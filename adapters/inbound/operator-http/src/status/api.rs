@@ -20,8 +20,8 @@ pub(crate) async fn deployment_status(
     findings: Option<Extension<Findings>>,
     installation: Option<Extension<Installation>>,
 ) -> Result<Json<DeploymentStatus>, ApiError> {
-    let local = findings.map_or_else(Vec::new, |Extension(findings)| findings());
-    let local = local
+    let local = findings
+        .map_or_else(Vec::new, |Extension(findings)| findings())
         .into_iter()
         .map(|(about, one)| ReportedFinding::new(&one.code, &about, one.text, one.seconds));
     let mut status = DeploymentStatus::from(api.status(&who, local.collect()).await?);

@@ -104,12 +104,12 @@ impl Bundle {
             pointer if pointer.is_empty() || pointer.starts_with('/') => schema.pointer(pointer),
             anchor => anchored(schema, anchor),
         };
-        let found = found.filter(|found| found.is_object() || found.is_boolean());
-        let found =
-            found.ok_or_else(|| format!("{} has no schema at #{fragment}", path.display()))?;
+        let found = found
+            .filter(|found| found.is_object() || found.is_boolean())
+            .ok_or_else(|| format!("{} has no schema at #{fragment}", path.display()))?;
         let name = free_name(path, &key.1, &self.taken);
-        let dialect = schema["$schema"].as_str();
-        let dialect = dialect.or(self.documents[ROOT].schema["$schema"].as_str());
+        let dialect =
+            schema["$schema"].as_str().or(self.documents[ROOT].schema["$schema"].as_str());
         let mut schema = found.clone();
         // The definitions that it uses become parts of their own.
         if let Some(keywords) = schema.as_object_mut() {
@@ -131,8 +131,11 @@ impl Bundle {
     /// The document at the part of a reference before `#`.
     fn open(&mut self, location: &str) -> Result<usize, String> {
         let from = &self.documents[self.current];
-        let id = from.schema["$id"].as_str().or(from.schema["id"].as_str());
-        let id = id.unwrap_or_default().trim_end_matches('#');
+        let id = from.schema["$id"]
+            .as_str()
+            .or(from.schema["id"].as_str())
+            .unwrap_or_default()
+            .trim_end_matches('#');
         if location.is_empty() || location == id {
             return Ok(self.current);
         }
@@ -189,7 +192,8 @@ fn free_name(path: &Path, fragment: &str, taken: &BTreeSet<String>) -> String {
     let step = fragment.rsplit('/').next().filter(|step| !step.is_empty());
     let special = |letter: char| !letter.is_ascii_alphanumeric() && letter != '-';
     let base = step.unwrap_or(&file).replace(special, "_");
-    let (mut name, mut number) = (base.clone(), 1);
+    let mut name = base.clone();
+    let mut number = 1;
     while taken.contains(&name) {
         number += 1;
         name = format!("{base}_{number}");

@@ -363,17 +363,14 @@ impl Import {
             schema["additionalProperties"] = open.into();
             self.note(
                 at,
-                match open {
-                    true => {
-                        "added `\"additionalProperties\": true`; \
+                if open {
+                    "added `\"additionalProperties\": true`; \
                          the object accepts undeclared fields"
-                    }
-                    false => {
-                        "added `\"additionalProperties\": false`; \
+                } else {
+                    "added `\"additionalProperties\": false`; \
                           a field that the schema omits will be rejected, so \
                     export the schema of what is serialized, \
                     with aliases and computed fields, or pass --open"
-                    }
                 },
             );
         }

@@ -26,7 +26,9 @@ pub(super) fn admit(source: &str) -> Result<(), TooDeep> {
 
 fn admit_at(tokens: TokenStream, depth: usize) -> Result<(), TooDeep> {
     // Open `<`, and prefixes such as `&`, `*const` and `fn() ->`.
-    let (mut angles, mut prefixes, mut previous) = (0_usize, 0, ' ');
+    let mut angles = 0_usize;
+    let mut prefixes = 0;
+    let mut previous = ' ';
     for token in tokens {
         let level = depth + angles + prefixes;
         if level > MAXIMUM_DEPTH {

@@ -100,8 +100,7 @@ impl Reader<'_> {
         let parts = match item {
             Item::Struct(item) => vec![(item.ident.to_string(), &item.attrs, Some(&item.fields))],
             Item::Enum(item) => {
-                let variants = item.variants.iter();
-                let variants = variants.map(|one| {
+                let variants = item.variants.iter().map(|one| {
                     (format!("{}::{}", item.ident, one.ident), &one.attrs, Some(&one.fields))
                 });
                 variants.chain([(item.ident.to_string(), &item.attrs, None)]).collect()
@@ -139,8 +138,7 @@ impl Reader<'_> {
         match item {
             Item::Struct(item) => match &item.fields {
                 syn::Fields::Named(fields) => {
-                    let mut written = fields.named.iter();
-                    let one = written.find(|field| !Serde::of(&field.attrs).skipped);
+                    let one = fields.named.iter().find(|field| !Serde::of(&field.attrs).skipped);
                     match one.filter(|_| serde.transparent) {
                         Some(field) => self.of(&field.ty, at),
                         None => self.fields(fields, serde.rename_all.as_deref(), at).closed(),
@@ -220,8 +218,12 @@ impl Reader<'_> {
 
     fn variants(&mut self, item: &ItemEnum, at: &str) -> Json {
         let serde = Serde::of(&item.attrs);
-        let variants = item.variants.iter().map(|variant| (variant, Serde::of(&variant.attrs)));
-        let variants: Vec<_> = variants.filter(|(_, own)| !own.skipped).collect();
+        let variants: Vec<_> = item
+            .variants
+            .iter()
+            .map(|variant| (variant, Serde::of(&variant.attrs)))
+            .filter(|(_, own)| !own.skipped)
+            .collect();
         let name = |(variant, own): &(&Variant, Serde)| {
             own.name(&variant.ident.unraw().to_string(), serde.rename_all.as_deref(), true)
         };

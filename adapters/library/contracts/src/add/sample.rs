@@ -43,11 +43,10 @@ pub(crate) fn from_samples(stem: String, files: &[PathBuf], open: bool) -> Resul
             .map_err(|error| file_error(format!("the total of all files {error}")))?;
         let sample = json::read(&to_utf8(&sample), MAXIMUM_DEPTH)
             .map_err(|error| file_error(format!("the sample is not strict JSON: {error}")))?;
-        match sample.is_object() {
-            true => Ok(sample),
-            false => {
-                Err(file_error("the sample must be a JSON object, like every payload".to_owned()))
-            }
+        if sample.is_object() {
+            Ok(sample)
+        } else {
+            Err(file_error("the sample must be a JSON object, like every payload".to_owned()))
         }
     };
     let samples = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
@@ -91,9 +90,10 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     } else if are(Value::is_array) {
         let items: Vec<&Value> =
             non_null.iter().filter_map(|list| list.as_array()).flatten().collect();
-        let items = match items.is_empty() {
-            true => cannot_infer("the item type, because every sample array is empty"),
-            false => schema_of(&items, &format!("{at}/0"), inference),
+        let items = if items.is_empty() {
+            cannot_infer("the item type, because every sample array is empty")
+        } else {
+            schema_of(&items, &format!("{at}/0"), inference)
         };
         object([("type", "array".into()), ("items", items)])
     } else if are(Value::is_object) {
@@ -101,10 +101,7 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
     } else {
         cannot_infer("the type, because the sample values have different types")
     };
-    match non_null.len() == all.len() {
-        true => schema,
-        false => nullable(schema),
-    }
+    if non_null.len() == all.len() { schema } else { nullable(schema) }
 }
 
 fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields {
@@ -128,9 +125,10 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
         let schema = schema_of(values, &format!("{at}/{name}"), inference);
         let is_required = values.len() == objects.len();
         // Most serializers write null for a missing value, so an optional field is also nullable.
-        let schema = match is_required || values.iter().any(|value| value.is_null()) {
-            true => schema,
-            false => nullable(schema),
+        let schema = if is_required || values.iter().any(|value| value.is_null()) {
+            schema
+        } else {
+            nullable(schema)
         };
         fields.add(name, schema, is_required);
     }

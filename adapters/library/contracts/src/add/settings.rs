@@ -30,8 +30,10 @@ pub(crate) fn validate(draft: &Draft) -> Result<(), Findings> {
         let error = name.parse::<AggregateType>().err()?;
         Some(format!("{error}; `aggregate` names a type of entity, such as order"))
     });
-    let found = destination.into_iter().chain(aggregate);
-    let found = found.map(|problem| format!("{} was not written: {problem}", draft.stem));
+    let found = destination
+        .into_iter()
+        .chain(aggregate)
+        .map(|problem| format!("{} was not written: {problem}", draft.stem));
     Findings(found.collect()).or(())
 }
 
@@ -62,8 +64,11 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
                 toml_error(&text, &error)
             )
         })?;
-        let mut entries = table.get_ref().iter();
-        let place = entries.find(|(name, _)| name.get_ref() == key).map(|(_, old)| old.span());
+        let place = table
+            .get_ref()
+            .iter()
+            .find(|(name, _)| name.get_ref() == key)
+            .map(|(_, old)| old.span());
         match place {
             Some(place) => text.replace_range(place, &format!("{value:?}")),
             None => text.insert_str(0, &format!("{key} = {value:?}\n")),

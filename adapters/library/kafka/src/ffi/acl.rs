@@ -38,7 +38,8 @@ pub(crate) fn describe_acls<C: ClientContext>(
             0,
         );
         let filter = Owned::take(filter, rd_kafka_AclBinding_destroy)?;
-        let (options, queue) = (request.options.pointer, request.queue.pointer);
+        let options = request.options.pointer;
+        let queue = request.queue.pointer;
         rd_kafka_DescribeAcls(client.native_ptr(), filter.pointer, options, queue);
         let event = request.wait()?;
         let result = rd_kafka_event_DescribeAcls_result(event.pointer);

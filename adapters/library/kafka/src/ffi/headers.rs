@@ -13,7 +13,9 @@ pub fn all_headers(message: &BorrowedMessage<'_>) -> Vec<(String, Option<Vec<u8>
         return Vec::new();
     }
     let header = |index| {
-        let (mut name, mut value, mut size) = (null(), null(), 0);
+        let mut name = null();
+        let mut value = null();
+        let mut size = 0;
         // SAFETY: the list lives as long as the message. On success the name is NUL-terminated, and the value is null
         // or has `size` bytes. Both are copied.
         unsafe {

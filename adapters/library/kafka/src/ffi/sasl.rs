@@ -27,8 +27,13 @@ pub(crate) fn set_token<C: ClientContext>(client: &Client<C>, token: &Token) -> 
     // librdkafka's own error text may quote the token.
     const INVALID: &str = "the SASL token is malformed or has already expired";
     let value = CString::new(token.value.expose_secret()).map_err(|_| INVALID)?;
-    let extensions = token.extensions.iter().flatten().map(|text| CString::new(text.as_str()));
-    let extensions = extensions.collect::<Result<Vec<_>, _>>().map_err(|_| INVALID)?;
+    let extensions = token
+        .extensions
+        .iter()
+        .flatten()
+        .map(|text| CString::new(text.as_str()))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|_| INVALID)?;
     let mut pointers: Vec<_> = extensions.iter().map(|text| text.as_ptr()).collect();
     let expiry = (token.issued + token.lifetime).duration_since(UNIX_EPOCH).map_err(|_| INVALID)?;
     let expiry = i64::try_from(expiry.as_millis()).map_err(|_| INVALID)?;

@@ -149,9 +149,10 @@ impl TokenSource {
 
 impl Provider {
     fn fetch(&self) -> Result<Token, String> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|error| format!("cannot start the token request: {error}"))?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| format!("cannot start the token request: {error}"))?;
         let fetch = async {
             match self {
                 Self::OAuth(credentials) => credentials.fetch(wall_clock()).await,

@@ -67,8 +67,8 @@ impl MskIam {
             )?;
         let remaining = credential
             .expires_in
-            .map_or(Ok(LIFETIME), |expiry| expiry.as_system_time().duration_since(now));
-        let remaining = remaining.map_err(|_| "the AWS credentials have expired")?;
+            .map_or(Ok(LIFETIME), |expiry| expiry.as_system_time().duration_since(now))
+            .map_err(|_| "the AWS credentials have expired")?;
         let url = self
             .presign(credential, now)
             .map_err(|error| format!("cannot sign the MSK IAM token: {error}"))?;

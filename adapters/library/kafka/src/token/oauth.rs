@@ -104,8 +104,7 @@ impl ClientCredentials {
     }
 
     pub(super) async fn fetch(&self, now: SystemTime) -> Result<Token, String> {
-        let response = send(self.request()).await;
-        let response = response.map_err(|error| {
+        let response = send(self.request()).await.map_err(|error| {
             format!("the OAuth token endpoint is unavailable: {}", with_causes(&error))
         })?;
         let (value, lifetime) = parse_response(response.status(), response.body())?;

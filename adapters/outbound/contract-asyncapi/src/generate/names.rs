@@ -67,8 +67,7 @@ fn free(name: String) -> String {
 
 /// A module is named after its contract's directory or, at the root, after the last part of its id.
 pub(super) fn module(contract: &Contract<'_>) -> String {
-    let folders = contract.file.split('/');
-    let folders = folders.filter(|part| !part.starts_with("asyncapi"));
+    let folders = contract.file.split('/').filter(|part| !part.starts_with("asyncapi"));
     let name = folders.collect::<Vec<_>>().join("_");
     let name = match name.as_str() {
         "" => contract.id.rsplit([':', '/']).next().unwrap_or_default(),

@@ -56,9 +56,10 @@ pub(super) fn files(modules: &[Module<'_>]) -> Vec<Generated> {
         .iter()
         .map(|module| Generated { name: format!("{}.rs", module.name), text: text(module) })
         .collect();
-    let declared =
-        modules.iter().map(|module| format!("#[rustfmt::skip]\npub mod {};\n", module.name));
-    let declared: String = declared.collect();
+    let declared: String = modules
+        .iter()
+        .map(|module| format!("#[rustfmt::skip]\npub mod {};\n", module.name))
+        .collect();
     let text = format!(
         "{HEAD}//! Subjects, filters and interactions of a bundle of contracts.\n\n{declared}#[cfg(test)]\n#[rustfmt::skip]\nmod cases;\n"
     );
@@ -155,8 +156,11 @@ impl std::fmt::Display for {name} {{
 
 fn template(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
-    let (mut fields, mut matched, mut parsed, mut format, mut arguments) =
-        (String::new(), Vec::new(), String::new(), Vec::new(), String::new());
+    let mut fields = String::new();
+    let mut matched = Vec::new();
+    let mut parsed = String::new();
+    let mut format = Vec::new();
+    let mut arguments = String::new();
     for part in &template.parts {
         match part {
             Part::Literal(token) => {
@@ -209,7 +213,8 @@ fn cases(modules: &[Module<'_>]) -> String {
     let mut text = format!("{HEAD}//! The cases that all languages share.\n\n{CASES}");
     for module in modules {
         for template in &module.templates {
-            let (module, name) = (&module.name, &template.type_name);
+            let module = &module.name;
+            let name = &template.type_name;
             text += &format!(
                 "            ({module:?}, {name:?}) => parts[5].parse::<super::{module}::{name}>().map(|it| it.to_string()).ok(),\n"
             );

@@ -96,8 +96,11 @@ export class {name} {{
 
 fn template(module: &Module<'_>, template: &Template<'_>) -> String {
     let name = &template.type_name;
-    let (mut fields, mut checks, mut reads, mut values, mut format) =
-        (Vec::new(), String::new(), String::new(), Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut checks = String::new();
+    let mut reads = String::new();
+    let mut values = Vec::new();
+    let mut format = Vec::new();
     for (position, part) in template.parts.iter().enumerate() {
         match part {
             Part::Literal(token) => {

@@ -117,8 +117,10 @@ fn descend<S>(schema: &Node<'_>, pointer: &str, bindings: &Named<S>, add: &mut A
         }
     }
     for bound in bindings.keys() {
-        let step = bound.strip_prefix(pointer).and_then(|rest| rest.strip_prefix('/'));
-        let step = step.and_then(|rest| rest.split('/').next());
+        let step = bound
+            .strip_prefix(pointer)
+            .and_then(|rest| rest.strip_prefix('/'))
+            .and_then(|rest| rest.split('/').next());
         if let Some(step) = step
             && !fields.properties.iter().any(|(key, _)| escaped(key) == step)
         {
@@ -277,7 +279,8 @@ fn adapters(model: &Model<'_>, parts: &Parts<'_, '_>, add: &mut Add<'_>) {
         let payload = payload(of.as_ref()?.operation.messages.first()?)?;
         model.schemas.identity(&payload).ok()
     };
-    let (request, result) = (message(&parts.request), message(&parts.result));
+    let request = message(&parts.request);
+    let result = message(&parts.result);
     let adapters = [
         ("/correlation/verifier", &interaction.correlation.verifier, result),
         ("/aggregation", &interaction.aggregation, result),

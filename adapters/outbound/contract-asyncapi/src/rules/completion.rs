@@ -31,8 +31,12 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
             add(COMPLETION_THRESHOLD, "/quorum", reason.to_owned());
         }
         if let (Some(success), Some(result)) = (&completion.success, &parts.result) {
-            let field = result.operation.messages.first().and_then(payload);
-            let field = field.and_then(|payload| required_field(&payload, &success.field));
+            let field = result
+                .operation
+                .messages
+                .first()
+                .and_then(payload)
+                .and_then(|payload| required_field(&payload, &success.field));
             let scalar = !success.equals.is_object() && !success.equals.is_array();
             let fits = field.map(|field| Source::Literal(&success.equals).fits(model, &field));
             if !scalar || fits != Some(Fit::Yes) {

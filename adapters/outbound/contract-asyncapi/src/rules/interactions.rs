@@ -104,8 +104,12 @@ fn operations(model: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, St
                 (found.contract.file, found.name) == (of.contract.file, of.name)
             })
         };
-        let mut links = parts.contract.profile.links.iter();
-        let linked = links.any(|link| is(send, &link.send) && is(receive, &link.receive));
+        let linked = parts
+            .contract
+            .profile
+            .links
+            .iter()
+            .any(|link| is(send, &link.send) && is(receive, &link.receive));
         found.extend(violations(
             member,
             [
@@ -156,7 +160,8 @@ fn inputs(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
 }
 
 fn audience(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)> {
-    let (audience, inputs) = (&parts.interaction.audience, &parts.interaction.inputs);
+    let audience = &parts.interaction.audience;
+    let inputs = &parts.interaction.inputs;
     let unknown =
         |name: &Option<String>| name.as_ref().is_some_and(|name| !inputs.contains_key(name));
     let online = parts.interaction.delivery.mode != "durable-per-recipient";
@@ -184,8 +189,10 @@ fn dispatch(_: &Model<'_>, parts: &Parts<'_, '_>) -> Vec<(&'static str, String)>
     let dispatch = &interaction.dispatch;
     let mode = dispatch.mode;
     let declared = matches!(mode, DispatchMode::Branches | DispatchMode::None);
-    let manifest = dispatch.branches_input.as_ref();
-    let manifest = manifest.and_then(|name| interaction.inputs.get(name)?.schema.as_ref());
+    let manifest = dispatch
+        .branches_input
+        .as_ref()
+        .and_then(|name| interaction.inputs.get(name)?.schema.as_ref());
     let branch = manifest.and_then(|schema| parts.contract.schema(schema)?.get("items"));
     let listed = branch.is_some_and(|branch| {
         ["/branchId", "/peerId"].iter().all(|field| {

@@ -97,8 +97,7 @@ pub(crate) fn filter(
     name: &str,
     text: &str,
 ) -> Result<Pattern, PatternError> {
-    let mut operations = contract.operations.iter();
-    let reader = operations.find(|(operation, _)| {
+    let reader = contract.operations.iter().find(|(operation, _)| {
         let profile = contract.profile.operations.get(**operation);
         let subscribes = profile.and_then(|profile| profile.subscribe.as_ref());
         subscribes.is_some_and(|subscribe| subscribe.consumer.as_deref() == Some(name))
@@ -158,7 +157,8 @@ fn fields(model: &Model<'_>, contract: &Contract<'_>, findings: &mut Findings) {
             }
             if sound && kind == "streams" {
                 let stream = Stream(config);
-                let (window, age) = (stream.number("duplicate_window"), stream.number("max_age"));
+                let window = stream.number("duplicate_window");
+                let age = stream.number("max_age");
                 if window > age || window < SHORTEST {
                     let reason =
                         "duplicate_window must be at least 100000000 (100 ms) and at most max_age.";
@@ -209,7 +209,8 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
         names.sort_unstable();
         names
     };
-    let (name, filter) = (names("durable_name"), names("filter_subject"));
+    let name = names("durable_name");
+    let filter = names("filter_subject");
     if name != filter || name.len() > 1 {
         // With two placeholders, different values could expand to the same name.
         let reason =
@@ -305,7 +306,8 @@ fn may_equal(one: &str, other: &str) -> bool {
         let begin = name.find('{').unwrap_or(name.len());
         (begin, name.find('}').map_or(0, |end| end + 1))
     };
-    let ((begin, end), (start, stop)) = (ends(one), ends(other));
+    let (begin, end) = ends(one);
+    let (start, stop) = ends(other);
     let prefix = begin.min(start);
     let suffix = (one.len() - end).min(other.len() - stop);
     let has_room = |name: &str, (begin, end): (usize, usize), other: &str| {
@@ -353,8 +355,7 @@ fn subjects(model: &Model<'_>, contracts: &[&Contract<'_>], findings: &mut Findi
         }
     }
     for contract in contracts {
-        let operations = contract.operations.keys();
-        let operations = operations.filter_map(|name| contract.own(name));
+        let operations = contract.operations.keys().filter_map(|name| contract.own(name));
         for of in operations.filter(OperationRef::has_native_reply) {
             let taken = of.pattern().map(|pattern| index.meeting(pattern));
             if let Some(subject) = taken.into_iter().flatten().min() {

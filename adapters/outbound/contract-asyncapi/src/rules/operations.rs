@@ -25,8 +25,13 @@ pub(crate) fn check(model: &Model<'_>, findings: &mut Findings) {
                 findings.add(OPERATION_COVERAGE, at, reason);
                 continue;
             }
-            let listed = of.operation.node.value.get("messages");
-            let listed = listed.and_then(|some| some.as_array()).map(Vec::len);
+            let listed = of
+                .operation
+                .node
+                .value
+                .get("messages")
+                .and_then(|some| some.as_array())
+                .map(Vec::len);
             if listed.is_some_and(|listed| listed != of.operation.messages.len()) {
                 let reason = "Each of the operation's messages must be a message of its channel.";
                 findings.add(OPERATION_COVERAGE, at.clone(), reason);

@@ -103,9 +103,11 @@ impl<'a> Stage<'_, 'a> {
     /// An interaction's input is the closed object of its arguments. A token argument may be any string here, and is
     /// checked before it is published.
     fn arguments(&self, interaction: &Interaction, input: Option<Node<'a>>, add: &mut Add<'_>) {
-        let inputs = interaction.inputs.iter();
-        let arguments: Vec<_> =
-            inputs.filter(|(_, input)| input.source == InputSource::Argument).collect();
+        let arguments: Vec<_> = interaction
+            .inputs
+            .iter()
+            .filter(|(_, input)| input.source == InputSource::Argument)
+            .collect();
         if arguments.is_empty() {
             return;
         }

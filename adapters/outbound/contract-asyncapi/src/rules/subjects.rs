@@ -41,8 +41,10 @@ fn address(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
     let placeholders: Vec<&str> =
         address.split('{').skip(1).filter_map(|rest| rest.split('}').next()).collect();
     let distinct: BTreeSet<&str> = placeholders.iter().copied().collect();
-    let whole = address.split('.').filter(|token| token.contains('{'));
-    let whole = whole.filter(|token| token.starts_with('{') && token.ends_with('}'));
+    let whole = address
+        .split('.')
+        .filter(|token| token.contains('{'))
+        .filter(|token| token.starts_with('{') && token.ends_with('}'));
     if profile.is_none() {
         let reason = format!(
             "Channel `{name}` is missing from x-nats-contract; add it to `channels` there."
@@ -145,8 +147,7 @@ fn foreign(model: &Model<'_>, findings: &mut Findings) {
             };
             let here = (contract.file, *name);
             let group = groups.of(here);
-            let others = index.meeting(pattern).into_iter();
-            let mut others = others.filter(|other| other.0 != here.0);
+            let mut others = index.meeting(pattern).into_iter().filter(|other| other.0 != here.0);
             if let Some((file, other)) = others.find(|other| groups.of(*other) != group) {
                 let reason = format!(
                     "The channel shares subjects with `{other}` in {file}; link their operations, or change one of \
@@ -176,7 +177,8 @@ impl<'m> Groups<'m> {
     }
 
     fn join(&mut self, one: (&'m str, &'m str), other: (&'m str, &'m str)) {
-        let (one, other) = (self.of(one), self.of(other));
+        let one = self.of(one);
+        let other = self.of(other);
         if one != other {
             // The smallest member is the representative, so the order of links does not matter.
             self.0.insert(one.max(other), one.min(other));

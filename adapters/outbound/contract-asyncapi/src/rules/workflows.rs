@@ -45,8 +45,9 @@ fn calls(contract: &Contract<'_>, document: Node<'_>, findings: &mut Findings) {
             findings.add(WORKFLOW_CALL, node.place(), reason);
             continue;
         };
-        let inputs = interaction.inputs.iter();
-        let wanted: BTreeSet<&str> = inputs
+        let wanted: BTreeSet<&str> = interaction
+            .inputs
+            .iter()
             .filter(|(_, input)| input.source == InputSource::Argument)
             .map(|(name, _)| name.as_str())
             .collect();

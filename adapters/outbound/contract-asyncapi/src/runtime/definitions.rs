@@ -31,7 +31,8 @@ impl<'m, 'a> Converter<'m, 'a> {
     }
 
     pub(super) fn contract(&mut self, closure_digest: String) -> Result<definition::Contract> {
-        let (contract, profile) = (self.contract, self.contract.profile);
+        let contract = self.contract;
+        let profile = self.contract.profile;
         let mut senders = BTreeMap::new();
         for name in profile.operations.keys() {
             let of = self.operation(name)?;

@@ -117,9 +117,10 @@ impl Boundary {
             found.extend(reasons.map(|reason| format!("user {} {reason}", user.name)));
         }
         for import in imports {
-            let mut channels = self.identities.iter();
-            let subject = channels.find_map(|(address, _)| address.example(import, &[]));
-            let subject = subject
+            let subject = self
+                .identities
+                .iter()
+                .find_map(|(address, _)| address.example(import, &[]))
                 .or_else(|| intersection(import, &inbox).filter(|_| !self.requests.is_empty()));
             found.extend(subject.map(|subject| {
                 format!("import {import} lets unlisted users publish to {subject}")
@@ -144,8 +145,9 @@ impl Boundary {
                 subject.map(|subject| format!("may publish to {subject} without being that peer")),
             );
         }
-        let apis = ["$JS.API", "$JS.*.API"].into_iter();
-        let mut configuring = apis.flat_map(|api| CONFIGURING.map(|call| format!("{api}.{call}")));
+        let mut configuring = ["$JS.API", "$JS.*.API"]
+            .into_iter()
+            .flat_map(|api| CONFIGURING.map(|call| format!("{api}.{call}")));
         if let Some(subject) = configuring.find_map(|subject| user.publish.grants(&subject))
             && (!user.administrator || user.peer.is_some())
         {
@@ -237,7 +239,8 @@ fn wildcards(template: &str) -> String {
 
 /// The filter that matches exactly the subjects that both filters match.
 fn intersection(left: &str, right: &str) -> Option<String> {
-    let (mut left, mut right) = (left.split('.'), right.split('.'));
+    let mut left = left.split('.');
+    let mut right = right.split('.');
     let mut common = Vec::new();
     loop {
         match (left.next(), right.next()) {

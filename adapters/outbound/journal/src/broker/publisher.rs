@@ -63,7 +63,8 @@ impl Broker for JournalBroker {
         let since = Instant::now();
         // Held until the whole batch is appended, so that records are in call order.
         let mut whole = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut appends, mut end) = (Vec::new(), BatchOutcome::Complete);
+        let mut appends = Vec::new();
+        let mut end = BatchOutcome::Complete;
         if batch.follows.is_some() && batch.follows != *whole {
             end = BatchOutcome::Short;
         } else {

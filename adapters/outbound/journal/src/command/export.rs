@@ -45,7 +45,8 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         });
         writeln!(out, "{summary}")?;
     } else {
-        let (records, bytes) = (exported.head.records(), exported.head.end_offset());
+        let records = exported.head.records();
+        let bytes = exported.head.end_offset();
         writeln!(out, "wrote {}: {records} records, {bytes} bytes", to.display())?;
         writeln!(out, "head: {head}")?;
     }

@@ -77,7 +77,8 @@ pub(super) fn rejection(error: &OpenError) -> Option<&Rejection> {
 
 /// Classifies a failure to open the journal and adds the next step.
 pub(super) fn open_error(journal: &JournalArgs, error: &OpenError) -> Error {
-    let (path, registry) = (journal.path.display(), journal.registry.name());
+    let path = journal.path.display();
+    let registry = journal.registry.name();
     let cause = chain(error);
     match (error, rejection(error).map(Rejection::layer)) {
         (OpenError::Locked { .. }, _) => Error::Locked(format!("{cause}; stop the writer first")),

@@ -45,7 +45,8 @@ impl Progress {
 
     /// Reports a reader's position.
     pub(super) fn read(&mut self, reader: &OfflineReader) {
-        let (position, head) = (reader.position(), reader.head());
+        let position = reader.position();
+        let head = reader.head();
         self.reached(position.end_offset(), head.end_offset());
     }
 }

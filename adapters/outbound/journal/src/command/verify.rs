@@ -68,7 +68,8 @@ pub(super) fn run(arguments: &Arguments, out: &mut impl Write) -> Result<(), Err
         });
         writeln!(out, "{verified}")?;
     } else {
-        let (records, bytes) = (head.records(), head.end_offset());
+        let records = head.records();
+        let bytes = head.end_offset();
         writeln!(out, "valid: {records} records, {bytes} bytes")?;
         writeln!(out, "head: {}", ChainPoint::from(head))?;
         writeln!(

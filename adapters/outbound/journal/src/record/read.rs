@@ -103,9 +103,10 @@ pub(crate) fn framing_fault(error: FramingError, available: &[u8]) -> Fault {
     let is_complete = matches!(error, FramingError::TruncatedTail { .. })
         && (0..6).all(|_| fields.value().is_ok())
         && parse_fields(&available[..HEADER_BYTES + fields.position()]).is_ok();
-    match is_complete {
-        true => shape("length", "the size of the record's six fields"),
-        false => Fault::Framing(error),
+    if is_complete {
+        shape("length", "the size of the record's six fields")
+    } else {
+        Fault::Framing(error)
     }
 }
 

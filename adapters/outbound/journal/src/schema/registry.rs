@@ -110,7 +110,8 @@ impl Registry {
     pub fn new(entries: impl IntoIterator<Item = Entry>) -> Result<Registry, InvalidRegistry> {
         let mut registry = Registry::default();
         for entry in entries {
-            let (event_type, version) = (entry.event_type.clone(), entry.version);
+            let event_type = entry.event_type.clone();
+            let version = entry.version;
             if registry.find(event_type.as_str(), version.value()).is_ok() {
                 return Err(InvalidRegistry::ReadTwice { event_type, version });
             }
@@ -169,8 +170,8 @@ impl Registry {
 
     // A registry has few codecs, so a linear search is faster than hashing.
     pub(crate) fn find(&self, event_type: &str, version: u32) -> Result<&Entry, Error> {
-        let mut entries = self.entries.iter();
-        entries
+        self.entries
+            .iter()
             .find(|entry| {
                 entry.version.value() == version && entry.event_type.as_str() == event_type
             })
@@ -181,14 +182,14 @@ impl Registry {
     }
 
     fn writes(&self, event: TypeId) -> bool {
-        let mut entries = self.entries.iter();
-        entries.any(|entry| entry.encode.is_some() && entry.yields == event)
+        self.entries.iter().any(|entry| entry.encode.is_some() && entry.yields == event)
     }
 }
 
 impl fmt::Debug for Entry {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (event_type, version) = (&self.event_type, self.version);
+        let event_type = &self.event_type;
+        let version = self.version;
         let access = self.encode.as_ref().map_or("read", |_| "written");
         write!(formatter, "{event_type} version {version}, {access}")
     }

@@ -135,7 +135,8 @@ impl Writer {
     }
 
     fn store(&mut self) -> Result<(), CommitFailure> {
-        let (offset, bytes) = (self.head.end_offset(), self.batch.len());
+        let offset = self.head.end_offset();
+        let bytes = self.batch.len();
         let written = self
             .storage
             .write_at(&self.batch, offset)

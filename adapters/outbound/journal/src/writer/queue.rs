@@ -113,7 +113,8 @@ impl Queue {
             }
             state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        let (mut idle, begun) = (0, Instant::now());
+        let mut idle = 0;
+        let begun = Instant::now();
         while state.pending.len() < expected && idle < IDLE_YIELDS && begun.elapsed() < YIELDING {
             let before = state.pending.len();
             drop(state);

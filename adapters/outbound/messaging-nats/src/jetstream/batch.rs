@@ -46,7 +46,8 @@ pub(super) async fn publish(
     let mut sequences = vec![None; end];
     // One past the last event that the stream may have stored.
     let mut reached = 0;
-    let (started, mut in_flight) = (Instant::now(), FuturesOrdered::new());
+    let started = Instant::now();
+    let mut in_flight = FuturesOrdered::new();
     loop {
         while in_flight.len() < MAX_IN_FLIGHT
             && started.elapsed() < TIME_LIMIT
@@ -84,7 +85,8 @@ pub(super) async fn publish(
 
 /// The index of each key's first event, and for each event that of the next one with its key.
 fn chains(events: &[OutboxEvent]) -> (BTreeSet<usize>, Vec<Option<usize>>) {
-    let (mut firsts, mut successors) = (BTreeSet::new(), vec![None; events.len()]);
+    let mut firsts = BTreeSet::new();
+    let mut successors = vec![None; events.len()];
     let mut latest = HashMap::new();
     for (index, event) in events.iter().enumerate() {
         if let Some(previous) = latest.insert(event.key.as_str(), index) {

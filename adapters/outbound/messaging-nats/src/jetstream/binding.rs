@@ -40,7 +40,8 @@ pub struct Binding {
 impl Binding {
     /// The name under which the outbox stores the stream and subject.
     pub fn topic(&self) -> String {
-        let (stream, subject) = (self.stream.as_str(), self.subject.as_str());
+        let stream = self.stream.as_str();
+        let subject = self.subject.as_str();
         StreamSubject { stream, subject }.to_string()
     }
 
@@ -71,8 +72,10 @@ impl Binding {
         ] {
             problems.extend(is_set.then(|| format!("{name} must not be set")));
         }
-        let max_msg_size = usize::try_from(config.max_msg_size).ok();
-        let max_msg_size = max_msg_size.filter(|size| *size > 0).unwrap_or(usize::MAX);
+        let max_msg_size = usize::try_from(config.max_msg_size)
+            .ok()
+            .filter(|size| *size > 0)
+            .unwrap_or(usize::MAX);
         for (name, limit) in
             [("max_msg_size", max_msg_size), ("the server's max_payload", max_payload)]
         {
@@ -123,7 +126,8 @@ impl Binding {
                 ));
             }
         }
-        let (replicas, advised) = (config.num_replicas, self.advised_replicas);
+        let replicas = config.num_replicas;
+        let advised = self.advised_replicas;
         if self.minimum_replicas.is_none() && replicas < advised {
             warnings.push(format!(
                 "num_replicas is {replicas}, so a server failure can lose messages or stop delivery; {advised} is advised"

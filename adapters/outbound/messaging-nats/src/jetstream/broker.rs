@@ -63,7 +63,8 @@ impl JetStream {
     /// # Errors
     /// The new connection does not reach JetStream, or does not reach a stream that is in use. Nothing changes then.
     pub async fn reload(&self, connection: Connection, bindings: Bindings) -> Result<(), Failure> {
-        let (current, next) = (self.monitor.state(), State::new(connection, bindings).await);
+        let current = self.monitor.state();
+        let next = State::new(connection, bindings).await;
         next.probe.servers()?;
         for (destination, binding) in next.bindings.iter() {
             if current.bindings.get(destination) == Some(binding)
@@ -96,7 +97,8 @@ impl JetStream {
     }
 
     async fn stream_info(&self, topic: &str) -> Option<api::StreamInfo> {
-        let (state, target) = (self.monitor.state(), StreamSubject::parse(topic)?);
+        let state = self.monitor.state();
+        let target = StreamSubject::parse(topic)?;
         api::stream_info(&state.connection, target.stream).await.ok()
     }
 }
@@ -119,16 +121,17 @@ impl Broker for JetStream {
         records: WireRecords,
     ) -> BoxFuture<'static, PublishResult> {
         let called = Instant::now();
-        let (monitor, generations) = (Arc::clone(&self.monitor), Arc::clone(&self.generations));
+        let monitor = Arc::clone(&self.monitor);
+        let generations = Arc::clone(&self.generations);
         let (completed, is_complete) = oneshot::channel();
         let id = batch.window;
         let previous = (self.latest_batches.lock())
             .unwrap_or_else(PoisonError::into_inner)
             .insert(batch.lane.number, LatestBatch { id, is_complete });
         let task = tokio::spawn(async move {
-            let result = send(&monitor, &*generations, &batch, &records, previous, called).await;
-            let result =
-                result.unwrap_or_else(|failure| PublishResult::nothing(batch::failed(failure)));
+            let result = send(&monitor, &*generations, &batch, &records, previous, called)
+                .await
+                .unwrap_or_else(|failure| PublishResult::nothing(batch::failed(failure)));
             if matches!(result.end, BatchOutcome::Failed(_)) {
                 monitor.probe_now.notify_one();
             }
@@ -198,9 +201,11 @@ async fn send(
         let reason = format!("cannot read the batch's delivery generations: {error}");
         rejected(FailureClass::Unknown, reason)
     })?;
-    let (state, destination) = (monitor.state(), &batch.lane.destination);
+    let state = monitor.state();
+    let destination = &batch.lane.destination;
     let stream = state.probe.stream(destination)?;
-    let (connection, binding) = (&state.connection, &state.bindings[destination]);
+    let connection = &state.connection;
+    let binding = &state.bindings[destination];
     let headers_of = |event: &OutboxEvent| {
         let generation = generations.get(&event.position);
         message::headers(
@@ -221,8 +226,7 @@ async fn send(
 impl TopicInspector for JetStream {
     fn topics(&self) -> Vec<(String, String)> {
         let state = self.monitor.state();
-        let bindings = state.bindings.iter();
-        bindings.map(|(id, binding)| (id.to_string(), binding.topic())).collect()
+        state.bindings.iter().map(|(id, binding)| (id.to_string(), binding.topic())).collect()
     }
 
     async fn identify(&self, topic: &str) -> Option<TopicIdentity> {

@@ -45,7 +45,8 @@ pub(super) fn headers(
         .map(|(name, value)| (name.as_str(), value.as_deref()))
         .filter(|(name, _)| !header::ALL.contains(name));
     let message_id = message_id(event, generation);
-    let (mut headers, mut bytes) = (HeaderMap::new(), HEADER_FRAMING + event.envelope.len());
+    let mut headers = HeaderMap::new();
+    let mut bytes = HEADER_FRAMING + event.envelope.len();
     let own = [
         ("Nats-Msg-Id", Some(message_id.as_str())),
         (ORDERING_KEY, Some(event.key.as_str())),

@@ -65,8 +65,7 @@ impl Probe {
         let infos = join_all(Vec::from_iter(requests)).await;
         let infos: BTreeMap<_, _> = names.iter().copied().zip(infos).collect();
         let usable = |binding: &Binding| -> Result<UsableStream, Failure> {
-            let info = infos[binding.stream.as_str()].as_ref();
-            let info = info.map_err(Clone::clone)?;
+            let info = infos[binding.stream.as_str()].as_ref().map_err(Clone::clone)?;
             Ok(UsableStream {
                 max_message_bytes: binding.check(&info.config, connection.client.max_payload())?,
                 warning: binding.warning(&info.config),
@@ -175,10 +174,7 @@ impl Monitor {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             let is_healthy = self.state().probe.is_healthy();
-            let interval = match is_healthy {
-                true => HEALTHY_INTERVAL,
-                false => UNHEALTHY_INTERVAL,
-            };
+            let interval = if is_healthy { HEALTHY_INTERVAL } else { UNHEALTHY_INTERVAL };
             let _ = timeout(interval, self.probe_now.notified()).await;
             self.refresh().await;
         }

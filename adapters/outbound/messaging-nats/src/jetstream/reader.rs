@@ -75,13 +75,16 @@ impl StreamReader {
             ));
         };
         let connect = || Connection::open(&self.settings);
-        let connection = self.connection.get_or_try_init(connect).await;
-        let connection = connection.map_err(|error| unavailable(topic, error))?;
-        let info = api::stream_info(connection, stream).await;
-        let info = info.map_err(|failure| match failure.class {
-            FailureClass::DestinationMissing => TopicReadError::Missing(topic.to_owned()),
-            _ => unavailable(topic, failure.reason),
-        })?;
+        let connection = self
+            .connection
+            .get_or_try_init(connect)
+            .await
+            .map_err(|error| unavailable(topic, error))?;
+        let info =
+            api::stream_info(connection, stream).await.map_err(|failure| match failure.class {
+                FailureClass::DestinationMissing => TopicReadError::Missing(topic.to_owned()),
+                _ => unavailable(topic, failure.reason),
+            })?;
         let cursor = Cursor {
             connection: connection.clone(),
             topic: topic.to_owned(),
@@ -107,7 +110,8 @@ impl TopicReader for StreamReader {
         from: ReadFrom,
     ) -> Result<Box<dyn TopicCursor>, TopicReadError> {
         let (_, mut cursor) = self.open(topic).await?;
-        let (first, end) = (cursor.next, cursor.end[&0]);
+        let first = cursor.next;
+        let end = cursor.end[&0];
         cursor.next = match from {
             ReadFrom::Beginning => first,
             ReadFrom::Offsets(offsets) => (offsets.get(&0).copied())
@@ -147,7 +151,9 @@ impl TopicCursor for Cursor {
     }
 
     async fn next_batch(&mut self) -> Result<Option<Vec<TopicRecord>>, TopicReadError> {
-        let (mut records, mut bytes, end) = (Vec::new(), 0, self.end[&0]);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let end = self.end[&0];
         let max_payload = self.connection.client.max_payload().max(1);
         let max_requests = (MAX_RESPONSE_BYTES / max_payload).clamp(1, MAX_REQUESTS);
         while self.next < end && records.len() < MAX_BATCH_RECORDS && bytes < MAX_BATCH_BYTES {
@@ -177,7 +183,8 @@ impl Cursor {
     /// The subject's first message at or after the request's `seq` or `start_time`.
     async fn get(&self, mut request: Value) -> Result<Option<TopicRecord>, TopicReadError> {
         request["next_by_subj"] = self.subject.as_str().into();
-        let (topic, stream) = (&self.topic, &self.stream);
+        let topic = &self.topic;
+        let stream = &self.stream;
         match api::call::<Found>(&self.connection, "STREAM.MSG.GET", stream, request).await {
             Ok(Ok(found)) => match found.message.record() {
                 Some(record) => Ok(Some(record)),

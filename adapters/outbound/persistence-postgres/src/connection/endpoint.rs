@@ -74,7 +74,8 @@ impl Endpoint {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (host, port) = (self.options.get_host(), self.options.get_port());
+        let host = self.options.get_host();
+        let port = self.options.get_port();
         match self.options.get_socket() {
             Some(directory) => write!(f, "{}/.s.PGSQL.{port}", directory.display()),
             None if host.contains(':') => write!(f, "[{host}]:{port}"),

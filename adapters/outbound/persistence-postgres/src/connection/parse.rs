@@ -32,8 +32,10 @@ pub(crate) fn parse(text: &str, protected: bool) -> Result<Hosts, UrlError> {
     let (mut url, host_list) = split_host_list(text).ok_or(UrlError::Malformed)?;
     let mut parameters = Parameters::new(&url);
     let addresses = addresses(host_list, &mut parameters).ok_or(UrlError::Malformed)?;
-    let mode = take_ssl_mode(text, &mut parameters).map(|mode| mode.parse());
-    let mode = mode.transpose().map_err(|_| UrlError::Malformed)?;
+    let mode = take_ssl_mode(text, &mut parameters)
+        .map(|mode| mode.parse())
+        .transpose()
+        .map_err(|_| UrlError::Malformed)?;
     let crl = parameters.take("sslcrl").map(PathBuf::from);
     let application =
         parameters.take("application_name").or(parameters.take("fallback_application_name"));
@@ -146,7 +148,8 @@ fn take_ssl_mode(text: &str, parameters: &mut Parameters) -> Option<String> {
 /// Combines the host list with `host`, `hostaddr` and `port`, which override it.
 fn addresses(host_list: &str, parameters: &mut Parameters) -> Option<Vec<Address>> {
     let split = |list: String| list.split(',').map(str::to_owned).collect::<Vec<_>>();
-    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
     for entry in host_list.split(',') {
         let with_port = entry.rsplit_once(':').filter(|_| !entry.ends_with(']'));
         let (host, port) = with_port.unwrap_or((entry, ""));

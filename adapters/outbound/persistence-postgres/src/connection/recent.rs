@@ -194,7 +194,8 @@ impl RecentFirst {
 
 /// sqlx retries a login to a full server. PgBouncer has no SQLSTATE for being full, so that case is retried here.
 async fn acquire(pool: PgPool) -> sqlx::Result<PoolConnection<Postgres>> {
-    let (limit, start) = (pool.options().get_acquire_timeout(), Instant::now());
+    let limit = pool.options().get_acquire_timeout();
+    let start = Instant::now();
     let mut backoff = POLL_INTERVAL;
     loop {
         match pool.acquire().await {

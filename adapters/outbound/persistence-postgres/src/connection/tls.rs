@@ -242,9 +242,10 @@ impl Pem {
             };
             certificates.extend(X509::stack_from_pem(block.as_bytes()).map_err(unreadable)?);
         }
-        match certificates.is_empty() {
-            true => Err(format!("{parameter} does not contain PEM certificates; convert a DER file with `openssl x509 -inform der`, and save a UTF-16 file as UTF-8").into()),
-            false => Ok(certificates),
+        if certificates.is_empty() {
+            Err(format!("{parameter} does not contain PEM certificates; convert a DER file with `openssl x509 -inform der`, and save a UTF-16 file as UTF-8").into())
+        } else {
+            Ok(certificates)
         }
     }
 }

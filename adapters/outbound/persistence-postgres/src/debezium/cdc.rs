@@ -223,7 +223,8 @@ impl ExpectedEvents for Pending {
                 .bind(context.approval.is_some());
             let rows = tx.fetch(backfill).await?;
             let row = rows.row()?;
-            let (taken, resent) = (count(row, "taken")?, count(row, "resent")?);
+            let taken = count(row, "taken")?;
+            let resent = count(row, "resent")?;
             let batch = Resent {
                 resent,
                 lost: taken - resent,

@@ -67,7 +67,8 @@ pub(super) fn select<'q>(report: &str) -> Statement<'q> {
 }
 
 pub(super) fn decode(row: Columns<'_>) -> Decoded<CleanupRule> {
-    let (kind, setting): (&str, i64) = (row.get("kind")?, row.get("setting")?);
+    let kind: &str = row.get("kind")?;
+    let setting: i64 = row.get("setting")?;
     let cleanup = (kind != "UNKNOWN").then_some(Cleanup {
         retention_millis: (kind == "AGE").then_some(setting),
         limits_size: kind == "SIZE",

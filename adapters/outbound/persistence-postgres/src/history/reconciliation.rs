@@ -137,7 +137,8 @@ pub(crate) async fn repair(
             .bind(REPAIR_EVENTS);
     let row = tx.fetch(repair).await?;
     let row = row.row()?;
-    let (past_horizon, unexplained) = (row.count("past_horizon")?, row.count("unexplained")?);
+    let past_horizon = row.count("past_horizon")?;
+    let unexplained = row.count("unexplained")?;
     if row.count("selected")? == 0 {
         return Ok(Err(match (past_horizon, unexplained) {
             (0, 0) => Rejection::Unchanged(NO_MATCH.to_owned()),

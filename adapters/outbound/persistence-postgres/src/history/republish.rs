@@ -153,7 +153,8 @@ async fn run_batch(tx: &mut Tx, limit: u32) -> Result<u32> {
         .bind(allowed.cast_signed());
     let batch = tx.fetch(batch).await?;
     let batch = batch.row()?;
-    let (queued, finished) = (batch.count("queued")?, batch.get("finished")?);
+    let queued = batch.count("queued")?;
+    let finished = batch.get("finished")?;
     let progress = BulkProgress {
         state: bulk.pace.after_republish(stored.state, queued, finished),
         done_to: batch.get("started_to")?,

@@ -28,13 +28,15 @@ pub(super) async fn apply(
         Some(permits) => permits.acquire().await.ok(),
         None => None,
     };
-    let (mut left, mut reconnects) = (REPEATS, RECONNECTS);
+    let mut left = REPEATS;
+    let mut reconnects = RECONNECTS;
     loop {
         let Some(events) = inbox.pending_holds.screen(inbox, events).await? else {
             return Ok(vec![Answer::Stored]);
         };
         let events = sharing_a_transaction(inbox, events);
-        let (mut batch, started) = (Batch::new(inbox, events), Instant::now());
+        let mut batch = Batch::new(inbox, events);
+        let started = Instant::now();
         let cause = match batch.apply().await {
             Ok(answers) => {
                 if batch.committed_early {

@@ -79,7 +79,8 @@ impl<'e> Batch<'e> {
 
     /// Inserts the inbox rows, runs the handlers and commits. Only a timeout in the second step is a handler failure.
     pub(super) async fn apply(&mut self) -> Result<Vec<Answer>, BatchError> {
-        let (inbox, limit) = (self.inbox, transaction_limit(self.inbox));
+        let inbox = self.inbox;
+        let limit = transaction_limit(self.inbox);
         let mut tx = self.begin().await.map_err(BatchError::Fault)?;
         let new = insert_new(&mut tx, inbox, self.events).await?;
         let arm = self.guard.committable.map_or(guard::DECLARE, |_| "SELECT");
@@ -95,7 +96,8 @@ impl<'e> Batch<'e> {
 
     async fn begin(&mut self) -> Result<store::Tx, Fault> {
         // Neither of the server's limits may end a handler before its own timeout does.
-        let (inbox, limit) = (self.inbox, transaction_limit(self.inbox));
+        let inbox = self.inbox;
+        let limit = transaction_limit(self.inbox);
         let settings = format!(
             "SET LOCAL statement_timeout = {}; SET LOCAL idle_in_transaction_session_timeout = {}",
             inbox.handler_timeout.as_millis(),
@@ -116,8 +118,10 @@ impl<'e> Batch<'e> {
         mut tx: Tx,
         mut new: HashSet<(&'e str, &'e str)>,
     ) -> Result<(Tx, Vec<Answer>), BatchError> {
-        let (inbox, events) = (self.inbox, self.events);
-        let (mut answers, begun) = (Vec::with_capacity(events.len()), Instant::now());
+        let inbox = self.inbox;
+        let events = self.events;
+        let mut answers = Vec::with_capacity(events.len());
+        let begun = Instant::now();
         let mut checked_contracts = HashSet::new();
         for event in events {
             // With slow handlers a batch ends early, which bounds its transaction.
@@ -152,8 +156,8 @@ impl<'e> Batch<'e> {
             hex::encode(inbox.consumer.id.as_str()),
             inbox.consumer.effect_generation
         );
-        let released = self.guard.release_before(&mut tx, &cutoff).await;
-        let released = released.map_err(BatchError::Handler)?;
+        let released =
+            self.guard.release_before(&mut tx, &cutoff).await.map_err(BatchError::Handler)?;
         self.committed_early = released.committed;
         let forgotten_before = released.rows.first().map_or(Ok(None), scalar)?;
         for (event, answer) in events.iter().zip(&answers) {
@@ -182,8 +186,7 @@ impl<'e> Batch<'e> {
         self.unchecked.push(event);
         let inbox = self.inbox;
         let handled = timeout(inbox.handler_timeout, call_handler(&inbox.handler, tx, event));
-        let tx = handled.await.map_err(|_| timed_out(inbox))?;
-        let tx = tx.map_err(BatchError::Handler)?;
+        let tx = handled.await.map_err(|_| timed_out(inbox))?.map_err(BatchError::Handler)?;
         guard::require_open(&tx).map_err(|ended: Ended| BatchError::Handler(ended.into()))?;
         Ok(tx)
     }
@@ -194,7 +197,8 @@ impl<'e> Batch<'e> {
         mut tx: Tx,
         event: &'e Arc<Received>,
     ) -> Result<(Tx, Answer), BatchError> {
-        let (inbox, record) = (self.inbox, &event.record);
+        let inbox = self.inbox;
+        let record = &event.record;
         let status = sqlx::query(include_str!("sql/standing.sql"))
             .bind(inbox.consumer.id.as_str())
             .bind(inbox.consumer.effect_generation)
@@ -292,8 +296,8 @@ async fn insert_new<'e>(
         return Ok(HashSet::new());
     };
     let column = |of: fn(&Received) -> &str| events.iter().map(|event| of(event)).collect();
-    let (tenants, ids): (Vec<&str>, Vec<&str>) =
-        (column(|event| event.tenant_scope()), column(|event| event.event_id.as_str()));
+    let tenants: Vec<&str> = column(|event| event.tenant_scope());
+    let ids: Vec<&str> = column(|event| event.event_id.as_str());
     let hashes: Vec<&[u8]> = events.iter().map(|event| &event.envelope_sha256[..]).collect();
     let scopes: Vec<_> = events.iter().map(|event| event.record.scope()).collect();
     let insert = sqlx::query(include_str!("sql/take_in.sql"))
@@ -312,8 +316,8 @@ async fn insert_new<'e>(
         new.extend(tenants.into_iter().zip(ids));
         return Ok(new);
     }
-    let inserted = rows.iter().map(<(&str, &str)>::from_row);
-    let inserted = inserted.collect::<sqlx::Result<HashSet<_>>>()?;
+    let inserted =
+        rows.iter().map(<(&str, &str)>::from_row).collect::<sqlx::Result<HashSet<_>>>()?;
     let is_new = |key: &(&str, &str)| inserted.contains(key);
     new.extend(tenants.into_iter().zip(ids).filter(is_new));
     Ok(new)

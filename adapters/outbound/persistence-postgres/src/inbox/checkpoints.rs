@@ -138,10 +138,7 @@ impl CheckpointStore for PostgresInbox {
                     tx.execute(count.bind(&owner.topic).bind(filtered.cast_signed())).await?;
                 }
                 tx.commit().await?;
-                Ok(match saved {
-                    true => SaveOutcome::Saved,
-                    false => SaveOutcome::Conflict,
-                })
+                Ok(if saved { SaveOutcome::Saved } else { SaveOutcome::Conflict })
             })
             .await
     }
@@ -237,7 +234,8 @@ async fn resume(
         .bind(origins);
     let rows = tx.fetch_and_commit(resume).await?;
     let offsets = rows.each(|row| Ok((row.get("partition")?, row.get("next_offset")?)))?;
-    let (epoch, offsets) = (DatabaseEpoch(epoch), BTreeMap::from_iter(offsets));
+    let epoch = DatabaseEpoch(epoch);
+    let offsets = BTreeMap::from_iter(offsets);
     Ok(Some(ResumePoints { epoch, offsets }))
 }
 

@@ -166,7 +166,8 @@ async fn transact(
     inbox: &PostgresInbox,
     group: &[Request],
 ) -> Result<Vec<Screening>, Fault> {
-    let (mut screened, mut delivered) = (Vec::new(), Vec::new());
+    let mut screened = Vec::new();
+    let mut delivered = Vec::new();
     for (index, request) in group.iter().enumerate() {
         match request.step {
             Step::Screen => screened.push(index),

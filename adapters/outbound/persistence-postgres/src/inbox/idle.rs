@@ -47,7 +47,8 @@ async fn beat(store: PostgresStore) {
     turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         turn.tick().await;
-        let (consumers, began_at) = (store.heartbeat.consumers(), Instant::now());
+        let consumers = store.heartbeat.consumers();
+        let began_at = Instant::now();
         if consumers.is_empty() {
             return;
         }

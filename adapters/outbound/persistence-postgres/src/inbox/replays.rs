@@ -59,8 +59,12 @@ fn read(row: Columns<'_>, inbox: &PostgresInbox) -> Decoded<Replay> {
         None => None,
         Some(parts) => {
             let parts = json(parts)?;
-            let parts = parts.as_array().ok_or_else(damaged)?.iter();
-            let parts = parts.map(OffsetRange::from_json).collect::<Option<_>>();
+            let parts = parts
+                .as_array()
+                .ok_or_else(damaged)?
+                .iter()
+                .map(OffsetRange::from_json)
+                .collect::<Option<_>>();
             Some(parts.ok_or_else(damaged)?)
         }
     };

@@ -29,7 +29,8 @@ impl PostgresStore {
             })?;
             let failed = sqlx::query(include_str!("sql/troubles.sql")).bind(COUNTED);
             let failed = tx.fetch(failed).await?.each(|row| {
-                let (destination, state) = (row.get("destination")?, row.get("state")?);
+                let destination = row.get("destination")?;
+                let state = row.get("state")?;
                 Ok((destination, state, row.get("class")?, row.count("events")?))
             })?;
             let parked = sqlx::query(include_str!("sql/kept_back.sql")).bind(COUNTED);

@@ -83,12 +83,13 @@ async fn require_active_cluster(tx: &mut Tx, handover: &Handover) -> Result<(), 
     let check = sqlx::query("SELECT countersign.is_active_cluster($1, $2) AS active")
         .bind(&handover.destination)
         .bind(&handover.identity.cluster_id);
-    match tx.scalar(check).await? {
-        true => Ok(()),
-        false => Err(Fault::Refused(
+    if tx.scalar(check).await? {
+        Ok(())
+    } else {
+        Err(Fault::Refused(
             "this process is not connected to the cluster that the destination is served on"
                 .to_owned(),
-        )),
+        ))
     }
 }
 

@@ -59,9 +59,10 @@ impl Blockers {
     }
 
     pub(super) fn list(&self) -> String {
-        match self.0.is_empty() {
-            true => "see pg_stat_activity".to_owned(),
-            false => Vec::from_iter(self.0.values().cloned()).join(", "),
+        if self.0.is_empty() {
+            "see pg_stat_activity".to_owned()
+        } else {
+            Vec::from_iter(self.0.values().cloned()).join(", ")
         }
     }
 }

@@ -117,7 +117,8 @@ async fn step_with_retries(
     task: Task<'_>,
     report: &mut (dyn FnMut(String) + Send),
 ) -> Result<Step, Fault> {
-    let (mut deadline, mut short_waits) = (None, 0);
+    let mut deadline = None;
+    let mut short_waits = 0;
     loop {
         let mut blockers = blockers::Blockers::default();
         let attempt = tokio::select! {

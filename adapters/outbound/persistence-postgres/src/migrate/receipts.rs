@@ -26,7 +26,8 @@ pub fn receipts_script() -> String {
         .split_once("CREATE TABLE ")
         .expect("a released migration does not change");
     let functions = FUNCTIONS.map(definition).join("\n\n");
-    let (guard, rest) = (super::citus::script(), include_str!("receipts.sql"));
+    let guard = super::citus::script();
+    let rest = include_str!("receipts.sql");
     statement(&format!(
         "{before_roles}'consumer'{after_roles}
 
@@ -48,7 +49,8 @@ END IF;"
 }
 
 fn definition(name: &str) -> String {
-    let (start, end) = (format!("CREATE OR REPLACE FUNCTION {name}("), "\nEND $$;");
+    let start = format!("CREATE OR REPLACE FUNCTION {name}(");
+    let end = "\nEND $$;";
     let (body, _) = REPEATABLE
         .split_once(&start)
         .and_then(|(_, rest)| rest.split_once(end))

@@ -14,12 +14,13 @@ pub(super) const MISSING: &str = "SELECT name FROM unnest(ARRAY['countersign_bus
 /// A PL/pgSQL statement that runs `sql` whichever roles exist.
 pub(super) fn execute(sql: &str) -> String {
     // Migrations 0006 and 0007 create the roles that `begin.sql` could not.
-    let sql = match sql.contains("CREATE ROLE") {
-        true => sql.replace(
+    let sql = if sql.contains("CREATE ROLE") {
+        sql.replace(
             "OR unique_violation THEN",
             "OR unique_violation OR insufficient_privilege THEN",
-        ),
-        false => sql.to_owned(),
+        )
+    } else {
+        sql.to_owned()
     };
     format!(
         "EXECUTE regexp_replace($countersign_step$\n{sql}\n$countersign_step$,\n    \

@@ -13,8 +13,10 @@ pub const SCHEMA_VERSION: i64 = LATEST_VERSION;
 pub fn migration_script() -> String {
     let mut steps = prelude();
     for (migration, version) in VERSIONED.iter().zip(1..) {
-        let (name, description) = (migration.name, migration.description());
-        let (marker, checksum) = (migration.marker().unwrap_or_default(), migration.checksum());
+        let name = migration.name;
+        let description = migration.description();
+        let marker = migration.marker().unwrap_or_default();
+        let checksum = migration.checksum();
         let apply = roles::execute(&migration.statements());
         steps += &format!(
             "
@@ -31,8 +33,10 @@ END IF;
 "
         );
     }
-    let (definitions, seed) = (roles::execute(REPEATABLE), execute(include_str!("seed.sql")));
-    let (digest, guard) = (repeatable_digest(), execute(&super::citus::script()));
+    let definitions = roles::execute(REPEATABLE);
+    let seed = execute(include_str!("seed.sql"));
+    let digest = repeatable_digest();
+    let guard = execute(&super::citus::script());
     statement(&format!(
         "{steps}
 -- A later release keeps its own functions and privileges.
@@ -49,8 +53,10 @@ END IF;
 
 /// `begin.sql` as a PL/pgSQL statement.
 pub(super) fn prelude() -> String {
-    let lines = include_str!("begin.sql").lines();
-    let lines: Vec<_> = lines.skip_while(|line| !line.starts_with("SET LOCAL")).collect();
+    let lines: Vec<_> = include_str!("begin.sql")
+        .lines()
+        .skip_while(|line| !line.starts_with("SET LOCAL"))
+        .collect();
     execute(&lines.join("\n"))
 }
 

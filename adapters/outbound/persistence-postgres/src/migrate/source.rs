@@ -97,8 +97,7 @@ impl Versioned {
     pub(super) fn checksum(&self) -> String {
         let sql = self.sql.into_sql_str();
         let migration = Migration::new(0, "".into(), MigrationType::Simple, sql, false);
-        let bytes = migration.checksum.iter();
-        bytes.map(|byte| format!("{byte:02x}")).collect()
+        migration.checksum.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
 

@@ -60,7 +60,8 @@ impl InteractionStore for PostgresStore {
 
     async fn commit(&self, commit: &Commit) -> Result<Committed, StoreError> {
         self.run(async |mut tx| {
-            let (row, revision) = (&commit.summary, signed(commit.expected) + 1);
+            let row = &commit.summary;
+            let revision = signed(commit.expected) + 1;
             let write = sqlx::query(if commit.expected == 0 { INSERT } else { UPDATE })
                 .bind(&row.id)
                 .bind(&commit.invocation)
@@ -130,11 +131,12 @@ impl InteractionStore for PostgresStore {
             };
         }
         // Few operations are unsettled, and they have an index of their own.
-        let sql = match filter.unsettled {
-            true => list!(
+        let sql = if filter.unsettled {
+            list!(
                 "MATERIALIZED (SELECT * FROM countersign.interaction_operation WHERE due_ms IS NOT NULL)"
-            ),
-            false => list!("(SELECT * FROM countersign.interaction_operation)"),
+            )
+        } else {
+            list!("(SELECT * FROM countersign.interaction_operation)")
         };
         self.run(async |mut tx| {
             let (created_ms, id) = filter.after.clone().unwrap_or((u64::MAX, String::new()));

@@ -95,15 +95,17 @@ impl BulkTransaction for Tx {
         if bulk.disposition == Disposition::Compensate {
             self.execute(sqlx::query("SELECT countersign.join_writers()")).await?;
         }
-        let items = sqlx::query(match bulk.of_held_records {
-            true => include_str!("sql/next_holds.sql"),
-            false => include_str!("sql/next_items.sql"),
+        let items = sqlx::query(if bulk.of_held_records {
+            include_str!("sql/next_holds.sql")
+        } else {
+            include_str!("sql/next_items.sql")
         });
         let items = items.bind(bulk.id.as_str()).bind(bulk.done_to);
         let items = self.fetch(items.bind(limit.cast_signed())).await?;
-        match bulk.of_held_records {
-            true => items.each(|row| bulk_holds::item(row, bulk.disposition)),
-            false => items.each(|row| rows::bulk_event(row, bulk.disposition)),
+        if bulk.of_held_records {
+            items.each(|row| bulk_holds::item(row, bulk.disposition))
+        } else {
+            items.each(|row| rows::bulk_event(row, bulk.disposition))
         }
     }
 
@@ -112,8 +114,9 @@ impl BulkTransaction for Tx {
         bulk: &CommandId,
         event: &StoredEvent,
     ) -> Result<Result<EventId, Rejection>> {
-        let replace = sqlx::query("SELECT * FROM countersign.replace_event($1, $2)");
-        let replace = replace.bind(bulk.as_str()).bind(event.details.position);
+        let replace = sqlx::query("SELECT * FROM countersign.replace_event($1, $2)")
+            .bind(bulk.as_str())
+            .bind(event.details.position);
         let result = self.fetch(replace).await?;
         let result = result.row()?;
         let refusal: Option<String> = result.get("refusal")?;

@@ -48,10 +48,7 @@ pub(super) async fn select(
     for column in ["matched", "scopes", "waiting"] {
         outcome[column] = counts.row()?.get::<i64>(column)?.into();
     }
-    Ok(match outcome["matched"] == 0 {
-        true => Err(Refusal::NotHeld),
-        false => Ok(Some(outcome)),
-    })
+    Ok(if outcome["matched"] == 0 { Err(Refusal::NotHeld) } else { Ok(Some(outcome)) })
 }
 
 /// Decodes a row of `next_holds.sql`.

@@ -101,7 +101,8 @@ pub(super) async fn preview(
     action: &Invocation,
 ) -> Result<Result<Value, Rejection>> {
     let number = |name| action.option(name).and_then(|text| text.parse::<i32>().ok());
-    let (contract, target) = (action.subject(), number("toVersion"));
+    let contract = action.subject();
+    let target = number("toVersion");
     let class = match target {
         Some(_) => FailureClass::InvalidPayload,
         None => FailureClass::TooOld,
@@ -182,7 +183,9 @@ async fn select_invalid(
     let mut outcome = json!({ "contract": contract, "toVersion": target });
     audit_selection(tx, id, context, &outcome).await?;
 
-    let (started, mut selected, mut rest) = (Instant::now(), Selected::default(), &candidates[..]);
+    let started = Instant::now();
+    let mut selected = Selected::default();
+    let mut rest = &candidates[..];
     while !rest.is_empty() && started.elapsed() < MAX_TIME {
         let page;
         (page, rest) = rest.split_at(page_length(rest.iter().map(|one| one.bytes)));
@@ -196,11 +199,12 @@ async fn select_invalid(
     }
     let excluded = selected.describe_excluded(&versions, target);
     if selected.items.is_empty() {
-        return Ok(Err(Rejection::NotAllowed(match excluded.is_empty() {
-            true => format!(
+        return Ok(Err(Rejection::NotAllowed(if excluded.is_empty() {
+            format!(
                 "No event of this contract has an invalid payload under a version below {target}. Check `countersign events causes`."
-            ),
-            false => format!("No event can be re-appended: {}.", excluded.join("; ")),
+            )
+        } else {
+            format!("No event can be re-appended: {}.", excluded.join("; "))
         })));
     }
     save_items(tx, id, &selected.items).await?;
@@ -313,8 +317,8 @@ impl Versions {
     /// Validates a payload as the relay does.
     fn check(&self, version: i32, payload: &str) -> Result<(), String> {
         let (_, schema) = self.0.get(&version).ok_or("the version is not published")?;
-        let payload = json::read(payload.as_bytes(), json::MAXIMUM_DEPTH);
-        let payload = payload.map_err(|error| error.to_string())?;
+        let payload = json::read(payload.as_bytes(), json::MAXIMUM_DEPTH)
+            .map_err(|error| error.to_string())?;
         let checked = schema.as_ref()?.check(&payload);
         checked.map_err(|findings| findings.to_string())
     }

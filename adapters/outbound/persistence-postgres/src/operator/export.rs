@@ -23,7 +23,9 @@ pub(super) async fn page(
     let items = sqlx::query(items).bind(bulk.as_str()).bind(after).bind(PAGE_EVENTS + 1);
     let items: Vec<(i64, EventId)> =
         tx.fetch(items).await?.each(|row| Ok((row.get("position")?, row.id("event_id")?)))?;
-    let (mut page, mut bytes, mut last) = (ExportPage::default(), 0, after);
+    let mut page = ExportPage::default();
+    let mut bytes = 0;
+    let mut last = after;
     for (number, (position, id)) in (0..).zip(items) {
         if number == PAGE_EVENTS || bytes >= PAGE_BYTES {
             page.next = Some(last);

@@ -40,24 +40,20 @@ impl ControlTransaction for Tx {
         // A relay that fetches after this sees either the pause or the new revision.
         self.execute(sqlx::query(ALL_LANES)).await?;
         let (kind, name) = fence.parts();
-        let change = sqlx::query(match paused {
-            true => {
-                "INSERT INTO countersign.outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
-            }
-            false => "DELETE FROM countersign.outbox_fence WHERE kind = $1 AND name = $2",
+        let change = sqlx::query(if paused {
+            "INSERT INTO countersign.outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
+        } else {
+            "DELETE FROM countersign.outbox_fence WHERE kind = $1 AND name = $2"
         });
         if self.execute(change.bind(kind).bind(name)).await? == 0 {
             return Ok(false);
         }
         if let Fence::Scope(key) = fence {
             // A marker at position 0 parks all events of the aggregate.
-            let park = sqlx::query(match paused {
-                true => {
-                    "INSERT INTO countersign.outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
-                }
-                false => {
-                    "DELETE FROM countersign.outbox_parked WHERE partition_key_text = $1 AND position = 0"
-                }
+            let park = sqlx::query(if paused {
+                "INSERT INTO countersign.outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
+            } else {
+                "DELETE FROM countersign.outbox_parked WHERE partition_key_text = $1 AND position = 0"
             });
             self.execute(park.bind(key.as_str())).await?;
             let release = sqlx::query("SELECT countersign.release_scope($1)");

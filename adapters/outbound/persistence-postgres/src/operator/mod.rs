@@ -71,7 +71,8 @@ impl OperatorStore for PostgresStore {
         context: &ActionContext,
         invocation: &Invocation,
     ) -> Result<Result<ActionOutcome, Rejection>, StoreError> {
-        let (command, subject) = (invocation.command(id, context), invocation.subject());
+        let command = invocation.command(id, context);
+        let subject = invocation.subject();
         self.run_action(SELECTING, &command, context, subject, invocation).await
     }
 

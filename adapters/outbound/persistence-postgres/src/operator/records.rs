@@ -48,7 +48,8 @@ async fn page<T>(
     let read =
         matching(PAGE).bind(search.after.0).bind(search.after.1).bind(i64::from(search.limit) + 1);
     let found = tx.fetch_and_commit(read).await?;
-    let (mut page, limit) = (RecordPage::default(), search.limit as usize);
+    let mut page = RecordPage::default();
+    let limit = search.limit as usize;
     page.counts = serde_json::from_value(counts)
         .map_err(|error| Fault::Refused(format!("cannot decode the counts: {error}")))?;
     for row in found.iter().take(limit) {

@@ -51,8 +51,7 @@ fn read(row: Columns<'_>) -> Decoded<ReplayStatus> {
     let counted = match matched {
         None => None,
         Some(matched) => {
-            let sha256 = Sha256Digest::from_slice(row.get("sha256")?);
-            let sha256 = sha256
+            let sha256 = Sha256Digest::from_slice(row.get("sha256")?)
                 .map_err(|error| InvalidData(format!("inbox_replay.sha256 is invalid: {error}")))?;
             Some((matched.unsigned_abs(), sha256))
         }

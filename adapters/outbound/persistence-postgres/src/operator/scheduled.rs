@@ -29,9 +29,10 @@ impl Schedule for PostgresStore {
         self.run(async |mut tx| {
             // The filter decides which index is useful.
             tx.simple("SET LOCAL plan_cache_mode = force_custom_plan").await?;
-            let find =
-                sqlx::query(include_str!("sql/scheduled.sql")).bind(json!(filter).to_string());
-            let find = find.bind(i64::from(limit)).bind(SchedulePage::COUNTED.cast_signed());
+            let find = sqlx::query(include_str!("sql/scheduled.sql"))
+                .bind(json!(filter).to_string())
+                .bind(i64::from(limit))
+                .bind(SchedulePage::COUNTED.cast_signed());
             let rows = tx.fetch_and_commit(find).await?;
             serde_json::from_str(rows.scalar()?).map_err(|error| {
                 Fault::Refused(format!("cannot decode the scheduled events: {error}"))
@@ -54,10 +55,7 @@ pub(super) async fn cancel(tx: &mut Tx, event: &str) -> Result<Result<Value, Rej
     let delete = "DELETE FROM countersign.outbox_scheduled WHERE event_id = $1 \
                   RETURNING json_build_object('contract', contract_id || '.v' || payload_version, 'dueAt', due_at)::text";
     let deleted = tx.fetch(sqlx::query(delete).bind(event)).await?;
-    Ok(match deleted.is_empty() {
-        true => Err(not_scheduled()),
-        false => Ok(deleted.json()?),
-    })
+    Ok(if deleted.is_empty() { Err(not_scheduled()) } else { Ok(deleted.json()?) })
 }
 
 pub(super) async fn send_now(tx: &mut Tx, event: &str) -> Result<Result<Value, Rejection>> {

@@ -226,7 +226,8 @@ fn retry_details(row: (Option<String>, bool, &str, Option<String>)) -> Result<Re
 }
 
 fn status(row: Columns<'_>, retries: &[PendingRetry]) -> Decoded<SubscriptionStatus> {
-    let (consumer, topic): (String, String) = (row.get("consumer_id")?, row.get("topic")?);
+    let consumer: String = row.get("consumer_id")?;
+    let topic: String = row.get("topic")?;
     let is_own = |retry: &&PendingRetry| {
         retry.record.consumer.id.as_str() == consumer && retry.record.topic == topic
     };

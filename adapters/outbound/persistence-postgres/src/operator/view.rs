@@ -299,7 +299,8 @@ async fn notes(mut tx: Tx, position: i64) -> Result<EventNotes> {
     notes.correlation_id = tx.scalar(sqlx::query(correlation).bind(position)).await?;
     let failures = sqlx::query(include_str!("sql/event_failures.sql")).bind(position);
     for row in tx.fetch_and_commit(failures).await?.iter() {
-        let (at, state) = (row.instant("failed_at")?, row.variant("state", State::from_name)?);
+        let at = row.instant("failed_at")?;
+        let state = row.variant("state", State::from_name)?;
         notes.failures.extend(rows::failure(row)?.map(|failure| (at, state, failure)));
     }
     Ok(notes)

@@ -68,7 +68,8 @@ async fn clusters(tx: &mut Tx) -> Result<Vec<DestinationCluster>> {
 
 /// The store call of `outbox accept-cluster`.
 pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Value, Rejection>> {
-    let (destination, cluster) = (action.subject(), action.option("clusterId").unwrap_or_default());
+    let destination = action.subject();
+    let cluster = action.option("clusterId").unwrap_or_default();
     let clusters = clusters(tx).await?;
     let Some(known) = clusters.iter().find(|one| one.destination == destination) else {
         return Ok(Err(Rejection::NotFound(format!(

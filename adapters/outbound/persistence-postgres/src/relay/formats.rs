@@ -65,7 +65,8 @@ async fn load(tx: &mut Tx, encoders: Option<Encoders>, name: &str) -> Result<Lay
     let (name, digest) = name.split_once('#').unwrap_or((name, ""));
     let (format, revision) = name.split_once('@').unwrap_or((name, ""));
     let format = Format::from_name(format).ok_or_else(unknown_format)?;
-    let (mut headers, mut schema) = (BTreeMap::new(), None);
+    let mut headers = BTreeMap::new();
+    let mut schema = None;
     if !revision.is_empty() {
         let read = sqlx::query(
             "SELECT headers::text FROM countersign.outbox_header_set WHERE revision = $1",
@@ -112,10 +113,7 @@ impl FormatRow<'_> {
             return Ok(None);
         };
         let format = lookup(name).ok_or_else(unknown_format)?;
-        let key = match self.has_own_key {
-            true => KeySource::AggregateId,
-            false => KeySource::Hash,
-        };
+        let key = if self.has_own_key { KeySource::AggregateId } else { KeySource::Hash };
         Ok(Some(EventFormat {
             destination: DestinationFormat { format, key },
             contract: ContractFormat {

@@ -50,10 +50,8 @@ async fn renew_and_share(
 ) -> Result<(Vec<Lane>, Vec<RouteProblem>), Fault> {
     let token = &lease.token.as_bytes()[..];
     // A leaving worker with no batch in flight ends its lease at once.
-    let duration = match lease.leaving && lease.busy.is_empty() {
-        true => Duration::ZERO,
-        false => lease.duration,
-    };
+    let duration =
+        if lease.leaving && lease.busy.is_empty() { Duration::ZERO } else { lease.duration };
     let destinations: Option<Vec<_>> =
         routes.map(|routes| routes.destinations.iter().map(LogicalDestinationId::as_str).collect());
     let renew = "SELECT kind, destination, active_cluster_id, other_cluster_id \

@@ -117,7 +117,9 @@ async fn load_batches(
     mut heads: Vec<LaneHead<'_>>,
 ) -> Result<(Vec<FetchedLane>, EventFormats), Fault> {
     let max_bytes = MAX_LANE_BYTES.min(MAX_FETCH_BYTES / heads.len().max(1));
-    let (mut lanes, mut selected, mut total) = (Vec::new(), Vec::new(), 0);
+    let mut lanes = Vec::new();
+    let mut selected = Vec::new();
+    let mut total = 0;
     // The lanes with the oldest events go first, so that none waits forever.
     heads.sort_by_key(|head| head.events.first().map(|event| event.position));
     for (index, mut head) in heads.into_iter().enumerate() {

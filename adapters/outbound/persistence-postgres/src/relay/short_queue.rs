@@ -63,7 +63,8 @@ pub(super) async fn fetch(
 }
 
 fn decode(rows: &[PgRow]) -> Result<Option<Fetched>, Fault> {
-    let (mut lanes, mut formats) = (BTreeMap::new(), EventFormats::new());
+    let mut lanes = BTreeMap::new();
+    let mut formats = EventFormats::new();
     for row in rows {
         let queued = QueueRow::from_row(row)?;
         if !queued.is_loaded || queued.wire_format.is_some_and(|name| lookup(name).is_none()) {

@@ -27,13 +27,17 @@ async fn write_locked(
     token: ClaimToken,
     entries: &[LaneWrite],
 ) -> Result<Vec<WriteOutcome>, Fault> {
-    let lanes = locked.iter().map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)));
-    let lanes: HashMap<_, _> = lanes.collect::<Result<_, _>>()?;
+    let lanes: HashMap<_, _> = locked
+        .iter()
+        .map(|row| Locked::from_row(row).map(|lane| (lane.lane, lane)))
+        .collect::<Result<_, _>>()?;
     let mut verdicts: Vec<_> = entries.iter().map(|entry| verdict(entry, &lanes)).collect();
-    let possible_repeats =
-        entries.iter().zip(&verdicts).filter_map(|(entry, written)| evidence(entry, *written));
-    let possible_repeats: Vec<_> =
-        possible_repeats.map(|(batch_id, _)| batch_id.to_vec()).collect();
+    let possible_repeats: Vec<_> = entries
+        .iter()
+        .zip(&verdicts)
+        .filter_map(|(entry, written)| evidence(entry, *written))
+        .map(|(batch_id, _)| batch_id.to_vec())
+        .collect();
     if !possible_repeats.is_empty() {
         let known = stored_batches(&mut tx, possible_repeats).await?;
         accept_repeats(entries, &mut verdicts, &known);
@@ -58,8 +62,10 @@ async fn write_locked(
 fn lock_statement(token: ClaimToken, entries: &[LaneWrite]) -> String {
     let lanes: HashSet<i32> = entries.iter().map(LaneWrite::lane).collect();
     // Writes from the same fetch share one check.
-    let seen = entries.iter().filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)));
-    let seen: HashSet<_> = seen.collect();
+    let seen: HashSet<_> = entries
+        .iter()
+        .filter_map(|entry| Some((entry.lane(), fetch_revision(entry)?.last)))
+        .collect();
     format!(
         "SELECT * FROM countersign.lock_lanes({}, {}, {}, {}, {})",
         bytes(token.as_bytes()),

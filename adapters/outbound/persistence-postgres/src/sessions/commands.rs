@@ -198,7 +198,8 @@ pub(crate) async fn admit(tx: &mut Tx, command: &Command) -> Result<Receipt> {
     if let Some(known) = known(tx, command).await? {
         return Ok(known);
     }
-    let (kind, name) = (UpdateKind::Accepted, Some(&command.name));
+    let kind = UpdateKind::Accepted;
+    let name = Some(&command.name);
     let admitted = append(tx, &command.session, &command.id, kind, name, &command.input).await?;
     Ok(match admitted {
         Some(sequence) => Receipt::Accepted(sequence),

@@ -87,17 +87,20 @@ impl PostgresSessions {
         settle: Statement<'_>,
     ) -> Result<CommandSettled, StoreError> {
         let deadline = self.store.deadline;
-        let failure = |error, classify: fn(sqlx::Error) -> Fault| match Fault::is_again(&error) {
-            true => StoreError::Unavailable(Box::<SerializationFailure>::default()),
-            false => self.store_error(classify(error)),
+        let failure = |error, classify: fn(sqlx::Error) -> Fault| {
+            if Fault::is_again(&error) {
+                StoreError::Unavailable(Box::<SerializationFailure>::default())
+            } else {
+                self.store_error(classify(error))
+            }
         };
         // This fails if the handler ignored a failed statement, where COMMIT would silently roll back.
-        let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx)).await;
-        let row = row.unwrap_or_else(|_| Err(late()));
+        let row = timeout(deadline, settle.persistent(false).fetch_one(&mut *tx))
+            .await
+            .unwrap_or_else(|_| Err(late()));
         let settled = settled(&row.map_err(|error| failure(error, Fault::from))?)?;
         if settled == CommandSettled::Saved {
-            let committed = timeout(deadline, tx.commit()).await;
-            let committed = committed.unwrap_or_else(|_| Err(late()));
+            let committed = timeout(deadline, tx.commit()).await.unwrap_or_else(|_| Err(late()));
             committed.map_err(|error| failure(error, Fault::of_commit))?;
         }
         Ok(settled)
@@ -198,10 +201,8 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
         let key =
             |route: &CommandRoute| format!("{} {} {}", route.actor, route.name, route.profile);
         let routes: Vec<_> = routes.iter().map(key).collect();
-        let lease = match self.leases_whole_attempts().await? {
-            true => lease + self.longest_attempt,
-            false => lease,
-        };
+        let lease =
+            if self.leases_whole_attempts().await? { lease + self.longest_attempt } else { lease };
         let claim = async |tx: Tx| {
             let claim = sqlx::query(include_str!("sql/claim_command.sql"))
                 .bind(&routes)
@@ -223,9 +224,10 @@ impl CommandQueue<HandlerTx> for PostgresSessions {
             let read = "SELECT cancel_requested FROM countersign.command_pending WHERE command_id = $1 AND owner = $2";
             let renew = "UPDATE countersign.command_pending SET owned_until = clock_timestamp() + $3 * interval '1 second' \
                           WHERE command_id = $1 AND owner = $2 RETURNING cancel_requested";
-            let renew = match only_read {
-                true => leased(read, claim),
-                false => leased(renew, claim).bind(lease.as_secs_f64()),
+            let renew = if only_read {
+                leased(read, claim)
+            } else {
+                leased(renew, claim).bind(lease.as_secs_f64())
             };
             let rows = tx.fetch_and_commit(renew).await?;
             Ok(match rows.first(|row| row.get("cancel_requested"))? {
@@ -287,7 +289,9 @@ fn leased<'q>(sql: &'static str, claim: &'q ClaimedCommand) -> Statement<'q> {
 }
 
 fn settle<'q>(claim: &'q ClaimedCommand, settlement: &'q CommandSettlement) -> Statement<'q> {
-    let (mut kinds, mut names, mut documents) = (Vec::new(), Vec::new(), Vec::new());
+    let mut kinds = Vec::new();
+    let mut names = Vec::new();
+    let mut documents = Vec::new();
     for update in &settlement.updates {
         kinds.push(update.kind.as_str());
         names.push(update.name.as_ref().map(|name| name.as_str()));

@@ -46,9 +46,10 @@ pub(super) async fn read(
     from: Option<i64>,
     limit: u32,
 ) -> Result<Vec<AuditRow>> {
-    let (beyond, order, end) = match filter.newest_first {
-        true => (" < ", " ORDER BY number DESC LIMIT ", i64::MAX),
-        false => (" > ", " ORDER BY number LIMIT ", 0),
+    let (beyond, order, end) = if filter.newest_first {
+        (" < ", " ORDER BY number DESC LIMIT ", i64::MAX)
+    } else {
+        (" > ", " ORDER BY number LIMIT ", 0)
     };
     let mut rows = QueryBuilder::new("SELECT * FROM outbox_audit WHERE number");
     rows.push(beyond).push_bind(from.unwrap_or(end));

@@ -66,9 +66,10 @@ impl EventTransaction for Tx<'_> {
         let Some(event) = find.bind(id.as_str()).fetch_optional(&mut *self.0).await? else {
             return Ok(None);
         };
-        let change = sqlx::query(match held {
-            true => "INSERT INTO outbox_legal_hold (position) VALUES ($1) ON CONFLICT DO NOTHING",
-            false => "DELETE FROM outbox_legal_hold WHERE position = $1",
+        let change = sqlx::query(if held {
+            "INSERT INTO outbox_legal_hold (position) VALUES ($1) ON CONFLICT DO NOTHING"
+        } else {
+            "DELETE FROM outbox_legal_hold WHERE position = $1"
         });
         let change = change.bind(event.try_get::<i64, _>("position")?);
         Ok(Some(self.change(change).await? > 0))

@@ -26,18 +26,18 @@ impl ControlTransaction for Tx<'_> {
 
     async fn set_paused(&mut self, fence: &Fence, paused: bool) -> Result<bool> {
         let (kind, name) = fence.parts();
-        let change = sqlx::query(match paused {
-            true => "INSERT INTO outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING",
-            false => "DELETE FROM outbox_fence WHERE kind = $1 AND name = $2",
+        let change = sqlx::query(if paused {
+            "INSERT INTO outbox_fence (kind, name) VALUES ($1, $2) ON CONFLICT DO NOTHING"
+        } else {
+            "DELETE FROM outbox_fence WHERE kind = $1 AND name = $2"
         });
         let changed = self.change(change.bind(kind).bind(name)).await? > 0;
         if changed && let Fence::Scope(key) = fence {
             // A marker at position 0 parks all events of the aggregate.
-            let park = sqlx::query(match paused {
-                true => {
-                    "INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
-                }
-                false => "DELETE FROM outbox_parked WHERE partition_key_text = $1 AND position = 0",
+            let park = sqlx::query(if paused {
+                "INSERT INTO outbox_parked (partition_key_text, position, blocks) VALUES ($1, 0, true)"
+            } else {
+                "DELETE FROM outbox_parked WHERE partition_key_text = $1 AND position = 0"
             });
             self.change(park.bind(key.as_str())).await?;
             let release = sqlx::query(include_str!("../sql/release_scope.sql"));

@@ -55,8 +55,10 @@ impl OperatorView for SqliteStore {
     }
 
     async fn events(&self, filter: &Filter, after: i64, limit: u32) -> Result<Page, StoreError> {
-        let find = bind(sqlx::query(include_str!("../sql/events.sql")), filter);
-        let find = find.bind(after).bind(limit).bind(EventSummary::COUNTED);
+        let find = bind(sqlx::query(include_str!("../sql/events.sql")), filter)
+            .bind(after)
+            .bind(limit)
+            .bind(EventSummary::COUNTED);
         Ok(rows::page(fetch(self.reads(), find).await?.iter(), limit)?)
     }
 
@@ -67,9 +69,12 @@ impl OperatorView for SqliteStore {
         after: i64,
         limit: u32,
     ) -> Result<Page, StoreError> {
-        let find = sqlx::query(include_str!("../sql/scopes.sql"));
-        let find = find.bind(json_list(destinations)).bind(json_list(tenants));
-        let find = find.bind(after).bind(limit).bind(EventSummary::COUNTED);
+        let find = sqlx::query(include_str!("../sql/scopes.sql"))
+            .bind(json_list(destinations))
+            .bind(json_list(tenants))
+            .bind(after)
+            .bind(limit)
+            .bind(EventSummary::COUNTED);
         Ok(rows::page(fetch(self.reads(), find).await?.iter(), limit)?)
     }
 
@@ -95,8 +100,9 @@ impl OperatorView for SqliteStore {
         destinations: Option<&[LogicalDestinationId]>,
         tenants: Option<&[TenantScope]>,
     ) -> Result<Groups, StoreError> {
-        let find = sqlx::query(include_str!("../sql/groups.sql"));
-        let find = find.bind(json_list(destinations)).bind(json_list(tenants));
+        let find = sqlx::query(include_str!("../sql/groups.sql"))
+            .bind(json_list(destinations))
+            .bind(json_list(tenants));
         Ok(rows::groups(fetch(self.reads(), find).await?.iter())?)
     }
 

@@ -52,9 +52,10 @@ async fn every_event_is_applied_once_or_not_acknowledged() {
         for (id, answer) in ids.into_iter().zip(answers) {
             let effects = sqlx::query_scalar("SELECT count(*) FROM effect WHERE event_id = $1");
             let effects: i64 = effects.bind(id).fetch_one(&pool).await.expect("counted");
-            let is_right = match id == "x" && !is_applied {
-                true => answer == Answer::Stored && effects <= 1,
-                false => answer != Answer::Stored && effects == 1,
+            let is_right = if id == "x" && !is_applied {
+                answer == Answer::Stored && effects <= 1
+            } else {
+                answer != Answer::Stored && effects == 1
             };
             if !is_right {
                 wrong.push(format!("{misbehaviour:?} {id}: {effects} effects, {answer:?}"));

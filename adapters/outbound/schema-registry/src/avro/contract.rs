@@ -20,7 +20,8 @@ impl Schema {
 
     /// A type and all that it contains.
     fn reachable(&self, root: usize) -> BTreeSet<usize> {
-        let (mut found, mut pending) = (BTreeSet::new(), vec![root]);
+        let mut found = BTreeSet::new();
+        let mut pending = vec![root];
         while let Some(index) = pending.pop() {
             if found.insert(index) {
                 match &self.types[index].kind {
@@ -36,10 +37,7 @@ impl Schema {
 
     fn use_of(&self, index: usize) -> Value {
         let name = &self.types[index].name;
-        match self.named.get(name) == Some(&index) {
-            true => reference(name),
-            false => self.definition(index),
-        }
+        if self.named.get(name) == Some(&index) { reference(name) } else { self.definition(index) }
     }
 
     fn definition(&self, index: usize) -> Value {

@@ -107,7 +107,8 @@ impl Writer<'_> {
     }
 
     fn record(&mut self, fields: &[Field], members: &Map<String, Value>) -> Written {
-        let (mut known, in_default) = (0, self.in_default);
+        let mut known = 0;
+        let in_default = self.in_default;
         for field in fields {
             let given = members.get(&field.name);
             let value = given
@@ -119,9 +120,10 @@ impl Writer<'_> {
             self.in_default = in_default;
             written.map_err(|error| within(&field.name, error))?;
         }
-        match known < members.len() {
-            true => Err(mismatch("has a field that the Avro record lacks")),
-            false => Ok(()),
+        if known < members.len() {
+            Err(mismatch("has a field that the Avro record lacks"))
+        } else {
+            Ok(())
         }
     }
 
@@ -180,8 +182,8 @@ impl Writer<'_> {
     }
 
     fn scalar(&mut self, expected: &Type, value: &Value) -> Option<()> {
-        let (logical, in_default) =
-            (expected.logical.filter(|_| !self.in_default), self.in_default);
+        let logical = expected.logical.filter(|_| !self.in_default);
+        let in_default = self.in_default;
         let long = || match logical {
             Some(logical) => logical.parse_time(value.as_str()?),
             // JSON Schema counts 1.0 as an integer.

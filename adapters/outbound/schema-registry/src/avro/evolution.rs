@@ -20,7 +20,8 @@ pub(crate) fn incompatibilities(
     writer: &Schema,
     reader: &Schema,
 ) -> Result<Vec<String>, SchemaError> {
-    let (written, read) = (writer.event()?.index, reader.event()?.index);
+    let written = writer.event()?.index;
+    let read = reader.event()?.index;
     let mut comparison = Comparison {
         writer,
         reader,
@@ -38,8 +39,10 @@ pub(crate) fn incompatibilities(
 
 impl Comparison<'_> {
     fn types(&mut self, written: usize, read: usize, place: String) {
-        let (writer, reader) = (self.writer, self.reader);
-        let (from, to) = (&writer.types[written], &reader.types[read]);
+        let writer = self.writer;
+        let reader = self.reader;
+        let from = &writer.types[written];
+        let to = &reader.types[read];
         let mut report = |reason: String| self.reasons.push(format!("{place}: {reason}"));
         match (&from.kind, &to.kind) {
             (Kind::Union { branches, .. }, _) => {

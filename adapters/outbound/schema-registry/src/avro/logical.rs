@@ -42,7 +42,8 @@ pub(super) struct Decimal {
 
 /// An RFC 3339 time with at most this many significant fractional digits.
 pub(crate) fn timestamp_schema(digits: u32, counts_nanoseconds: bool) -> Value {
-    let (date, time) = (date_pattern(counts_nanoseconds), time_pattern(digits));
+    let date = date_pattern(counts_nanoseconds);
+    let time = time_pattern(digits);
     let mut schema = text(
         &format!("{date}T{time}(?:Z|[+-](?:[01][0-9]|2[0-3]):[0-5][0-9])"),
         "2026-01-31T09:30:00Z",
@@ -220,8 +221,9 @@ impl Decimal {
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));
         let is_number =
             |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let (short_whole, short_fraction, scale) =
-            (whole.trim_start_matches('0'), fraction.trim_end_matches('0'), self.scale);
+        let short_whole = whole.trim_start_matches('0');
+        let short_fraction = fraction.trim_end_matches('0');
+        let scale = self.scale;
         let short_whole = match short_whole {
             "" => "",
             _ => short_whole.strip_suffix(&"0".repeat(self.zeros))?,

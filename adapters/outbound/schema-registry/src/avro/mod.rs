@@ -92,7 +92,8 @@ impl Schema {
         if let Some(index) = self.named.get(keyword).filter(|_| is_reference) {
             return Ok(*index);
         }
-        let (index, own_name) = (self.types.len(), full_name(definition, ""));
+        let index = self.types.len();
+        let own_name = full_name(definition, "");
         self.named.extend(own_name.clone().map(|name| (name, index)));
         // A record is an object also while its fields refer back to it.
         self.types.push(Type { kind: Kind::Record(Vec::new()), ..Type::default() });

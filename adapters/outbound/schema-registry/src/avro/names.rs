@@ -35,7 +35,8 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
     let last = documents.iter().position(|one| one == root);
     for outline in &outlines {
         for name in &outline.used_early {
-            let (is_in, short) = (|one: &Outline| one.defined.contains(name), split(name).1);
+            let is_in = |one: &Outline| one.defined.contains(name);
+            let short = split(name).1;
             let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
             // Avro's Java parser takes the type without a namespace, and its specification the other.
             if comes_later && names.definitions.contains_key(short) {
@@ -63,9 +64,10 @@ pub(super) fn aliases(definition: &Value, namespace: &str) -> Vec<String> {
 }
 
 fn qualify(name: &str, namespace: &str) -> String {
-    match name.contains('.') || namespace.is_empty() {
-        true => name.to_owned(),
-        false => format!("{namespace}.{name}"),
+    if name.contains('.') || namespace.is_empty() {
+        name.to_owned()
+    } else {
+        format!("{namespace}.{name}")
     }
 }
 
@@ -161,7 +163,8 @@ impl<'a> Names<'a> {
         if !self.written.insert(name.to_owned()) {
             return Ok(name.into());
         }
-        let (mut copy, (namespace, short)) = (definition.clone(), split(name));
+        let mut copy = definition.clone();
+        let (namespace, short) = split(name);
         copy["name"] = short.into();
         copy["namespace"] = namespace.into();
         for field in copy.get_mut("fields").and_then(Value::as_array_mut).into_iter().flatten() {

@@ -13,15 +13,18 @@ pub(crate) fn read(text: &str) -> Result<Value, SchemaError> {
     };
     let schema = serde_json::from_str(&without_comments(text))
         .map_err(|error| invalid(error.to_string()))?;
-    match depth(&schema) > MAXIMUM_DEPTH {
-        true => Err(invalid("nesting is too deep".to_owned())),
-        false => Ok(schema),
+    if depth(&schema) > MAXIMUM_DEPTH {
+        Err(invalid("nesting is too deep".to_owned()))
+    } else {
+        Ok(schema)
     }
 }
 
 /// Replaces each comment with whitespace that has the same line breaks.
 pub(crate) fn without_comments(text: &str) -> String {
-    let (mut json, mut rest, mut in_string) = (String::new(), text, false);
+    let mut json = String::new();
+    let mut rest = text;
+    let mut in_string = false;
     while let Some(next) = rest.chars().next() {
         let comment = match rest.as_bytes() {
             [b'/', b'/', ..] if !in_string => Some(rest.find('\n').unwrap_or(rest.len())),

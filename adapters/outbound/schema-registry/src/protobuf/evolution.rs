@@ -13,7 +13,8 @@ pub(crate) fn incompatibilities(
     reader: &Schema,
 ) -> Result<Vec<String>, SchemaError> {
     let mut pending = vec![(writer.event.clone()?.1, reader.event.clone()?.1)];
-    let (mut compared, mut reasons) = (BTreeSet::new(), Vec::new());
+    let mut compared = BTreeSet::new();
+    let mut reasons = Vec::new();
     while let Some((written, read)) = pending.pop() {
         if !compared.insert((written.full_name().to_owned(), read.full_name().to_owned())) {
             continue;
@@ -33,7 +34,8 @@ pub(crate) fn incompatibilities(
 
 /// Why a reader's field would not get the value that was written for it.
 fn conflict(written: &MessageDescriptor, field: &FieldDescriptor) -> Option<String> {
-    let (number, source) = (field.number(), written.get_field(field.number()));
+    let number = field.number();
+    let source = written.get_field(field.number());
     let is_required = |field: &FieldDescriptor| field.cardinality() == Cardinality::Required;
     if let Some(moved) = written.get_field_by_json_name(field.json_name())
         && moved.number() != number
@@ -47,7 +49,8 @@ fn conflict(written: &MessageDescriptor, field: &FieldDescriptor) -> Option<Stri
         return Some("it is required, but the writer may omit it".to_owned());
     }
     let source = source?;
-    let (from, to) = (source.kind(), field.kind());
+    let from = source.kind();
+    let to = field.kind();
     if source.json_name() != field.json_name() {
         Some(format!("its number {number} is written for the field {}", source.json_name()))
     } else if (source.is_list(), source.is_map()) != (field.is_list(), field.is_map()) {

@@ -77,7 +77,8 @@ impl Writer<'_> {
     }
 
     fn unpack(&mut self, any: &DynamicMessage, depth: usize) -> Written {
-        let (url, bytes) = (any.get_field_by_number(1), any.get_field_by_number(2));
+        let url = any.get_field_by_number(1);
+        let bytes = any.get_field_by_number(2);
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
         let bytes = bytes.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
         if url.is_empty() && bytes.is_empty() {
@@ -191,8 +192,9 @@ fn has_unordered_map(message: &DynamicMessage) -> bool {
 fn sorted(json: &str) -> serde_json::Result<Box<RawValue>> {
     match json.as_bytes().first() {
         Some(b'{') => {
-            let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?.into_iter();
-            let members = members.map(|(name, value)| Ok((name, sorted(value.get())?)));
+            let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(json)?
+                .into_iter()
+                .map(|(name, value)| Ok((name, sorted(value.get())?)));
             to_raw_value(&members.collect::<serde_json::Result<BTreeMap<_, _>>>()?)
         }
         Some(b'[') => {

@@ -33,7 +33,8 @@ pub(crate) struct Schema {
 
 impl Schema {
     pub(crate) fn compile(schema: &RegistrySchema) -> Result<Self, SchemaError> {
-        let ((file, implied), wanted) = (source::compile(schema)?, schema.message.as_str());
+        let (file, implied) = source::compile(schema)?;
+        let wanted = schema.message.as_str();
         let is_only = wanted.is_empty() && file.messages().len() == 1;
         let event = file
             .messages()
@@ -97,7 +98,8 @@ impl Schema {
 
 /// A message and all that it contains, by name, unless one of them is unsupported.
 fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescriptor>, SchemaError> {
-    let (mut found, mut pending) = (BTreeMap::new(), vec![root.clone()]);
+    let mut found = BTreeMap::new();
+    let mut pending = vec![root.clone()];
     while let Some(message) = pending.pop() {
         if message.full_name() == ANY || message.fields().any(|field| field.is_group()) {
             return Err(SchemaError(format!(
@@ -114,11 +116,13 @@ fn reachable(root: &MessageDescriptor) -> Result<BTreeMap<String, MessageDescrip
 
 /// Sorts the entries of every map in an encoded message, which the library writes in hash order.
 fn sort_maps(descriptor: &MessageDescriptor, bytes: &mut [u8]) -> Option<()> {
-    let (mut start, mut maps) = (0, BTreeMap::<u32, (usize, Vec<Vec<u8>>)>::new());
+    let mut start = 0;
+    let mut maps = BTreeMap::<u32, (usize, Vec<Vec<u8>>)>::new();
     while start < bytes.len() {
         let mut rest = &bytes[start..];
         let (number, wire_type) = decode_key(&mut rest).ok()?;
-        let (field, mut content) = (descriptor.get_field(number)?, rest);
+        let field = descriptor.get_field(number)?;
+        let mut content = rest;
         skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
         let end = bytes.len() - rest.len();
         if let Kind::Message(inner) = field.kind() {

@@ -30,11 +30,12 @@ pub(super) fn compile(
     schema: &RegistrySchema,
 ) -> Result<(FileDescriptor, BTreeSet<String>), SchemaError> {
     let references = schema.references.iter().map(|one| (one.name.as_str(), &one.schema));
-    let files = references
+    let files: BTreeMap<String, File> = references
         .chain([(ROOT, &schema.schema)])
-        .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)));
-    let files: BTreeMap<String, File> = files.collect::<Result<_, SchemaError>>()?;
-    let (root, mut implied) = (files[ROOT].file_descriptor_proto(), BTreeSet::new());
+        .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)))
+        .collect::<Result<_, SchemaError>>()?;
+    let root = files[ROOT].file_descriptor_proto();
+    let mut implied = BTreeSet::new();
     // A registry prints the entry types of a descriptor as declared messages.
     if files[ROOT].source().is_some() {
         implied_entries(root.package(), &root.message_type, &mut implied);
@@ -82,18 +83,21 @@ fn parse(name: &str, text: &str) -> Result<File, SchemaError> {
     }
     File::from_source(name, text).map_err(|error| {
         let is_edition = |line: &str| line.trim_start().starts_with("edition");
-        SchemaError(match text.lines().any(is_edition) {
-            true => format!(
+        SchemaError(if text.lines().any(is_edition) {
+            format!(
                 "{name}: Protobuf editions are not supported; use syntax = \"proto3\" or \"proto2\""
-            ),
-            false => format!("{error:?}"),
+            )
+        } else {
+            format!("{error:?}")
         })
     })
 }
 
 /// The deepest nesting of brackets outside comments and strings.
 fn nesting(text: &str) -> usize {
-    let (mut rest, mut depth, mut deepest) = (text.as_bytes(), 0_usize, 0);
+    let mut rest = text.as_bytes();
+    let mut depth = 0_usize;
+    let mut deepest = 0;
     // The end of the current comment or string.
     let mut until: &[u8] = b"";
     while !rest.is_empty() {

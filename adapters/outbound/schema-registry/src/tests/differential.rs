@@ -63,9 +63,10 @@ fn compare(oracle: &str, schemas: u32) {
             Request::Compare(pair) => {
                 let [writer, reader]: [RegistrySchema; 2] = serde_json::from_str(&pair).unwrap();
                 let reasons = incompatibilities(&writer, &reader);
-                match reasons.is_empty() {
-                    true => passed += 1,
-                    false => refused += 1,
+                if reasons.is_empty() {
+                    passed += 1;
+                } else {
+                    refused += 1;
                 }
                 Ok(reasons.join("; "))
             }

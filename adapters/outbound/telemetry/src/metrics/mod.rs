@@ -72,7 +72,8 @@ impl Metrics {
         let mut registry = Registry::default();
         let sent = Counters::default();
         let durations = Family::new_with_constructor(histogram as fn() -> Histogram);
-        let (failures, lease_expiries) = (Counters::default(), Counter::default());
+        let failures = Counters::default();
+        let lease_expiries = Counter::default();
         let [consumed, retries, rebalances] = <[Counters; 3]>::default();
         registry.register(SENT.0, SENT.1, sent.clone());
         registry.register(DURATION.0, DURATION.1, durations.clone());
@@ -82,8 +83,9 @@ impl Metrics {
         registry.register(RETRIES.0, RETRIES.1, retries.clone());
         registry.register(REBALANCES.0, REBALANCES.1, rebalances.clone());
         let process_gauges = [LANES, STALLED_LANES, READY, REASON, LAG, HELD];
-        let gauges = process_gauges.into_iter().chain(PRODUCER_GAUGES);
-        let gauges = gauges
+        let gauges = process_gauges
+            .into_iter()
+            .chain(PRODUCER_GAUGES)
             .chain(STORE_GAUGES)
             .chain(cdc::CDC_GAUGES)
             .chain(names::CERTIFICATE_GAUGES)

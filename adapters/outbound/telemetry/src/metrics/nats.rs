@@ -37,7 +37,8 @@ impl NatsMetrics {
 
     /// The response to a scrape of a process that runs no relay.
     pub fn encode(&self) -> String {
-        let (mut registry, mut page) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut page = String::new();
         self.register(&mut registry);
         encode(&mut page, &registry).expect("writing to a string cannot fail");
         page

@@ -113,12 +113,14 @@ async fn refuses_a_new_pin_with_a_rule_and_names_the_rule_of_an_old_one() {
 async fn registering_fails_if_the_pinned_id_names_another_schema() {
     let (app, (set_replaced, is_replaced)) = (TestApp::migrated().await, switch());
     add_destination(&app, "avro").await;
-    let _registry =
-        use_mock_with(&app, move |target, _| match target.starts_with("/schemas/ids/1") {
-            true => Some(json!({"schema": record("other", "int")})),
-            false => Some(json!({"id": if is_replaced() { 2 } else { 1 }})),
-        })
-        .await;
+    let _registry = use_mock_with(&app, move |target, _| {
+        if target.starts_with("/schemas/ids/1") {
+            Some(json!({"schema": record("other", "int")}))
+        } else {
+            Some(json!({"id": if is_replaced() { 2 } else { 1 }}))
+        }
+    })
+    .await;
     add_version(&app, "avro", 1);
     app.run(&REGISTER);
     set_replaced(true);

@@ -79,9 +79,10 @@ async fn checks_avros_types() {
 async fn a_refused_locked_version_can_be_withdrawn_as_advised() {
     let app = TestApp::migrated().await;
     let _registry = use_mock_with(&app, |_, body| {
-        Some(match body.to_string().contains("count") {
-            true => json!({"error_code": 409, "message": "no"}),
-            false => json!({"id": 1, "schema": body["schema"]}),
+        Some(if body.to_string().contains("count") {
+            json!({"error_code": 409, "message": "no"})
+        } else {
+            json!({"id": 1, "schema": body["schema"]})
         })
     })
     .await;

@@ -190,9 +190,10 @@ impl Executor {
         let ready = self.env.state().ready.len();
         if ready == 0 {
             self.idle_turns = 0;
-            return match self.advance() {
-                true => Ok(None),
-                false => Err("deadlock: no task is runnable and no timer is pending".to_owned()),
+            return if self.advance() {
+                Ok(None)
+            } else {
+                Err("deadlock: no task is runnable and no timer is pending".to_owned())
             };
         }
         self.idle_turns += 1;

@@ -241,9 +241,10 @@ impl History {
                 lease: LEASE,
             },
         };
-        let life = match self.has_faults() {
-            true => Duration::from_millis(1_000 + env.draw(8_000)),
-            false => Duration::from_secs(3_600),
+        let life = if self.has_faults() {
+            Duration::from_millis(1_000 + env.draw(8_000))
+        } else {
+            Duration::from_secs(3_600)
         };
         let polling = [Polling::Fixed, Polling::Adaptive][usize::from(env.draw(2) == 1)];
         relay.run_with(polling, env.sleep(life)).await;

@@ -218,9 +218,10 @@ impl Feed for Partition {
 
     fn finished(&self, offset: i64) {
         let Self(simulation, number, next) = self;
-        let offset = match simulation.has(Bug::CommitsWhatWasFetched) {
-            true => next.load(Ordering::Relaxed),
-            false => offset as usize,
+        let offset = if simulation.has(Bug::CommitsWhatWasFetched) {
+            next.load(Ordering::Relaxed)
+        } else {
+            offset as usize
         };
         let mut history = simulation.history();
         for index in std::mem::replace(&mut history.committed[*number], offset)..offset {

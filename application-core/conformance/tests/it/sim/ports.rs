@@ -279,9 +279,10 @@ impl Contracts for ContractsLink {
     }
 
     fn check(&self, _: &str, _: u32, payload: &str) -> Result<(), String> {
-        match payload.contains(INVALID) {
-            true => Err("its schema does not allow it".to_owned()),
-            false => Ok(()),
+        if payload.contains(INVALID) {
+            Err("its schema does not allow it".to_owned())
+        } else {
+            Ok(())
         }
     }
 

@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(3_600);
 pub(super) type Principal<'a> = Option<&'a str>;
 
 pub(super) fn steps(from: Principal<'_>, to: Principal<'_>) -> [Step; 2] {
-    let (from, to) = (name(from), name(to));
+    let from = name(from);
+    let to = name(to);
     [
         Step::new("revoke-write", format!("wait for the platform to revoke Write from {from}")),
         Step::new("grant-write", format!("wait for the platform to grant Write to {to}")),

@@ -140,8 +140,8 @@ impl Switch {
     async fn await_record(&self, id: &str, sentinel: &Sentinel) -> StepResult {
         let facts = self.store.outbox_facts().await?;
         let topic = sentinel_topic(&facts)?;
-        let cursor = self.cdc.topics.read(topic, ReadFrom::Beginning).await;
-        let mut cursor = cursor.map_err(CdcError::from)?;
+        let mut cursor =
+            self.cdc.topics.read(topic, ReadFrom::Beginning).await.map_err(CdcError::from)?;
         while let Some(records) = cursor.next_batch().await.map_err(CdcError::from)? {
             let same_id = records.iter().filter(|record| record.header("id") == Some(id));
             let mut values = same_id.filter_map(|record| record.value.as_deref());
@@ -174,7 +174,8 @@ impl Switch {
         }
         self.cdc.start(PRODUCTION).await?;
         if status.failure().is_some() {
-            let (name, restart) = (&status.connector.name, ConnectorAction::RestartFailed);
+            let name = &status.connector.name;
+            let restart = ConnectorAction::RestartFailed;
             let restarted = self.cdc.connect.apply(name, restart).await;
             restarted.map_err(CdcError::from)?;
         }
@@ -246,17 +247,11 @@ fn sentinel_topic(facts: &OutboxFacts) -> Result<&str, StepError> {
 }
 
 fn require(holds: bool, otherwise: impl Into<String>) -> Result<(), StepError> {
-    match holds {
-        true => Ok(()),
-        false => Err(StepError::Failed(otherwise.into())),
-    }
+    if holds { Ok(()) } else { Err(StepError::Failed(otherwise.into())) }
 }
 
 fn wait_for(done: bool, what: &str) -> Outcome {
-    match done {
-        true => Outcome::Done,
-        false => Outcome::Waiting(format!("waiting for {what}")),
-    }
+    if done { Outcome::Done } else { Outcome::Waiting(format!("waiting for {what}")) }
 }
 
 /// Reports that a step is waiting, with the codes of the connector's findings, which may explain why.
@@ -275,9 +270,6 @@ fn unknown(step: &str) -> StepError {
 impl From<CdcError> for StepError {
     fn from(error: CdcError) -> Self {
         let reason = crate::error_chain(&error);
-        match error.is_transient() {
-            true => Self::Unavailable(reason),
-            false => Self::Failed(reason),
-        }
+        if error.is_transient() { Self::Unavailable(reason) } else { Self::Failed(reason) }
     }
 }

@@ -129,9 +129,10 @@ impl ToCdc {
         // Check the connector again while an abort is still possible: a resumed run may come long after its start.
         let status = self.0.intact_connector().await?;
         let held = self.0.options.connector_principal.is_some();
-        Ok(match held || status.is_streaming() {
-            true => Outcome::Done,
-            false => super::waiting("the connector to stream", &status),
+        Ok(if held || status.is_streaming() {
+            Outcome::Done
+        } else {
+            super::waiting("the connector to stream", &status)
         })
     }
 

@@ -93,9 +93,10 @@ impl Procedure for ToPolling {
             // A restarting task or an outage of Kafka Connect ends by itself.
             let is_lasting =
                 status.gap().is_some() || status.is_stopped() || status.failure().is_some();
-            return Err(match is_lasting {
-                true => StepError::Failed(text.to_owned()),
-                false => StepError::Unavailable(text.to_owned()),
+            return Err(if is_lasting {
+                StepError::Failed(text.to_owned())
+            } else {
+                StepError::Unavailable(text.to_owned())
             });
         }
         if switch.options.connector_principal.is_some() {
@@ -152,9 +153,10 @@ impl Procedure for ToPolling {
 impl ToPolling {
     /// Freezes appends once the connector is streaming, or for a recovery stopped. That may have changed between runs.
     async fn freeze(&self, cx: &Context<'_>) -> StepResult {
-        let ready = match self.0.options.recover {
-            true => self.fence(cx).await?,
-            false => self.0.start_connector().await?,
+        let ready = if self.0.options.recover {
+            self.fence(cx).await?
+        } else {
+            self.0.start_connector().await?
         };
         match ready {
             Outcome::Done => self.0.freeze(cx).await,

@@ -210,7 +210,8 @@ impl Run<'_> {
         let mut progressed =
             !self.draining && self.poll_fetch(context) | self.poll_load(context)?;
 
-        let (mut shared, now) = (keyed.shared(), keyed.now());
+        let mut shared = keyed.shared();
+        let now = keyed.now();
         shared.scheduler.set_crowded(self.assignment, is_crowded);
         while let Some(task) = shared.scheduler.dispatch(now) {
             if let Some((mailbox, waker)) = shared.mailboxes.get_mut(&task.assignment()) {
@@ -284,15 +285,15 @@ impl Run<'_> {
 
     /// Returns whether a read of the stored records completed.
     fn poll_load(&mut self, context: &mut Context<'_>) -> Result<bool, StoreError> {
-        let (keyed, topic, partition) = (self.keyed, self.topic, self.partition);
+        let keyed = self.keyed;
+        let topic = self.topic;
+        let partition = self.partition;
         if self.load.is_none() && self.next_load <= keyed.now() {
             self.next_load = keyed.now() + IDLE_POLL;
             let budget = self.feed.stored_room();
             let scheduler = &keyed.shared().scheduler;
-            let (room, except) = (
-                scheduler.room(self.assignment, Origin::Stored).min(budget),
-                scheduler.stored_keys(self.assignment),
-            );
+            let room = scheduler.room(self.assignment, Origin::Stored).min(budget);
+            let except = scheduler.stored_keys(self.assignment);
             self.load = (room > 0).then(|| {
                 async move { keyed.retries.due(topic, partition, &except, room).await }.boxed()
             });
@@ -323,7 +324,9 @@ impl Run<'_> {
 
     fn push(&self, origin: Origin, due: DueRecord) {
         let DueRecord { record, attempts, failing_for, released } = due;
-        let (key, offset, bytes) = (record.scope(), record.offset, record.memory());
+        let key = record.scope();
+        let offset = record.offset;
+        let bytes = record.memory();
         let reading = (self.keyed.consume.reader)(record);
         let scheduler = &mut self.keyed.shared().scheduler;
         if origin == Origin::Fetched && matches!(reading, Reading::NotSubscribed(_)) {

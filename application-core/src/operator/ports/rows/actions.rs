@@ -17,10 +17,7 @@ use std::time::Duration;
 
 /// The receipt for a command whose id was admitted before.
 pub fn receipt<'r>(row: impl Row<'r>) -> Decoded<Receipt> {
-    Ok(match row.get("equal")? {
-        true => Receipt::Duplicate(row.get("sequence")?),
-        false => Receipt::Conflict,
-    })
+    Ok(if row.get("equal")? { Receipt::Duplicate(row.get("sequence")?) } else { Receipt::Conflict })
 }
 
 /// A command that a worker has leased.
@@ -82,7 +79,8 @@ pub fn bulk_status<'r, R: Row<'r>>(
     refusals: impl IntoIterator<Item = R>,
 ) -> Decoded<BulkStatus> {
     let refusals = refusals.into_iter().map(|row| Ok((row.id("event_id")?, row.get("refusal")?)));
-    let (bulk, filter) = (bulk(row)?, row.text("filter")?);
+    let bulk = bulk(row)?;
+    let filter = row.text("filter")?;
     Ok(BulkStatus {
         id: row.id("bulk_id")?,
         state: bulk.state,

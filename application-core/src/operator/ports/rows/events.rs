@@ -144,7 +144,8 @@ pub fn epoch<'r>(row: impl Row<'r>) -> Decoded<Epoch> {
 
 /// The target of a pause.
 pub fn fence<'r>(row: impl Row<'r>) -> Decoded<Fence> {
-    let (kind, name) = (row.text("kind")?, row.text("name")?);
+    let kind = row.text("kind")?;
+    let name = row.text("name")?;
     Fence::from_parts(kind, name)
         .ok_or_else(|| unknown("outbox_fence.kind or name", &format!("{kind} {name}")))
 }

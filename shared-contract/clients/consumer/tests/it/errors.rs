@@ -61,9 +61,12 @@ async fn each_error_has_its_own_cause_with_and_without_anyhow() {
             .handle(async move |tx, order: Received<OrderPlaced>| {
                 let key = order.event.aggregate.id().as_str();
                 let failed = fail(tx, key, &calls).await;
-                failed.map_err(|error| match through_anyhow {
-                    true => error.into(),
-                    false => error.reallocate_into_boxed_dyn_error_without_backtrace(),
+                failed.map_err(|error| {
+                    if through_anyhow {
+                        error.into()
+                    } else {
+                        error.reallocate_into_boxed_dyn_error_without_backtrace()
+                    }
                 })
             })
             .by_key(policy)

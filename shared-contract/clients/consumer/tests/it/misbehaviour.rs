@@ -49,13 +49,14 @@ async fn find_violations(mode: HandlerMode) -> Vec<String> {
     fixture.flush();
 
     let pool = PgPool::connect_lazy_with((*fixture.pool.connect_options()).clone());
-    let mut consumer = match mode.borrows {
-        true => Consumer::with_pool("notes", &fixture.pool)
-            .handle_any(async move |tx, event| handle(tx, event, &pool).await),
-        false => Consumer::new("notes", &fixture.pool).on_any(move |mut tx, event| {
+    let mut consumer = if mode.borrows {
+        Consumer::with_pool("notes", &fixture.pool)
+            .handle_any(async move |tx, event| handle(tx, event, &pool).await)
+    } else {
+        Consumer::new("notes", &fixture.pool).on_any(move |mut tx, event| {
             let pool = pool.clone();
             async move { handle(&mut tx, event, &pool).await.map(|()| tx) }
-        }),
+        })
     };
     if mode.by_key {
         let mut policy = Policy::default();
@@ -132,9 +133,10 @@ async fn handle(
 ) -> Result<(), Error> {
     let id = received.event.event_id.as_str();
     let misbehaviour = Misbehaviour::named_in(id).unwrap();
-    let misbehaviour = match misbehaves(misbehaviour, id.split('-').nth(1).unwrap()) {
-        true => misbehaviour,
-        false => Misbehaviour::Nothing,
+    let misbehaviour = if misbehaves(misbehaviour, id.split('-').nth(1).unwrap()) {
+        misbehaviour
+    } else {
+        Misbehaviour::Nothing
     };
     let effect = format!("INSERT INTO effect (event_id) VALUES ('{id}')");
     misbehaviour.perform(tx, pool, effect).await

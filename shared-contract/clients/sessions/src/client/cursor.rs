@@ -102,8 +102,8 @@ impl Cursor {
         if event["type"] != "dasp.v1.update" || event["subject"] != data["session_id"] {
             return Err(Violation::Malformed);
         }
-        let (source, session): (String, String) =
-            (decode(&event["source"])?, decode(&data["session_id"])?);
+        let source: String = decode(&event["source"])?;
+        let session: String = decode(&data["session_id"])?;
         self.require_session(&source, &session)?;
         let sequence: u64 = decode(&data["sequence"])?;
         let hash = json_sha256(&json!([event["id"], event["time"], data]));

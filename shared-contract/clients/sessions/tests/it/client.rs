@@ -74,9 +74,10 @@ impl Client {
         let command =
             json!({ "session_id": session, "command_id": id, "name": name, "input": input });
         let mut receipt = self.ask("command", command).await;
-        match receipt["error"].is_null() {
-            true => receipt["disposition"].take(),
-            false => receipt["error"]["code"].take(),
+        if receipt["error"].is_null() {
+            receipt["disposition"].take()
+        } else {
+            receipt["error"]["code"].take()
         }
     }
 

@@ -37,9 +37,10 @@ fn fail(command: &Command<Value>) -> anyhow::Result<()> {
 async fn errors_keep_their_meanings_through_anyhow() {
     let database = SessionDatabase::create().await;
     let handler = async |_: &mut _, command: Command<Value>| {
-        match command.id().ends_with("context") {
-            true => fail(&command).context("charge the card")?,
-            false => fail(&command)?,
+        if command.id().ends_with("context") {
+            fail(&command).context("charge the card")?;
+        } else {
+            fail(&command)?;
         }
         Ok(json!({}))
     };

@@ -48,14 +48,13 @@ fn parse(name: &str, text: &str) -> anyhow::Result<(ConnectorConfig, Syntax)> {
         );
         settings
     };
-    let (settings, syntax) = match settings.keys().any(|key| key.contains("debezium.source."))
+    let (settings, syntax) = if settings.keys().any(|key| key.contains("debezium.source."))
         && !settings.contains_key(CLASS)
     {
-        true => {
-            settings.extend(moved(&settings, "%prod.", ""));
-            (from_server(&settings)?, Syntax::Server(settings))
-        }
-        false => (settings, Syntax::Connect),
+        settings.extend(moved(&settings, "%prod.", ""));
+        (from_server(&settings)?, Syntax::Server(settings))
+    } else {
+        (settings, Syntax::Connect)
     };
     ensure!(settings.contains_key(CLASS), "it has no {CLASS}; {EXPECTED}");
     Ok((ConnectorConfig(settings), syntax))

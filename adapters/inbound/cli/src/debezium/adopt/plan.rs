@@ -85,7 +85,8 @@ impl AdoptPlan {
         match self.connector {
             Some(address) if address.contains("://") => {
                 let connector = parse_address(&address)?;
-                let (client, name) = (connect(&connector.url)?, &connector.name);
+                let client = connect(&connector.url)?;
+                let name = &connector.name;
                 let config = fetch_config(client.as_ref(), name, timer).await?;
                 request.config = config
                     .with_context(|| format!("Kafka Connect has no connector named {name}"))?;
@@ -130,7 +131,8 @@ impl AdoptPlan {
             Some(view) => Planner { tables }.plan_polled(request, view).await?,
             None => Planner { tables }.plan(request).await?,
         };
-        let (brokers, mut written) = (&self.brokers, Vec::new());
+        let brokers = &self.brokers;
+        let mut written = Vec::new();
         if let Some(plan) = &mut draft.plan {
             let lists = match tables.replication() {
                 Some(replication) => {

@@ -43,7 +43,8 @@ pub(super) fn parse(text: &str) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 fn unescape(text: &str) -> Option<String> {
-    let (mut units, mut letters) = (Vec::new(), text.chars());
+    let mut units = Vec::new();
+    let mut letters = text.chars();
     while let Some(mut letter) = letters.next() {
         if letter == '\\' {
             letter = match letters.next()? {

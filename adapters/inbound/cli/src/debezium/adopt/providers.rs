@@ -41,7 +41,8 @@ pub(super) fn resolve(config: &mut ConnectorConfig, syntax: &Syntax) -> Vec<Reso
 
 /// Replaces the placeholders in a part of the setting `key`, and adds what it looked up to `values`.
 fn expand(key: &str, mut rest: &str, syntax: &Syntax, values: &mut Vec<String>) -> String {
-    let (mut text, is_server) = (String::new(), matches!(syntax, Syntax::Server(_)));
+    let mut text = String::new();
+    let is_server = matches!(syntax, Syntax::Server(_));
     while let Some((before, reference)) = rest.split_once("${")
         && let Some((name, after)) = split_at_closing_brace(reference)
     {
@@ -101,8 +102,10 @@ fn look_up(reference: &str, syntax: &Syntax) -> Option<String> {
         (Syntax::Server(file), parts) => {
             let name = parts.map_or(reference, |(name, _)| name);
             let plain = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-            let value = [name, &plain, &plain.to_uppercase()].into_iter().find_map(variable);
-            let value = value.or_else(|| file.get(name).cloned());
+            let value = [name, &plain, &plain.to_uppercase()]
+                .into_iter()
+                .find_map(variable)
+                .or_else(|| file.get(name).cloned());
             value.filter(|value| !value.is_empty()).or_else(|| Some(parts?.1.to_owned()))
         }
         (_, None) => variable(reference),

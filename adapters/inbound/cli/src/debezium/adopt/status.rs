@@ -38,7 +38,8 @@ pub async fn adopt_status(
             table.table, table.waiting, table.quarantined, table.blocked
         ))?;
         for row in rows.iter().filter(|row| row.table == table.table) {
-            let (id, reason) = (row.id.escape_debug(), row.reason.replace('\n', "; "));
+            let id = row.id.escape_debug();
+            let reason = row.reason.replace('\n', "; ");
             print_line(format_args!("  {id}  {}  blocks {}  {reason}", row.queued_at, row.blocks))?;
         }
     }
@@ -60,11 +61,12 @@ pub async fn retry_quarantined(
 ) -> anyhow::Result<Exit> {
     action.permission = Permission::Dispose.as_str();
     let rows = store.retry(table, &action).await?;
-    match json {
-        true => print_line(json!({ "retried": rows }))?,
-        false => print_line(format_args!(
+    if json {
+        print_line(json!({ "retried": rows }))?;
+    } else {
+        print_line(format_args!(
             "queued {rows} rows again; check them with `countersign adopt status`"
-        ))?,
+        ))?;
     }
     Ok(Exit::Done)
 }
@@ -86,9 +88,10 @@ pub async fn discard_quarantined(
     }
     action.permission = Permission::Destroy.as_str();
     let discarded = store.discard(table, ids, &action).await?;
-    match json {
-        true => print_line(json!({ "discarded": discarded }))?,
-        false => print_line(format_args!("discarded {} rows", discarded.len()))?,
+    if json {
+        print_line(json!({ "discarded": discarded }))?;
+    } else {
+        print_line(format_args!("discarded {} rows", discarded.len()))?;
     }
     let mut exit = Exit::Done;
     for id in ids.iter().filter(|id| !discarded.contains(id)) {

@@ -153,8 +153,9 @@ async fn status(session: &CutoverSession, id: Option<i64>) -> anyhow::Result<Exi
         (None, None) => print_line("no cutover has been planned in this database")?,
         (Some(cutover), _) => print_line(render::status(cutover))?,
     }
-    Ok(match cutover.is_some_and(|cutover| cutover.is_stalled()) {
-        true => Exit::NotReady,
-        false => Exit::Done,
+    Ok(if cutover.is_some_and(|cutover| cutover.is_stalled()) {
+        Exit::NotReady
+    } else {
+        Exit::Done
     })
 }

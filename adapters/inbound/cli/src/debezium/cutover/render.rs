@@ -45,11 +45,10 @@ pub(super) fn status(cutover: &Cutover) -> String {
             _ if index == cutover.done && cutover.state == CutoverState::Running => "next",
             _ => "",
         };
-        let last = match step.point_of_no_return {
-            true => " (point of no return)",
-            false => "",
-        };
-        let (number, name, description) = (index + 1, &step.name, &step.description);
+        let last = if step.point_of_no_return { " (point of no return)" } else { "" };
+        let number = index + 1;
+        let name = &step.name;
+        let description = &step.description;
         format!("{mark:<4} {number:>2}. {name}: {description}{last}")
     });
     let mut lines: Vec<_> = steps.collect();

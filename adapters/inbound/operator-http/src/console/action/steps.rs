@@ -40,8 +40,10 @@ impl Steps<'_> {
             state.and_then(|state| state.after(**step)).is_some()
                 || (late && **step == BulkStep::Approve)
         };
-        let steps = BulkStep::ALL.iter().filter(possible);
-        let steps = steps.filter(|step| self.needs_approver || **step != BulkStep::Approve);
+        let steps = BulkStep::ALL
+            .iter()
+            .filter(possible)
+            .filter(|step| self.needs_approver || **step != BulkStep::Approve);
         steps.map(|step| self.action(who, *step)).collect()
     }
 

@@ -63,8 +63,8 @@ pub(crate) async fn erasures(
     Query(query): Query<ErasureQuery>,
 ) -> Result<Json<ErasureList>, ApiError> {
     let aggregate = optional("aggregate", query.aggregate.map(AggregateId::parse))?;
-    let erasures = api.erasures(&who, aggregate.as_ref()).await?;
-    let erasures = erasures.into_iter().map(Into::into).collect();
+    let erasures =
+        api.erasures(&who, aggregate.as_ref()).await?.into_iter().map(Into::into).collect();
     Ok(Json(ErasureList { erasures }))
 }
 

@@ -30,8 +30,7 @@ pub(crate) async fn search(
         limit: query.limit.unwrap_or(DEFAULT_LIMIT),
     };
     let filter = filter(query)?;
-    let found = api.search_events(&who, filter.clone(), page).await;
-    let found = found.map_err(unsupported)?;
+    let found = api.search_events(&who, filter.clone(), page).await.map_err(unsupported)?;
     let positions: Vec<_> = found.events.iter().map(|event| event.position).collect();
     let outcomes = api.consumer_outcomes(&who, &positions).await?;
     let erased = match page.cursor {
@@ -50,9 +49,11 @@ pub(crate) async fn tail(
     Query(query): Query<TailQuery>,
 ) -> Result<Json<TailPage>, ApiError> {
     let invalid = || ApiError::invalid("/cursor: must be the `next_cursor` of a response");
-    let cursor = query.cursor.as_deref();
-    let cursor = cursor.map(|text| TailCursor::parse(text).ok_or_else(invalid));
-    let cursor = cursor.transpose()?;
+    let cursor = query
+        .cursor
+        .as_deref()
+        .map(|text| TailCursor::parse(text).ok_or_else(invalid))
+        .transpose()?;
     let filter = filter(HistoryQuery {
         aggregate: query.aggregate,
         contract: query.contract,
@@ -82,7 +83,8 @@ pub(crate) async fn missing_event(api: &Api, who: &Principal, event_id: &EventId
     let Some(erasure) = erased.into_iter().next_back().map(ErasureNote::from) else {
         return Denial::Unknown.into();
     };
-    let (id, at) = (erasure.erasure_id, erasure.erased_at);
+    let id = erasure.erasure_id;
+    let at = erasure.erased_at;
     let detail = format!(
         "{event_id} was erased at {at}. For details, run `countersign erasures show {id}`."
     );

@@ -42,10 +42,7 @@ fn row(erasure: &Erasure) -> Markup {
 }
 
 fn counts(erasure: &Erasure) -> &ErasureCounts {
-    match has_started(erasure) {
-        true => &erasure.erased,
-        false => &erasure.preview,
-    }
+    if has_started(erasure) { &erasure.erased } else { &erasure.preview }
 }
 
 fn has_started(erasure: &Erasure) -> bool {

@@ -44,7 +44,8 @@ impl List {
 
     /// The counts by subscription, contract and cause, each of which links to its records.
     pub(crate) fn counts(&self, params: &Params, counts: &RecordCounts) -> Markup {
-        let (filter, labels) = (params.only(&RECORD_FILTER), ["Subscription", "Contract", "Cause"]);
+        let filter = params.only(&RECORD_FILTER);
+        let labels = ["Subscription", "Contract", "Cause"];
         html! { @if counts.total > 0 { dl.facts.counts {
             @for ((name, values), label) in counts.by_filter().into_iter().zip(labels) { @if !values.is_empty() {
                 dt { (label) }

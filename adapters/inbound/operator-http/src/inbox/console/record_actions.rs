@@ -54,13 +54,15 @@ pub(crate) fn remedies(
                 "Stops the retries. The record blocks its key until you retry or skip it.",
             ),
         ] {
-            let ((form, action), effect) = (prefilled(who, kind, &query), effect.to_owned());
+            let (form, action) = prefilled(who, kind, &query);
+            let effect = effect.to_owned();
             all.push((form, Action { effect, ..action }));
         }
     }
     // A button needs no row version, because its form reads the current one.
-    let decisions = actions_on_record(who, record, state, 0, &Params::default()).into_iter();
-    let decisions = decisions.filter(|action| action.destructive || state == RecordState::Held);
+    let decisions = actions_on_record(who, record, state, 0, &Params::default())
+        .into_iter()
+        .filter(|action| action.destructive || state == RecordState::Held);
     all.extend(
         decisions
             .map(|action| (format!("/console/inbox/{}/{}", segment(record), action.word), action)),
@@ -75,8 +77,7 @@ pub(crate) fn actions_on_record(
     row_version: i64,
     params: &Params,
 ) -> Vec<Action> {
-    let seen = params.get("seen").and_then(|seen| seen.parse().ok());
-    let seen: i64 = seen.unwrap_or(row_version);
+    let seen: i64 = params.get("seen").and_then(|seen| seen.parse().ok()).unwrap_or(row_version);
     let action = |how: &Resume| {
         let (word, name, effect) = match how {
             Resume::Retry => {

@@ -12,18 +12,14 @@ use serde_json::Value;
 
 /// Reprocessing needs the same permissions as skipping an event.
 fn needed(reprocess: bool) -> &'static [Permission] {
-    Permission::of(match reprocess {
-        true => Disposition::Skip,
-        false => Disposition::Requeue,
-    })
+    Permission::of(if reprocess { Disposition::Skip } else { Disposition::Requeue })
 }
 
 /// Previews a new replay.
 pub(crate) fn replay_preview(who: &Principal, params: &Params) -> Action {
     let reprocess = params.get("anew").is_some();
     let events = params.get("events").unwrap_or_default();
-    let consumer = params.get("consumer");
-    let consumer = consumer.map_or_else(|| "CONSUMER".to_owned(), quoted);
+    let consumer = params.get("consumer").map_or_else(|| "CONSUMER".to_owned(), quoted);
     let mut command = format!("countersign replay count {consumer}");
     if reprocess {
         command += " --reprocess";

@@ -19,8 +19,7 @@ pub(crate) async fn causes(
     let Groups { groups, more } = api.causes(&who).await?;
     let mut causes = Vec::new();
     for group in groups {
-        let fields = api.failing_fields(&who, &group).await?.into_iter();
-        let fields = fields.map(|one| FieldCause {
+        let fields = api.failing_fields(&who, &group).await?.into_iter().map(|one| FieldCause {
             field: one.field,
             problem: one.problem.to_owned(),
             events: one.events,

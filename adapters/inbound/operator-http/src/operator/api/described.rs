@@ -82,10 +82,7 @@ fn operation(descriptor: &Descriptor) -> Operation {
             .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
             .build()
     });
-    let tag = match descriptor.route.starts_with("/subscriptions/") {
-        true => "inbox",
-        false => "outbox",
-    };
+    let tag = if descriptor.route.starts_with("/subscriptions/") { "inbox" } else { "outbox" };
     // Released ids are bare verbs, which are not unique across command groups.
     let id = match descriptor.command {
         ["contracts" | "scheduled", _] => descriptor.name.to_owned(),

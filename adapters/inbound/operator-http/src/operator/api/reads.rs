@@ -60,8 +60,8 @@ pub(crate) async fn story(
         Err(Denial::Unknown) => return Err(missing_event(&api, &who, &event_id).await),
         found => found?,
     };
-    let approvals = api.approvals(&who, &history.decisions).await?;
-    let approvals: Vec<_> = approvals.into_iter().map(Into::into).collect();
+    let approvals: Vec<_> =
+        api.approvals(&who, &history.decisions).await?.into_iter().map(Into::into).collect();
     let outcomes = api.consumer_outcomes(&who, &[story.position]).await?;
     let records = Vec::from_iter(outcomes.iter().filter_map(|one| one.record.clone()));
     let records = api.retry_details(&who, &records).await?;

@@ -57,7 +57,8 @@ pub(crate) async fn select_records(
         (HELD.counts(&filter, &counts))
     };
     let actions = actions_on_matching_records(&context.who, &form.params);
-    let (id, params) = (form.key.clone(), form.params.clone());
+    let id = form.key.clone();
+    let params = form.params.clone();
     let list = format!("/console/inbox?{}", filter.query());
     let done = format!("/console/bulk/{id}?{}", params.reasons());
     let response = handle(&context, actions, &word, form, &list, &done, &subject).await?;

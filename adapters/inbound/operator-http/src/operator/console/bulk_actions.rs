@@ -60,9 +60,10 @@ pub(crate) fn actions_on_matching_events(
         word,
         name,
         effect: format!("{effect} You see a preview before anything changes."),
-        unavailable: match is_futile(disposition, params.get("failure")) {
-            true => Some("a requeue sends the same bytes, which would fail again".to_owned()),
-            false => missing(who, Permission::of(disposition)),
+        unavailable: if is_futile(disposition, params.get("failure")) {
+            Some("a requeue sends the same bytes, which would fail again".to_owned())
+        } else {
+            missing(who, Permission::of(disposition))
         },
         destructive: disposition.is_destructive(),
         path: "/bulk".to_owned(),

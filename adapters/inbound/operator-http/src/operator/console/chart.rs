@@ -21,7 +21,8 @@ const LEAST_FAILED: f64 = 0.04;
 pub(crate) fn last_hour(minutes: &[MinuteLine]) -> Markup {
     let sent = minutes.iter().map(|minute| minute.sent);
     let took = minutes.iter().map(|minute| minute.took_milliseconds);
-    let (peak, longest) = (sent.clone().max().unwrap_or(0), took.clone().flatten().max());
+    let peak = sent.clone().max().unwrap_or(0);
+    let longest = took.clone().flatten().max();
     let sent = sent.map(|sent| Bar {
         height: sent as f64 / peak.max(1) as f64,
         failed: 0.0,
@@ -105,8 +106,8 @@ fn chart(name: &str, peak: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup 
 
 /// Horizontal positions are relative, so that the chart can stretch without scaling its text.
 fn plot(name: &str, marks: &[(&str, u64)], bars: &[Bar]) -> Markup {
-    let every_ten = bars.iter().rev().step_by(10).map(|bar| bar.value.as_str());
-    let every_ten = every_ten.collect::<Vec<_>>().join(", ");
+    let every_ten =
+        bars.iter().rev().step_by(10).map(|bar| bar.value.as_str()).collect::<Vec<_>>().join(", ");
     let y = |height: f64| format!("{:.1}", HEIGHT * (1.0 - height));
     html! {
         svg role="img" aria-label={ (name) ". Values at ten-minute intervals, newest first: " (every_ten) } {

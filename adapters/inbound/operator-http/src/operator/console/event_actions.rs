@@ -17,9 +17,10 @@ pub(crate) fn actions_on_event(
     event: &EventDetails,
     params: &Params,
 ) -> Vec<Action> {
-    let seen = params.get("seen").map(str::to_owned);
-    let seen =
-        seen.unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
+    let seen = params
+        .get("seen")
+        .map(str::to_owned)
+        .unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
     let state = State::from_name(&event.state);
     let decisions = Disposition::ALL.iter().filter(|one| {
         // Accept applies only to unverified events, so it is hidden for all others.
@@ -99,9 +100,10 @@ fn decision(
         word,
         name,
         effect,
-        unavailable: match possible {
-            true => missing(who, Permission::of(decision)),
-            false => Some(format!("the event is {}", label(&event.state).to_lowercase())),
+        unavailable: if possible {
+            missing(who, Permission::of(decision))
+        } else {
+            Some(format!("the event is {}", label(&event.state).to_lowercase()))
         },
         destructive: decision.is_destructive(),
         approval: decision.is_destructive(),
@@ -121,13 +123,14 @@ fn decision(
 }
 
 fn legal_hold(who: &Principal, event: &EventDetails, held: bool) -> Action {
-    let (word, name, effect) = match held {
-        true => ("keep", "Place legal hold", "Exempts this event from deletion by retention."),
-        false => (
+    let (word, name, effect) = if held {
+        ("keep", "Place legal hold", "Exempts this event from deletion by retention.")
+    } else {
+        (
             "release",
             "Remove legal hold",
             "Allows retention to delete this event once it is old enough.",
-        ),
+        )
     };
     Action {
         word,

@@ -49,7 +49,8 @@ pub(crate) async fn form(
 }
 
 async fn download(context: &Context, action: &Action, form: &Form) -> Result<Response, ErrorPage> {
-    let (mut request, mut lines) = (action.request(&form.params), String::new());
+    let mut request = action.request(&form.params);
+    let mut lines = String::new();
     while lines.len() < MAX_BYTES {
         let mut answer = context.post(&action.path, &form.key, &request).await?;
         for event in answer["events"].as_array().into_iter().flatten() {

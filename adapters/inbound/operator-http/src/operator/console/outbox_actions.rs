@@ -47,18 +47,19 @@ fn unless(unavailable: Option<String>, action: Action) -> Action {
 }
 
 fn set_paused(paused: bool, params: &Params) -> Action {
-    let (word, name, effect) = match paused {
-        true => (
+    let (word, name, effect) = if paused {
+        (
             "fence",
             "Pause outbox publishing",
             "Stops publishing to the broker for a destination, an aggregate or the whole outbox. \
              Appends continue, and so do subscriptions and their retries.",
-        ),
-        false => (
+        )
+    } else {
+        (
             "lift",
             "Unpause outbox publishing",
             "Removes an operator pause, so that publishing resumes.",
-        ),
+        )
     };
     let target = PauseLine {
         kind: params.get("kind").unwrap_or_default().to_owned(),
@@ -91,19 +92,15 @@ fn rebind() -> Action {
 }
 
 fn set_frozen(frozen: bool) -> Action {
-    let (word, subcommand, name, effect) = match frozen {
-        true => (
+    let (word, subcommand, name, effect) = if frozen {
+        (
             "freeze",
             "freeze",
             "Freeze appends",
             "Makes every append fail. Delivery continues, and so do transactions that append no event.",
-        ),
-        false => (
-            "resume",
-            "unfreeze",
-            "Unfreeze appends",
-            "Allows applications to append events again.",
-        ),
+        )
+    } else {
+        ("resume", "unfreeze", "Unfreeze appends", "Allows applications to append events again.")
     };
     Action {
         command: format!("countersign outbox {subcommand}"),
@@ -113,8 +110,7 @@ fn set_frozen(frozen: bool) -> Action {
 
 /// The form keeps the epoch that was current when it was first shown.
 fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
-    let expected = params.get("seen").and_then(|epoch| epoch.parse().ok());
-    let expected = expected.unwrap_or(status.epoch);
+    let expected = params.get("seen").and_then(|epoch| epoch.parse().ok()).unwrap_or(status.epoch);
     let authority = params.get("authority").map_or_else(|| "AUTHORITY".to_owned(), quoted);
     let choices = Authority::ALL.iter().map(|one| (one.as_str(), one.as_str()));
     let effect = "Starts a new epoch in which another system is responsible for publishing.";

@@ -26,9 +26,10 @@ pub(crate) async fn overview(context: Context) -> Result<Response, ErrorPage> {
     let Throughput { minutes } = context.get("/throughput").await?;
     let deployment: DeploymentStatus = context.get("/status").await?;
     // A limited principal sees no subscriptions, and may not read their counts.
-    let delivered = match deployment.subscriptions.is_empty() {
-        true => SubscriptionThroughput::default(),
-        false => context.get("/throughput/subscriptions").await?,
+    let delivered = if deployment.subscriptions.is_empty() {
+        SubscriptionThroughput::default()
+    } else {
+        context.get("/throughput/subscriptions").await?
     };
     let awaiting = super::awaiting::section(&context).await?;
     let body = html! {

@@ -65,7 +65,8 @@ pub(crate) async fn events(
         let path = format!("/outbox/{}", segment(id));
         let event: Option<EventDetails> = context.find(&path).await?;
         let (generation, row_version) = seen.split_once('.').unwrap_or_default();
-        let (generation, row_version) = (number(generation), number(row_version));
+        let generation = number(generation);
+        let row_version = number(row_version);
         // A changed event is left to the API, which recognizes a repeated request.
         let unchanged = event.as_ref().filter(|event| {
             (event.delivery_generation, event.row_version) == (generation, row_version)
@@ -159,8 +160,8 @@ async fn handle(
     for row in rows.iter_mut().filter(|row| is_bulk && !row.current) {
         row.excluded = Some("it has changed since you selected it".to_owned());
     }
-    let included = rows.iter().filter(|row| row.excluded.is_none());
-    let included: Vec<_> = included.map(Row::target).collect();
+    let included: Vec<_> =
+        rows.iter().filter(|row| row.excluded.is_none()).map(Row::target).collect();
     if is_bulk {
         action = as_bulk(action, source, &included);
     } else {
@@ -173,12 +174,11 @@ async fn handle(
     }
     let mut refused = None;
     if form.sent && !(is_bulk && included.is_empty()) {
-        let response = match is_bulk {
-            true => preview(context, &action, form).await,
-            false => {
-                let results = apply(context, &action, form, &rows).await;
-                results.map(|results| page(context, action.name, &report(source, &rows, &results)))
-            }
+        let response = if is_bulk {
+            preview(context, &action, form).await
+        } else {
+            let results = apply(context, &action, form, &rows).await;
+            results.map(|results| page(context, action.name, &report(source, &rows, &results)))
         };
         match response {
             Ok(response) => return Ok(response),

@@ -59,9 +59,10 @@ pub(crate) fn page(after: usize, limit: usize) -> Value {
 pub(crate) async fn submit(address: SocketAddr, command: Value) -> (String, Value) {
     let (kind, mut data) = call(address, "command", command).await;
     assert_eq!(kind, "receipt", "{data}");
-    let detail = match data["error"].is_null() {
-        true => data["admission_sequence"].take(),
-        false => data["error"]["code"].take(),
+    let detail = if data["error"].is_null() {
+        data["admission_sequence"].take()
+    } else {
+        data["error"]["code"].take()
     };
     (data["disposition"].as_str().unwrap().to_owned(), detail)
 }

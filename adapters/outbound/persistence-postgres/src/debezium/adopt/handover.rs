@@ -223,9 +223,10 @@ impl Slots for PostgresStore {
                 return Err(Fault::Refused(format!("replication slot {name} was dropped")));
             };
             tx.commit().await?;
-            match is_reached {
-                true => Ok(barrier.unsigned_abs()),
-                false => Err(Fault::Unavailable("the WAL is not flushed yet".to_owned())),
+            if is_reached {
+                Ok(barrier.unsigned_abs())
+            } else {
+                Err(Fault::Unavailable("the WAL is not flushed yet".to_owned()))
             }
         })
         .await

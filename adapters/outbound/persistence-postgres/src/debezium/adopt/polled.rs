@@ -96,28 +96,24 @@ impl PolledRows for PostgresStore {
                         AND state = 'HOLDING'";
             let held = tx.exists(sqlx::query(held).bind(&plan.table)).await?;
             if held != raised {
-                let change = match raised {
-                    true => install(plan),
-                    false => {
-                        sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text")
-                            .bind(&plan.table)
-                    }
+                let change = if raised {
+                    install(plan)
+                } else {
+                    sqlx::query("SELECT countersign.remove_polled_capture($1, false)::text")
+                        .bind(&plan.table)
                 };
                 if with_lock(&mut tx, change).await?.is_none() {
                     return busy(tx).await;
                 }
                 // The queued rows are still in the table, pending, where the poller finds them.
-                let record = match raised {
-                    true => {
-                        "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
+                let record = if raised {
+                    "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
                              VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')"
-                    }
-                    false => {
-                        "WITH queued AS (DELETE FROM countersign.outbox_adopted_row \
+                } else {
+                    "WITH queued AS (DELETE FROM countersign.outbox_adopted_row \
                               WHERE adoption = $1::jsonb ->> 'table') \
                               DELETE FROM countersign.outbox_adoption \
                               WHERE name = $1::jsonb ->> 'table'"
-                    }
                 };
                 tx.execute(of_plan(record, plan)).await?;
             }

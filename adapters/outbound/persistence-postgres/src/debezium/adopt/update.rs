@@ -53,8 +53,9 @@ impl PostgresStore {
     ) -> Result<i64, StoreError> {
         self.run_for(SCAN_DEADLINE, async |mut tx| {
             tx.simple(DEFAULT_PLANS).await?;
-            let count = sqlx::query("SELECT count(*) FROM countersign.uncaptured_rows($1, $2)");
-            let count = count.bind(table).bind(reused_ids);
+            let count = sqlx::query("SELECT count(*) FROM countersign.uncaptured_rows($1, $2)")
+                .bind(table)
+                .bind(reused_ids);
             tx.fetch_and_commit(count).await?.scalar()
         })
         .await
@@ -157,8 +158,10 @@ impl Repairs for PostgresStore {
         self.run_for(REWRITE_DEADLINE, async |mut tx| {
             audit_as(&mut tx, action).await?;
             retry_all(&mut tx, table).await?;
-            let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)");
-            let rename = rename.bind(table).bind(from).bind(to);
+            let rename = sqlx::query("SELECT countersign.rename_queued_column($1, $2, $3)")
+                .bind(table)
+                .bind(from)
+                .bind(to);
             match tx.scalar::<i64>(rename).await? {
                 0 => tx.rollback().await.map(|()| 0),
                 rows => tx.commit().await.map(|()| rows.unsigned_abs()),

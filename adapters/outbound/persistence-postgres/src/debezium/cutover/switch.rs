@@ -36,7 +36,8 @@ impl SwitchStore for PostgresStore {
     async fn outbox_facts(&self) -> Result<OutboxFacts, StoreError> {
         self.run(async |mut tx| {
             let read = sqlx::query(include_str!("facts.sql")).bind(SENTINEL_DESTINATION);
-            let (rows, epoch) = (tx.fetch(read).await?, tx.epoch().await?);
+            let rows = tx.fetch(read).await?;
+            let epoch = tx.epoch().await?;
             tx.commit().await?;
             let row = rows.row()?;
             Ok(OutboxFacts {

@@ -48,7 +48,8 @@ impl ErasureStore for PostgresStore {
         context: &ActionContext,
         request: &ErasureStepCommand,
     ) -> Result<Result<ActionOutcome, ErasureRefusal>, StoreError> {
-        let (command, subject) = (request.command(id, context), request.erasure.as_str());
+        let command = request.command(id, context);
+        let subject = request.erasure.as_str();
         self.run_action(Duration::ZERO, &command, context, subject, request).await
     }
 
@@ -186,7 +187,8 @@ impl Effect<Tx> for ErasureStepCommand {
         _: &CommandId,
         context: &ActionContext,
     ) -> Result<Result<Value, Self::Refusal>> {
-        let (id, operator) = (self.erasure.as_str(), context.operator.as_str());
+        let id = self.erasure.as_str();
+        let operator = context.operator.as_str();
         let lock = "SELECT state, requested_by, approved_by FROM countersign.outbox_erasure WHERE erasure_id = $1 FOR NO KEY UPDATE";
         let row = tx.fetch(sqlx::query(lock).bind(id)).await?;
         let row = row.row()?;

@@ -97,10 +97,8 @@ pub(crate) async fn search_audit(
     criteria: &AuditCriteria,
     page: PageRequest,
 ) -> Result<Vec<AuditRow>> {
-    let (beyond, direction, end) = match page.newest_first {
-        true => (" < ", "DESC", i64::MAX),
-        false => (" > ", "ASC", 0),
-    };
+    let (beyond, direction, end) =
+        if page.newest_first { (" < ", "DESC", i64::MAX) } else { (" > ", "ASC", 0) };
     // With several subjects, the expression keeps the planner from walking the whole log for the sake of its order.
     let order = match criteria.subjects.as_deref() {
         Some([_, _, ..]) => "number + 0",
@@ -231,7 +229,8 @@ fn event(row: Columns<'_>) -> Decoded<FoundEvent> {
 
 fn outcome(row: Columns<'_>) -> Decoded<ConsumerOutcome> {
     let effect_generation = row.get("effect_generation")?;
-    let (topic, attempts): (Option<String>, i32) = (row.get("topic")?, row.get("attempts")?);
+    let topic: Option<String> = row.get("topic")?;
+    let attempts: i32 = row.get("attempts")?;
     let record = match topic {
         Some(topic) => Some(HeldRecord {
             consumer: Consumer { id: row.id("consumer_id")?, effect_generation },

@@ -29,7 +29,8 @@ impl VerificationReports for PostgresStore {
         context: &ActionContext,
         request: &VerificationRequest,
     ) -> Result<Result<ActionOutcome, Refusal>, StoreError> {
-        let (command, destination) = (request.command(id, context), request.destination.as_str());
+        let command = request.command(id, context);
+        let destination = request.destination.as_str();
         self.run_action(Duration::ZERO, &command, context, destination, request).await
     }
 

@@ -223,8 +223,8 @@ impl Source {
             .replace("{next}", include_str!("batch.sql"))
             .replace("{source}", include_str!("source.sql"))
             .replace("{batch}", BATCH);
-        let parts = sql.split("{old}");
-        let parts: Vec<_> = parts.map(|part| part.replace("{name}", &self.literal)).collect();
+        let parts: Vec<_> =
+            sql.split("{old}").map(|part| part.replace("{name}", &self.literal)).collect();
         parts.join(&self.identifier)
     }
 }

@@ -126,10 +126,11 @@ impl RetryStore for Simulation {
     ) -> Result<Vec<DueRecord>, StoreError> {
         self.reach_database().await?;
         let (records, first) = self.read_due(partition as usize, except, limit);
-        match records.is_empty() {
-            true => self.skip_idle_polls(partition as usize, first).await,
+        if records.is_empty() {
+            self.skip_idle_polls(partition as usize, first).await;
+        } else {
             // The result is stale by the time it arrives.
-            false => self.database_latency().await,
+            self.database_latency().await;
         }
         Ok(records)
     }
@@ -160,9 +161,10 @@ impl RetryStore for Simulation {
 
     async fn outstanding(&self, _: &str, partition: i32) -> Result<Outstanding, StoreError> {
         self.reach_database().await?;
-        let answer = match self.plan.has(Bug::PagesWithoutWork) {
-            true => Outstanding::Unanswered,
-            false => self.state().store.outstanding(partition as usize),
+        let answer = if self.plan.has(Bug::PagesWithoutWork) {
+            Outstanding::Unanswered
+        } else {
+            self.state().store.outstanding(partition as usize)
         };
         self.database_latency().await;
         Ok(answer)

@@ -143,9 +143,10 @@ fn traffic(env: &SimEnv) -> Vec<Event> {
     let backlog = if env.chance(8) { pick(env, &[100, 500, 1_000, 1_200]) } else { 0 };
     let busy = Event { key: 0, at: Duration::ZERO, poison: None };
     let mut events = vec![busy; backlog];
-    let (keys, rounds) = match env.chance(100) {
-        true => (1_100, 1),
-        false => (pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]), pick(env, &[1, 2, 4, 6])),
+    let (keys, rounds) = if env.chance(100) {
+        (1_100, 1)
+    } else {
+        (pick(env, &[1, 4, 5, 5, 6, 27, 30, 45]), pick(env, &[1, 2, 4, 6]))
     };
     let pace = SECOND * pick(env, &[0, 0, 20, 240]);
     let usual = pick(env, &[Failure::Status(422), failure(env)]);

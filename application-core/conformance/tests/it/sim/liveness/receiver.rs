@@ -41,9 +41,10 @@ impl Simulation {
             return None;
         }
         state.free_slot(plan, event);
-        let answer = match is_known {
-            true => Some(Answer::Duplicate),
-            false => state.insert(plan, event, now).map(|_| Answer::Stored),
+        let answer = if is_known {
+            Some(Answer::Duplicate)
+        } else {
+            state.insert(plan, event, now).map(|_| Answer::Stored)
         };
         if answer.is_some() {
             state.note_change(now);

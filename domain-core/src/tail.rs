@@ -137,13 +137,15 @@ mod tests {
                     one => one != 1,
                 });
                 committed.sort_unstable();
-                let in_gap =
-                    |one: i64| cursor.gaps.iter().any(|gap| (gap.0..=gap.1).contains(&one));
+                let in_gap = |position: i64| {
+                    cursor.gaps.iter().any(|gap| (gap.0..=gap.1).contains(&position))
+                };
                 let unread = committed.iter().copied();
-                let unread = unread.filter(|one| *one > cursor.after || in_gap(*one));
+                let unread =
+                    unread.filter(|position| *position > cursor.after || in_gap(*position));
                 let positions: Vec<_> = unread.take(50).collect();
                 let poll = Poll {
-                    writers_ended: !cursor.writers.iter().any(|one| open.contains_key(one)),
+                    writers_ended: !cursor.writers.iter().any(|writer| open.contains_key(writer)),
                     truncated: positions.len() == 50,
                     positions,
                     open_writers: open.keys().cloned().collect(),

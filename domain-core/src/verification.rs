@@ -132,11 +132,11 @@ impl CleanupRule {
 impl Cleanup {
     /// Reads a topic's configuration, by Kafka's names.
     pub fn from_settings(settings: &BTreeMap<String, String>) -> Self {
-        let policy = settings.get("cleanup.policy").map_or("delete", |one| one);
+        let policy = settings.get("cleanup.policy").map_or("delete", |setting| setting);
         let deletes = policy.contains("delete");
         let compacts = policy.contains("compact");
         // -1 means no limit.
-        let limit = |name: &str| settings.get(name)?.parse().ok().filter(|one| *one >= 0_i64);
+        let limit = |name: &str| settings.get(name)?.parse().ok().filter(|number| *number >= 0_i64);
         Self {
             retention_millis: limit("retention.ms").filter(|_| deletes),
             limits_size: deletes && limit("retention.bytes").is_some(),
@@ -266,7 +266,7 @@ mod tests {
 
     /// Explains an event that was delivered on day 0 at offset 5, to a log that starts at offset 10 on day 1.
     fn explain(settings: &str, day: i64, change: impl Fn(&mut UnmatchedEvent)) -> Absence {
-        let settings = settings.split(' ').filter_map(|one| one.split_once('='));
+        let settings = settings.split(' ').filter_map(|pair| pair.split_once('='));
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let facts = TopicFacts {
             identity: incarnation("a"),

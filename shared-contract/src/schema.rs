@@ -170,7 +170,7 @@ mod tests {
             ("/d", "longer than 2"),
             ("/e", "unexpected property"),
         ] {
-            let found = |one: &String| one.starts_with(pointer) && one.contains(rule);
+            let found = |finding: &String| finding.starts_with(pointer) && finding.contains(rule);
             assert!(findings.iter().any(found), "{pointer} {rule}: {findings:?}");
         }
         assert!(!findings.concat().contains("hunter2"));

@@ -93,7 +93,9 @@ impl Describer {
     }
 
     fn show(&self, name: &str, is_letter: fn(char) -> bool) -> String {
-        let legal = |one: char| is_letter(one) || one.is_ascii_digit() || "_-$".contains(one);
+        let legal = |character: char| {
+            is_letter(character) || character.is_ascii_digit() || "_-$".contains(character)
+        };
         let digits = name.bytes().filter(u8::is_ascii_digit).count();
         let identifier = digits <= MAXIMUM_NAME_DIGITS && name.chars().all(legal);
         if name.len() <= MAXIMUM_NAME_BYTES && (identifier || self.declared.contains(&fold(name))) {
@@ -124,7 +126,7 @@ fn explain_hidden(finding: String) -> String {
 
 /// Ignores case and punctuation, so that a misspelling such as `Order.ID` for `order_id` counts as declared.
 fn fold(name: &str) -> String {
-    let letters = name.chars().filter(|one| one.is_alphanumeric());
+    let letters = name.chars().filter(|character| character.is_alphanumeric());
     letters.flat_map(char::to_lowercase).collect()
 }
 

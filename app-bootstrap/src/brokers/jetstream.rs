@@ -31,7 +31,7 @@ impl JetStreamBroker {
 }
 
 fn shared_destinations(profile: &Profile) -> Vec<String> {
-    let names = profile.destinations.iter().map(|one| one.id.to_string());
+    let names = profile.destinations.iter().map(|destination| destination.id.to_string());
     names.filter(|name| profile.shares_topic(name)).collect()
 }
 
@@ -88,7 +88,7 @@ pub(crate) async fn partitions(
         "nothing was published: CDC publishes this database's events, and it cannot send to JetStream; cut over to \
          polling first"
     );
-    let destinations = profile.destinations.iter().map(|one| &one.id);
+    let destinations = profile.destinations.iter().map(|destination| &destination.id);
     if !offline {
         let (probe, _) = probe(profile).await.context("nothing was published")?;
         for destination in destinations.clone() {

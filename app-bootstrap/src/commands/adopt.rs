@@ -142,7 +142,9 @@ fn files(profile: &Profile) -> AdoptFiles {
     AdoptFiles {
         profile: profile.file.clone(),
         contracts: profile.contracts.clone(),
-        destinations: destinations.map(|one| (one.id.to_string(), one.topic.clone())).collect(),
+        destinations: destinations
+            .map(|destination| (destination.id.to_string(), destination.topic.clone()))
+            .collect(),
     }
 }
 

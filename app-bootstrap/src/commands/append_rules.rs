@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 pub(super) fn configured(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<AppendRules> {
     let refuses =
         |id: &str| profile.find(keys::DESTINATION_UNVALIDATED_PAYLOADS.of(id)) == Some("refuse");
-    let destinations = profile.destinations.iter().map(|one| one.id.as_str());
+    let destinations = profile.destinations.iter().map(|destination| destination.id.as_str());
     let rules = AppendRules {
         requires_sequence: contracts::required_sequences(&profile.contracts, contracts)?,
         requires_validation: destinations.map(|id| (id.to_owned(), refuses(id))).collect(),
     };
-    for one in contracts.iter().filter(|one| one.id.as_str().starts_with(CONTRACT_PREFIX)) {
+    for one in contracts.iter().filter(|contract| contract.id.as_str().starts_with(CONTRACT_PREFIX))
+    {
         let key = (one.id.to_string(), one.version.value());
         let destination = &one.destination;
         anyhow::ensure!(

@@ -126,14 +126,15 @@ pub(super) fn grouped(root: Command) -> Command {
     commands.retain(|command| !command.is_hide_set());
     commands.sort_by_key(|command| place(command));
     // clap aligns and wraps the whole list, and the headings are inserted afterwards.
-    let ordered = commands.iter().enumerate().map(|(order, &one)| one.clone().display_order(order));
+    let ordered =
+        commands.iter().enumerate().map(|(order, &command)| command.clone().display_order(order));
     let mut list = Command::new("")
         .subcommands(ordered)
         .disable_help_subcommand(true)
         .max_term_width(WIDTH)
         .help_template("{subcommands}");
     let mut text = format!("\n{}", list.render_help());
-    for group in commands.chunk_by(|one, next| place(one).0 == place(next).0) {
+    for group in commands.chunk_by(|command, next| place(command).0 == place(next).0) {
         let first = format!("\n  {}", group[0].get_name());
         let heading = GROUPS[place(group[0]).0].0;
         text = text.replacen(&first, &format!("\n\n{heading}:{first}"), 1);

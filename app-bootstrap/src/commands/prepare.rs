@@ -58,7 +58,8 @@ async fn grant_roles(profile: &Profile, owner: &PostgresStore) -> anyhow::Result
     for ((key, url), roles) in preflight::database_users(profile) {
         let grantee = database::open(profile, key, url)?;
         let granted = grantee.fitness().await?.roles;
-        for role in roles.into_iter().filter(|role| !granted.iter().any(|one| one == role)) {
+        for role in roles.into_iter().filter(|role| !granted.iter().any(|granted| granted == role))
+        {
             let user = owner.grant_role(role, &grantee).await.with_context(|| {
                 format!(
                     "nothing was published, \

@@ -24,7 +24,7 @@ pub(crate) fn project(profile: &Profile) -> Project<'_> {
     Project {
         profile: &profile.file,
         contracts: &profile.contracts,
-        destinations: profile.destinations.iter().map(|one| &one.id).collect(),
+        destinations: profile.destinations.iter().map(|destination| &destination.id).collect(),
         development: profile.environment == Environment::Development,
     }
 }
@@ -63,10 +63,10 @@ pub(crate) async fn publish(
         }
     }
     note_unused(store, contracts).await?;
-    let bindings = publication.destinations.into_iter().map(|one| Binding {
-        destination: one.name,
-        topic: one.topic,
-        partitions: one.partitions,
+    let bindings = publication.destinations.into_iter().map(|destination| Binding {
+        destination: destination.name,
+        topic: destination.topic,
+        partitions: destination.partitions,
     });
     Ok(bindings.collect())
 }
@@ -138,14 +138,14 @@ pub(crate) async fn prepare(
                 "nothing was published, because the topics' partition counts cannot be read",
             )?,
     };
-    let destination = |one: &config::Destination| {
+    let destination = |destination: &config::Destination| {
         anyhow::Ok(Destination {
-            name: one.id.to_string(),
-            topic: one.topic.clone(),
-            partitions: *partitions
-                .get(&one.id)
-                .with_context(|| format!("Kafka returned no metadata for topic {}", one.topic))?,
-            maximum_payload_bytes: i32::try_from(one.record_bytes - RECORD_OVERHEAD)?,
+            name: destination.id.to_string(),
+            topic: destination.topic.clone(),
+            partitions: *partitions.get(&destination.id).with_context(|| {
+                format!("Kafka returned no metadata for topic {}", destination.topic)
+            })?,
+            maximum_payload_bytes: i32::try_from(destination.record_bytes - RECORD_OVERHEAD)?,
             tenants: profile.tenants,
         })
     };
@@ -166,30 +166,32 @@ async fn offline_partitions(
     store: &PostgresStore,
 ) -> Result<BTreeMap<LogicalDestinationId, i32>, StoreError> {
     let bound = store.destinations().await?;
-    let count = |one: &config::Destination| {
-        let same = |bound: &&Destination| bound.name == one.id.as_str() && bound.topic == one.topic;
-        (one.id.clone(), bound.iter().find(same).map_or(1, |bound| bound.partitions))
+    let count = |destination: &config::Destination| {
+        let same = |bound: &&Destination| {
+            bound.name == destination.id.as_str() && bound.topic == destination.topic
+        };
+        (destination.id.clone(), bound.iter().find(same).map_or(1, |bound| bound.partitions))
     };
     Ok(profile.destinations.iter().map(count).collect())
 }
 
 /// The wire settings of the profile's destinations and of the contracts, which are read from the contract folder.
 fn formats(profile: &Profile, contracts: &[Contract]) -> anyhow::Result<Formats> {
-    let destinations = profile.destinations.iter().map(|one| one.id.as_str());
+    let destinations = profile.destinations.iter().map(|destination| destination.id.as_str());
     let formats = Formats {
         destinations: destinations
             .map(|id| (id.to_owned(), profile.destination_format(id)))
             .collect(),
         contracts: contracts::formats(&profile.contracts, contracts)?,
     };
-    for one in contracts {
-        let format = &formats.contracts[&(one.id.to_string(), one.version.value())];
-        let destination = &one.destination;
+    for contract in contracts {
+        let format = &formats.contracts[&(contract.id.to_string(), contract.version.value())];
+        let destination = &contract.destination;
         anyhow::ensure!(
             !format.tombstone || profile.allows_compaction(destination.as_str()),
             "{} is a tombstone contract, whose null values can delete data downstream; set \
              destinations.{destination}.compaction = \"allowed\" to publish it",
-            one.stem()
+            contract.stem()
         );
     }
     Ok(formats)
@@ -201,15 +203,15 @@ pub(crate) async fn unpublished_formats(
     store: &PostgresStore,
 ) -> Result<Vec<String>, StoreError> {
     let published = store.destination_formats().await?;
-    let differences = profile.destinations.iter().filter_map(|one| {
-        let wanted = profile.destination_format(one.id.as_str());
-        let published = published.get(one.id.as_str())?;
+    let differences = profile.destinations.iter().filter_map(|destination| {
+        let wanted = profile.destination_format(destination.id.as_str());
+        let published = published.get(destination.id.as_str())?;
         (wanted != *published).then(|| {
             format!(
                 "{} has format {} and key {} in the profile, \
                  but is published with {} and {}; run `countersign \
                  contracts publish`",
-                one.id,
+                destination.id,
                 wanted.format.as_str(),
                 wanted.key.as_str(),
                 published.format.as_str(),

@@ -94,7 +94,7 @@ fn original_json_schema(profile: &Profile, add: &AddContract) -> Option<Registry
         let mut earlier = contracts::load(&profile.contracts).ok()?.into_iter();
         Some(
             earlier
-                .find(|one| Some(one.id.as_str()) == add.name.as_deref())?
+                .find(|contract| Some(contract.id.as_str()) == add.name.as_deref())?
                 .destination
                 .to_string(),
         )
@@ -130,51 +130,55 @@ pub(super) async fn options(
     let pins = store.schema_pins().await?;
     let mut registrations = registrations(profile, contracts)?;
     // The registry checks each version against the earlier ones.
-    registrations.sort_by_key(|one| one.contract.version.value());
-    for mut one in registrations {
-        let pin = one.pin_in(&pins);
+    registrations.sort_by_key(|registration| registration.contract.version.value());
+    for mut registration in registrations {
+        let pin = registration.pin_in(&pins);
         let registers = mode == PublishMode::Register;
         ensure!(
-            pin.is_none_or(|pin| is_same_text(&pin.schema, &one.schema)
+            pin.is_none_or(|pin| is_same_text(&pin.schema, &registration.schema)
                 && (&pin.schema.message, &pin.schema.references)
-                    == (&one.schema.message, &one.schema.references)),
+                    == (&registration.schema.message, &registration.schema.references)),
             "{} is already published with another registry schema; publish the change as a new version",
-            one.contract.stem()
+            registration.contract.stem()
         );
         if mode == PublishMode::Offline || pin.is_some() && !registers {
             continue;
         }
         let registry = client(profile)?;
-        let found = registry.id_and_rules(&one.subject, &one.schema, registers);
-        let advise = |error: Error| match withdrawal_advice(&profile.contracts, one.contract) {
-            Some(advice) if pin.is_none() => anyhow!("{error:#}\n{advice}"),
-            _ => error,
-        };
+        let found = registry.id_and_rules(&registration.subject, &registration.schema, registers);
+        let advise =
+            |error: Error| match withdrawal_advice(&profile.contracts, registration.contract) {
+                Some(advice) if pin.is_none() => anyhow!("{error:#}\n{advice}"),
+                _ => error,
+            };
         let (id, rules) = found.await.map_err(|error| match error {
-            RegistryError::Rejected(_) => advise(one.failure(&error)),
-            _ => one.failure(&error),
+            RegistryError::Rejected(_) => advise(registration.failure(&error)),
+            _ => registration.failure(&error),
         })?;
         match pin {
-            None => refuse_rules(&one.subject, &rules)
+            None => refuse_rules(&registration.subject, &rules)
                 .context("nothing was published")
                 .map_err(advise)?,
             Some(pin) => ensure!(
                 pin.id == id || pinned_rules(&registry, pin).await?.is_some(),
                 "nothing was published. {} is sent with schema id {}, but this registry has its schema as id {id}. \
                  Import the schema under its former id, or publish a new contract version and remove the files of this one",
-                one.contract.stem(),
+                registration.contract.stem(),
                 pin.id
             ),
         }
         if registers {
-            let stem = one.contract.stem();
+            let stem = registration.contract.stem();
             let id = pin.map_or(id, |pin| pin.id);
-            print_line(format_args!("{stem} has schema id {id} under subject {}", one.subject))?;
+            print_line(format_args!(
+                "{stem} has schema id {id} under subject {}",
+                registration.subject
+            ))?;
         }
         if pin.is_none() {
-            one.schema.subject = Some(one.subject);
-            let destination = options.entry(one.contract.destination.to_string());
-            let pin = SchemaPin::new(key(one.contract), id, one.schema);
+            registration.schema.subject = Some(registration.subject);
+            let destination = options.entry(registration.contract.destination.to_string());
+            let pin = SchemaPin::new(key(registration.contract), id, registration.schema);
             destination.or_default().new_pins.push(pin);
         }
     }
@@ -231,10 +235,9 @@ pub(super) fn registrations<'c>(
             continue;
         };
         let terms = contracts::formats(&profile.contracts, contracts)?;
-        for contract in contracts
-            .iter()
-            .filter(|one| one.destination == destination.id && !terms[&key(one)].tombstone)
-        {
+        for contract in contracts.iter().filter(|contract| {
+            contract.destination == destination.id && !terms[&key(contract)].tombstone
+        }) {
             let schema = match contracts::registry_schema(&profile.contracts, contract)? {
                 Some(schema) if schema.schema_type == wanted => schema,
                 _ if wanted == SchemaType::Json => {

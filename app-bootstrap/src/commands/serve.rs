@@ -109,7 +109,10 @@ async fn serve(profile: &Profile, nats: Option<&NatsMetrics>, host: &Host) -> an
     // The health probe triggers a reload when it finds a destination that was added to the profile after startup.
     let new_destinations = Some(NewDestinations::new(&reloader));
     runtime.spawn_health_probe(broker.clone(), descriptor.clone(), new_destinations);
-    let topics = profile.destinations.iter().map(|one| (one.id.clone(), one.topic.clone()));
+    let topics = profile
+        .destinations
+        .iter()
+        .map(|destination| (destination.id.clone(), destination.topic.clone()));
     let producer = traces.sending(broker.clone().producer(), topics.collect());
     let contracts = Arc::new(PublishedContracts::from_catalog(stores.relay.clone()));
     tracing::info!(worker = runtime.worker, tuple = capabilities.tuple_id, "relay started");

@@ -32,7 +32,7 @@ impl Profile {
             record_bytes: self
                 .destinations
                 .iter()
-                .map(|one| one.record_bytes)
+                .map(|destination| destination.record_bytes)
                 .max()
                 .unwrap_or_default(),
             policy: Policy {

@@ -25,7 +25,7 @@ impl Profile {
             options.normalizes_request_ids = self.find(keys::REQUEST_IDS) == Some("normalize");
             (name.to_owned(), options)
         };
-        self.destinations.iter().map(|one| entry(one.id.as_str())).collect()
+        self.destinations.iter().map(|destination| entry(destination.id.as_str())).collect()
     }
 
     pub(crate) fn partitioner(&self, destination: &str) -> Partitioner {

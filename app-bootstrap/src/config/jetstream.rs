@@ -65,13 +65,13 @@ impl Profile {
     pub(crate) fn stream_bindings(&self) -> Bindings {
         let index = Index::new(&self.settings);
         let values = Values(&index);
-        let bindings = self.destinations.iter().filter_map(|one| {
-            let id = one.id.as_str();
-            let target = StreamSubject::parse(&one.topic)?;
+        let bindings = self.destinations.iter().filter_map(|destination| {
+            let id = destination.id.as_str();
+            let target = StreamSubject::parse(&destination.topic)?;
             let binding = Binding {
                 stream: target.stream.to_owned(),
                 subject: target.subject.to_owned(),
-                message_bytes: one.record_bytes as usize,
+                message_bytes: destination.record_bytes as usize,
                 minimum_retention: values.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
                 minimum_replicas: values.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
                 advised_replicas: match self.environment {
@@ -79,7 +79,7 @@ impl Profile {
                     Environment::Development => 1,
                 },
             };
-            Some((one.id.clone(), binding))
+            Some((destination.id.clone(), binding))
         });
         bindings.collect()
     }
@@ -105,7 +105,7 @@ impl Profile {
 
 /// The destinations that have a `stream` or a `subject`, even an invalid one.
 pub(super) fn destinations(values: Values<'_>) -> BTreeSet<&str> {
-    let written = values.0.all().iter().filter(|one| one.line.is_some());
+    let written = values.0.all().iter().filter(|setting| setting.line.is_some());
     written
         .filter_map(|setting| {
             let stream = keys::DESTINATION_STREAM.entry_in(&setting.name);
@@ -134,7 +134,7 @@ pub(super) fn replace_kafka_defaults(settings: &mut Vec<Setting>, problems: &mut
             || keys::KAFKA_BROKERS.matches(&problem.key) && !streams.is_empty();
         problem.line.is_some() || !is_replaced
     });
-    for setting in settings.iter_mut().filter(|one| one.line.is_none()) {
+    for setting in settings.iter_mut().filter(|setting| setting.line.is_none()) {
         if is_stream(keys::DESTINATION_RECORD_BYTES.entry_in(&setting.name)) {
             setting.value = Some(Value::Count(DEFAULT_RECORD_BYTES));
         }

@@ -137,7 +137,7 @@ fn current_keys(old: &mut Keys, folder: &Path, notes: &mut Vec<String>) -> anyho
     for key in old.keys().cloned().collect::<Vec<_>>() {
         if let Some((destination, name)) = key.rsplit_once('.')
             && destination.starts_with("destinations.")
-            && let Some((_, to)) = RENAMED_IN_DESTINATION.iter().find(|one| one.0 == name)
+            && let Some((_, to)) = RENAMED_IN_DESTINATION.iter().find(|renamed| renamed.0 == name)
         {
             new.extend(old.remove(&key).map(|value| (format!("{destination}.{to}"), value)));
         }

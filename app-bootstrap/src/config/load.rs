@@ -126,7 +126,7 @@ fn parse_for(text: &str, file: &Path, needs: Needs<'_>) -> Result<Profile, Vec<P
     jetstream::replace_kafka_defaults(&mut settings, &mut problems);
     problems.extend(validate::profile(Values(&Index::new(&settings))));
     if let Needs::Database(url) = needs {
-        for setting in settings.iter_mut().filter(|one| keys::DATABASE.matches(&one.name)) {
+        for setting in settings.iter_mut().filter(|setting| keys::DATABASE.matches(&setting.name)) {
             setting.value = setting.value.take().or(url.cloned().map(Value::Secret));
         }
         // A problem without a line is a missing key.

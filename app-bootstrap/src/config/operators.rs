@@ -71,8 +71,9 @@ pub(super) fn check(validation: &mut Validation<'_>) {
     check_sign_in(validation);
     check_sso(validation);
     for (role, permissions) in values.each(keys::ROLE_PERMISSIONS) {
-        if permissions.iter().any(|one| Permission::from_name(one).is_none()) {
-            let all: Vec<_> = Permission::ALL.iter().map(|one| one.as_str()).collect();
+        if permissions.iter().any(|name| Permission::from_name(name).is_none()) {
+            let all: Vec<_> =
+                Permission::ALL.iter().map(|permission| permission.as_str()).collect();
             validation.reject(
                 keys::ROLE_PERMISSIONS.of(role),
                 format!("unknown permission; each entry must be one of \"{}\"", all.join("\", \"")),
@@ -80,7 +81,10 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
     }
     for (role, destinations) in values.each(keys::ROLE_DESTINATIONS) {
-        if destinations.iter().any(|one| super::jetstream::topic(values, one).is_none()) {
+        if destinations
+            .iter()
+            .any(|destination| super::jetstream::topic(values, destination).is_none())
+        {
             validation.reject(
                 keys::ROLE_DESTINATIONS.of(role),
                 "unknown destination; each entry must be one of the profile's destinations",
@@ -88,7 +92,9 @@ pub(super) fn check(validation: &mut Validation<'_>) {
         }
     }
     for (role, tenants) in values.each(keys::ROLE_TENANTS) {
-        if let Some(error) = tenants.iter().find_map(|one| TenantId::parse(one.as_str()).err()) {
+        if let Some(error) =
+            tenants.iter().find_map(|tenant| TenantId::parse(tenant.as_str()).err())
+        {
             validation.reject(keys::ROLE_TENANTS.of(role), error);
         }
     }
@@ -202,14 +208,15 @@ impl Profile {
 fn role(values: Values<'_>, name: &str) -> Role {
     let permissions = values.get(keys::ROLE_PERMISSIONS.of(name)).iter();
     Role {
-        permissions: permissions.filter_map(|one| Permission::from_name(one)).collect(),
+        permissions: permissions.filter_map(|name| Permission::from_name(name)).collect(),
         destinations: values.find(keys::ROLE_DESTINATIONS.of(name)).map_or(Reach::All, |names| {
-            let ids = names.iter().filter_map(|one| LogicalDestinationId::parse(one.as_str()).ok());
+            let ids =
+                names.iter().filter_map(|name| LogicalDestinationId::parse(name.as_str()).ok());
             Reach::Only(ids.collect())
         }),
         tenants: values.find(keys::ROLE_TENANTS.of(name)).map_or(Reach::All, |names| {
-            let ids = names.iter().filter_map(|one| TenantId::parse(one.as_str()).ok());
-            Reach::Only(ids.map(|one| TenantScope::of(&one)).collect())
+            let ids = names.iter().filter_map(|name| TenantId::parse(name.as_str()).ok());
+            Reach::Only(ids.map(|id| TenantScope::of(&id)).collect())
         }),
     }
 }

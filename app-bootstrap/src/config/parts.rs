@@ -91,7 +91,9 @@ impl Profile {
             vec![Part::Database, Part::OperatorDatabase, Part::Destinations, self.broker_part()];
         parts.extend(self.connect_endpoint().map(|_| Part::Connect));
         let subscriptions = self.subscriptions.iter();
-        parts.extend(subscriptions.map(|one| Part::Webhook(one.consumer.to_string())));
+        parts.extend(
+            subscriptions.map(|subscription| Part::Webhook(subscription.consumer.to_string())),
+        );
         parts
     }
 
@@ -131,7 +133,8 @@ impl Profile {
                 Part::Nats | Part::Connect => {}
                 Part::Webhook(name) => {
                     let mut own = profile.subscriptions.iter_mut();
-                    if let Some(own) = own.find(|one| one.consumer.as_str() == name)
+                    if let Some(own) =
+                        own.find(|subscription| subscription.consumer.as_str() == name)
                         && let Some(newer) = newer.subscription(name)
                     {
                         own.url.clone_from(&newer.url);
@@ -159,11 +162,12 @@ impl Profile {
             let own = this
                 .subscriptions
                 .iter()
-                .map(|one| one.consumer.as_str())
+                .map(|subscription| subscription.consumer.as_str())
                 .filter(|name| that.subscription(name).is_none());
             let tables = Vec::from_iter(own.map(|name| format!("subscriptions.{name}.")));
-            let values =
-                BTreeMap::from_iter(that.settings.iter().map(|one| (&one.name, &one.value)));
+            let values = BTreeMap::from_iter(
+                that.settings.iter().map(|setting| (&setting.name, &setting.value)),
+            );
             for Setting { name, value, .. } in &this.settings {
                 if value.is_some() && values.get(name) != Some(&value) {
                     let table = tables.iter().find(|table| name.starts_with(*table));
@@ -177,7 +181,7 @@ impl Profile {
     }
 
     pub(crate) fn subscription(&self, name: &str) -> Option<&super::Subscription> {
-        self.subscriptions.iter().find(|one| one.consumer.as_str() == name)
+        self.subscriptions.iter().find(|subscription| subscription.consumer.as_str() == name)
     }
 }
 

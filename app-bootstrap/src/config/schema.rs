@@ -208,7 +208,7 @@ impl Key {
         })?;
         match &value {
             Value::Texts(delays)
-                if self.is_schedule() && delays.iter().any(|one| delay(one).is_none()) =>
+                if self.is_schedule() && delays.iter().any(|value| delay(value).is_none()) =>
             {
                 Err(self.allowed())
             }

@@ -16,14 +16,13 @@ impl Profile {
 
     /// The declared, unverified settings by topic and then by Kafka's name for the setting.
     pub fn declared_settings(&self) -> BTreeMap<String, BTreeMap<String, String>> {
-        let destinations = self
-            .destinations
-            .iter()
-            .map(|one| (&one.topic, format!("destinations.{}.declared", one.id)));
-        let dead_letters = self.subscriptions.iter().filter_map(|one| {
+        let destinations = self.destinations.iter().map(|destination| {
+            (&destination.topic, format!("destinations.{}.declared", destination.id))
+        });
+        let dead_letters = self.subscriptions.iter().filter_map(|subscription| {
             Some((
-                one.dead_letter_topic.as_ref()?,
-                format!("subscriptions.{}.dead-letter-declared", one.consumer),
+                subscription.dead_letter_topic.as_ref()?,
+                format!("subscriptions.{}.dead-letter-declared", subscription.consumer),
             ))
         });
         let mut declared = BTreeMap::<_, BTreeMap<_, _>>::new();
@@ -63,9 +62,12 @@ impl Profile {
         options.session_timeout = Some(self.get(keys::KAFKA_SESSION_TIMEOUT));
         options.consumer_memory = usize::try_from(self.consumer_memory()).ok();
         options.declared_settings = self.declared_settings();
-        let compactable =
-            self.destinations.iter().filter(|one| self.allows_compaction(one.id.as_str()));
-        options.compactable_topics = compactable.map(|one| one.topic.clone()).collect();
+        let compactable = self
+            .destinations
+            .iter()
+            .filter(|destination| self.allows_compaction(destination.id.as_str()));
+        options.compactable_topics =
+            compactable.map(|destination| destination.topic.clone()).collect();
         options.durability = self.durability();
         options
     }
@@ -82,15 +84,15 @@ impl Profile {
         let dead_letters = self
             .subscriptions
             .iter()
-            .filter_map(|one| Some((one.dead_letter_topic.clone()?, default)));
-        let destinations = self.destinations.iter().map(|one| {
-            let id = one.id.as_str();
+            .filter_map(|subscription| Some((subscription.dead_letter_topic.clone()?, default)));
+        let destinations = self.destinations.iter().map(|destination| {
+            let id = destination.id.as_str();
             let durability = Durability {
                 minimum_retention: self.find(keys::DESTINATION_MINIMUM_RETENTION.of(id)),
                 minimum_replicas: self.find(keys::DESTINATION_MINIMUM_REPLICATION_FACTOR.of(id)),
                 ..default
             };
-            (one.topic.clone(), durability)
+            (destination.topic.clone(), durability)
         });
         dead_letters.chain(destinations).collect()
     }

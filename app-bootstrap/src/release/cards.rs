@@ -83,13 +83,13 @@ impl Tuple {
             selected.insert("external-topic-declared.v1");
         }
         let mut destinations = profile.destinations.iter();
-        if destinations.any(|one| profile.allows_compaction(one.id.as_str())) {
+        if destinations.any(|destination| profile.allows_compaction(destination.id.as_str())) {
             selected.insert("external-topic-compacted.v1");
         }
         let mut formats = profile
             .destinations
             .iter()
-            .map(|one| profile.destination_format(one.id.as_str()).format);
+            .map(|destination| profile.destination_format(destination.id.as_str()).format);
         if profile.find(crate::config::keys::REGISTRY_URL).is_some()
             || formats.any(|format| format.schema_type().is_some())
         {
@@ -297,7 +297,8 @@ mod tests {
     /// The tuple's cards as declared, before any promotion.
     fn declared_cards(tuple: &Tuple) -> Vec<Card> {
         let written = written().into_iter();
-        let of = |card: &Card| tuple.cards.iter().any(|one| one.card_id == card.card_id);
+        let of =
+            |card: &Card| tuple.cards.iter().any(|candidate| candidate.card_id == card.card_id);
         written.filter(of).collect()
     }
 

@@ -155,15 +155,15 @@ pub(crate) fn operator_url(profile: &Profile) -> (&'static str, &Secret) {
 /// Rejects a profile whose topics differ from the published ones, because it would send events to the wrong topic.
 pub(crate) fn check_topics(profile: &Profile, published: &[Destination]) -> anyhow::Result<()> {
     let find = |id: &str| published.iter().find(|destination| destination.name == id);
-    let errors = profile.destinations.iter().filter_map(|one| {
-        let topic = &find(one.id.as_str())?.topic;
-        (*topic != one.topic).then(|| {
+    let errors = profile.destinations.iter().filter_map(|destination| {
+        let topic = &find(destination.id.as_str())?.topic;
+        (*topic != destination.topic).then(|| {
             let key = if profile.uses_jetstream() { "stream/subject" } else { "topic" };
             format!(
                 "destinations.{}.{key} is {}, \
                  but the database binds this destination to {topic}; correct the \
                  profile, or run `countersign contracts publish` to switch topics",
-                one.id, one.topic
+                destination.id, destination.topic
             )
         })
     });

@@ -280,7 +280,7 @@ impl NewDestinations {
 
     fn is_in_file(&self, destination: &str) -> bool {
         config::load(&self.file).is_ok_and(|profile| {
-            profile.destinations.iter().any(|one| one.id.as_str() == destination)
+            profile.destinations.iter().any(|entry| entry.id.as_str() == destination)
         })
     }
 }

@@ -20,8 +20,10 @@ pub(crate) async fn report(store: Arc<PostgresStore>, broker: Arc<dyn ManagedBro
             && let Ok(published) = store.destinations().await
         {
             for (id, count) in changed {
-                let destination = published.iter().find(|one| one.name == id.as_str());
-                if let Some(one) = destination.filter(|one| one.partitions < count) {
+                let destination =
+                    published.iter().find(|destination| destination.name == id.as_str());
+                if let Some(one) = destination.filter(|destination| destination.partitions < count)
+                {
                     tracing::info!(
                         destination = id.as_str(),
                         "events go to only {} of the {count} partitions of topic {}; to use them all, run \

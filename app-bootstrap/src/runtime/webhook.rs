@@ -72,8 +72,9 @@ pub(crate) fn unknown(
     if profile.is_external(subscription) {
         return None;
     }
-    let topic = published.iter().filter(|one| one.destination == subscription.destination);
-    let known: BTreeSet<_> = topic.map(|one| one.name.as_str()).collect();
+    let topic =
+        published.iter().filter(|contract| contract.destination == subscription.destination);
+    let known: BTreeSet<_> = topic.map(|topic| topic.name.as_str()).collect();
     let mapping = profile.mapping(subscription);
     let named =
         subscription.contracts.iter().filter(|name| mapping.contracts().all(|(id, _)| id != *name));

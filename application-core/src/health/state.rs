@@ -340,7 +340,7 @@ impl HealthState {
         reasons: &[Reason],
     ) -> BTreeMap<Role, bool> {
         let update = |role: Role| {
-            let stopped = reasons.iter().any(|one| one.finding.stops.contains(&role));
+            let stopped = reasons.iter().any(|reason| reason.finding.stops.contains(&role));
             let readiness = self.readiness.entry(role).or_default();
             (role, readiness.update(self.started && !stopped, now, self.debounce))
         };
@@ -357,7 +357,7 @@ impl HealthState {
         let before = std::mem::take(&mut self.logged);
         let reasons = self.reasons(now);
         self.update_readiness(now, &reasons);
-        if reasons.iter().all(|one| one.finding.code != STORE_UNAVAILABLE) {
+        if reasons.iter().all(|reason| reason.finding.code != STORE_UNAVAILABLE) {
             lines.extend(self.progress.take_log_lines().into_iter().map(LogEntry::from));
         }
         for Reason { finding, since, .. } in reasons {

@@ -50,7 +50,7 @@ impl SubscriptionHealth {
             Some(_) => Some(self.pause()),
             None => self.failures(),
         };
-        let incidents = self.incidents.iter().filter_map(|one| self.incident(one));
+        let incidents = self.incidents.iter().filter_map(|incident| self.incident(incident));
         let finding = |(code, text)| Finding {
             code,
             about: About::Subscription(self.name.clone()),
@@ -66,7 +66,7 @@ impl SubscriptionHealth {
     }
 
     fn pause(&self) -> (&'static str, String) {
-        let is_confirmed = self.reports.iter().all(|one| one.as_deref() == Some(PAUSED));
+        let is_confirmed = self.reports.iter().all(|reason| reason.as_deref() == Some(PAUSED));
         let fact = if is_confirmed {
             "an operator has paused this subscription"
         } else {

@@ -58,7 +58,7 @@ impl Received {
         let record = &self.record;
         let id = self.event_id.as_str();
         let position = format!("/{}/{}", record.partition, record.offset);
-        let origin = record.captured().and_then(|one| one.header(ORIGIN_HEADER));
+        let origin = record.captured().and_then(|record| record.header(ORIGIN_HEADER));
         origin.is_some_and(|origin| {
             origin.ends_with(position.as_bytes())
                 && (id.as_bytes() == origin || id == Sha256Digest::of(origin).to_hex())

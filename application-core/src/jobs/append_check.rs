@@ -13,7 +13,8 @@ impl BackgroundJobs {
         loop {
             if let Some(mut obstacles) = job.check(store.append_obstacles().await) {
                 if self.health.only_consumes.load(Ordering::Relaxed) {
-                    obstacles.retain(|one| !matches!(one, AppendObstacle::NothingPublished));
+                    obstacles
+                        .retain(|obstacle| !matches!(obstacle, AppendObstacle::NothingPublished));
                 }
                 let findings = obstacles.iter().map(AppendObstacle::finding);
                 self.health.set_findings("appends", findings.collect());

@@ -90,7 +90,7 @@ pub(crate) fn narrowed<T: Ord + Clone>(reach: &Reach<T>, wanted: Option<Vec<T>>)
         (Reach::All, wanted) => wanted,
         (Reach::Only(some), None) => Some(some.iter().cloned().collect()),
         (reach, Some(mut wanted)) => {
-            wanted.retain(|one| reach.covers(one));
+            wanted.retain(|name| reach.covers(name));
             Some(wanted)
         }
     }

@@ -120,8 +120,10 @@ fn approval(row: &AuditRow, given: &[AuditRow]) -> Option<Approval> {
     let subject = approved_subject(row);
     let approver = given
         .iter()
-        .find(|one| one.number < row.number && Some(one.entry.subject.as_str()) == subject)
-        .map(|one| &one.entry.operator);
+        .find(|approval| {
+            approval.number < row.number && Some(approval.entry.subject.as_str()) == subject
+        })
+        .map(|approval| &approval.entry.operator);
     let approved_by =
         approver.filter(|name| is_second_operator(&entry.operator, Some(name.as_str())));
     let typed = entry.approval.as_ref().filter(|text| Some(*text) != approver);

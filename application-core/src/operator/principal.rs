@@ -30,7 +30,7 @@ impl<T: Ord + Clone> Reach<T> {
         match (self, wanted) {
             (Self::All, _) => true,
             (Self::Only(_), None) => false,
-            (some, Some(wanted)) => wanted.iter().all(|one| some.covers(one)),
+            (some, Some(wanted)) => wanted.iter().all(|name| some.covers(name)),
         }
     }
 

@@ -22,7 +22,7 @@ impl Operators {
         filter.destinations = narrowed(&who.destinations, None)
             .map(|all| all.iter().map(ToString::to_string).collect());
         filter.tenants = narrowed(&who.tenants, None)
-            .map(|all| all.iter().map(|one| one.as_str().to_owned()).collect());
+            .map(|all| all.iter().map(|name| name.as_str().to_owned()).collect());
         Ok(match self.view.schedule() {
             Some(schedule) => schedule.find(&filter, limit).await?,
             None => SchedulePage::default(),

@@ -50,7 +50,7 @@ impl Cadence {
         let mut sorted = Vec::from(self.samples.clone());
         sorted.sort_unstable();
         // The median alone would keep the long tick for two seconds after the load has ended.
-        let latest = self.samples.iter().take(2).fold(took, |slowest, one| slowest.max(*one));
+        let latest = self.samples.iter().take(2).fold(took, |slowest, sample| slowest.max(*sample));
         let typical = sorted[(sorted.len() - 1) / 2].min(latest);
         // Network jitter grows with distance.
         let margin = SLOW_MARGIN.max(sorted[0] * 3 / 4);

@@ -249,7 +249,7 @@ impl<'r> Worker<'r> {
             let new = || ActiveLane::new(lane, self.relay.settings.limits);
             self.lanes.entry(id).or_insert_with(new);
         }
-        let lanes: Vec<_> = self.lanes.values().map(|one| one.lane.clone()).collect();
+        let lanes: Vec<_> = self.lanes.values().map(|leased| leased.lane.clone()).collect();
         // An empty assignment is reported too: a worker without lanes is healthy.
         if self.reported_lanes.as_ref() != Some(&lanes) {
             self.reported_lanes = Some(lanes.clone());

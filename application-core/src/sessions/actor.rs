@@ -157,7 +157,7 @@ impl Actors {
         let actor = self
             .actors
             .iter()
-            .find(|one| *one.id() == session.actor && one.profile() == session.profile);
+            .find(|actor| *actor.id() == session.actor && actor.profile() == session.profile);
         let actor = &**actor.ok_or(Refusal::NotFound)?;
         authorize(actor, principal, &session.id, stored.creator.as_ref()).await?;
         Ok(actor)

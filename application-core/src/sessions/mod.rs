@@ -97,7 +97,7 @@ impl Host {
         let sessions = sessions.into_iter();
         Self {
             store,
-            sessions: sessions.map(|one| (one.0.id.clone(), one)).collect(),
+            sessions: sessions.map(|session| (session.0.id.clone(), session)).collect(),
             actors: None,
         }
     }

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 pub(super) fn encode(principal: &Principal) -> String {
-    let permissions: Vec<_> = principal.permissions.iter().map(|one| one.as_str()).collect();
+    let permissions: Vec<_> =
+        principal.permissions.iter().map(|permission| permission.as_str()).collect();
     json!({
         "name": principal.name.as_str(),
         "permissions": permissions,

@@ -168,7 +168,7 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             format_args!("outbox unpause {only} {WHY}"),
             "once the reason for the pause is gone",
         )],
-        "FROZEN" if !snapshot.cutover.as_ref().is_some_and(|one| one.frozen) => vec![step(
+        "FROZEN" if !snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen) => vec![step(
             format_args!("outbox unfreeze {WHY}"),
             "once the reason for the freeze is gone",
         )],
@@ -177,7 +177,10 @@ pub(super) fn steps(finding: &ReportedFinding, snapshot: &Snapshot) -> Vec<Step>
             vec![step(format_args!("inbox list {only}"), "lists them with their reasons")]
         }
         "SUBSCRIPTION_FAILING"
-            if snapshot.health.iter().any(|one| one.name == name && one.has_held_keys()) =>
+            if snapshot
+                .health
+                .iter()
+                .any(|subscription| subscription.name == name && subscription.has_held_keys()) =>
         {
             vec![
                 step(
@@ -238,9 +241,10 @@ fn is_about_jetstream(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
         .inventory
         .destinations
         .iter()
-        .filter(|one| named.is_none_or(|name| *name == one.name))
+        .filter(|destination| named.is_none_or(|name| *name == destination.name))
         .peekable();
-    affected.peek().is_some() && affected.all(|one| StreamSubject::parse(&one.topic).is_some())
+    affected.peek().is_some()
+        && affected.all(|destination| StreamSubject::parse(&destination.topic).is_some())
 }
 
 /// The steps to create a missing topic. If it existed, a pause keeps new events behind the republished ones.
@@ -250,7 +254,7 @@ fn restore_topic(finding: &ReportedFinding, snapshot: &Snapshot) -> Option<Vec<S
         .inventory
         .destinations
         .iter()
-        .find(|one| Some(&one.name) == finding.destination.as_ref())?;
+        .find(|destination| Some(&destination.name) == finding.destination.as_ref())?;
     let create = match StreamSubject::parse(&destination.topic) {
         Some(StreamSubject { stream, subject }) => Step {
             command: format!("nats stream add {stream} --subjects {subject}"),

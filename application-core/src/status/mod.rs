@@ -66,8 +66,8 @@ impl Status {
         });
         let snapshot = &mut self.snapshot;
         let inventory = &mut snapshot.deployment.inventory;
-        inventory.destinations.retain(|one| covers(&one.name));
-        inventory.contracts.retain(|one| covers(&one.destination));
+        inventory.destinations.retain(|destination| covers(&destination.name));
+        inventory.contracts.retain(|contract| covers(&contract.destination));
         for relay in &mut inventory.relays {
             relay.destinations.retain(covers);
         }

@@ -60,11 +60,11 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
     let relays = &snapshot.deployment.inventory.relays;
     let mut reported = local;
     reported.extend(relays.iter().flat_map(|relay| relay.findings.clone()));
-    let current = reported.iter().filter(|one| !DERIVED.contains(&&*one.code));
+    let current = reported.iter().filter(|finding| !DERIVED.contains(&&*finding.code));
     let mut findings: Vec<ReportedFinding> = Vec::new();
     for mut finding in current.cloned().chain(derived(snapshot)) {
-        let ages = reported.iter().filter(|one| one.is_same(&finding));
-        finding.seconds = ages.fold(finding.seconds, |age, one| age.max(one.seconds));
+        let ages = reported.iter().filter(|earlier| earlier.is_same(&finding));
+        finding.seconds = ages.fold(finding.seconds, |age, finding| age.max(finding.seconds));
         if !findings.iter().any(|known| known.is_same(&finding)) {
             findings.push(finding);
         }
@@ -73,7 +73,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
         summary: advice::summary(finding, snapshot),
         next: advice::steps(finding, snapshot),
         relays: (relays.iter())
-            .filter(|relay| relay.findings.iter().any(|one| one.is_same(finding)))
+            .filter(|relay| relay.findings.iter().any(|other| other.is_same(finding)))
             .map(|relay| relay.name.clone())
             .collect(),
         severity: if is_harmless(finding, snapshot) {
@@ -83,7 +83,7 @@ pub(super) fn of(snapshot: &Snapshot, local: Vec<ReportedFinding>) -> Vec<Proble
         },
         finding: finding.clone(),
     };
-    let distinct = findings.iter().filter(|one| !is_repeated(one, &findings));
+    let distinct = findings.iter().filter(|finding| !is_repeated(finding, &findings));
     let mut problems: Vec<_> = distinct.map(problem).collect();
     problems.sort_by_key(|problem| rank(&problem.finding));
     problems
@@ -97,8 +97,8 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     if snapshot.knows_relays && deployment.inventory.relays.is_empty() && !only_consumes {
         found.push(Finding::no_relay(outbox.backlog.unresolved));
     }
-    for one in &deployment.inventory.destinations {
-        found.extend(of_destination(one, snapshot));
+    for destination in &deployment.inventory.destinations {
+        found.extend(of_destination(destination, snapshot));
     }
     if outbox.in_trouble() > 0 {
         found.push(Finding::failed_events(outbox.in_trouble()));
@@ -106,13 +106,13 @@ fn derived(snapshot: &Snapshot) -> Vec<ReportedFinding> {
     found.extend(deployment.inventory.schedule_stall.as_deref().map(Finding::schedule_stalled));
     found.extend(backlog::unverified(&deployment.depth));
     if outbox.epoch.frozen {
-        let by_cutover = snapshot.cutover.as_ref().is_some_and(|one| one.frozen);
+        let by_cutover = snapshot.cutover.as_ref().is_some_and(|cutover| cutover.frozen);
         found.push(backlog::appends_frozen(by_cutover));
     }
     found.extend(outbox.fences.iter().filter_map(backlog::paused));
     for mut account in snapshot.accounts.iter().cloned() {
         // Reconciliation is expected to fall behind if no relay runs it. A missing relay has its own finding.
-        let name = account.destination.as_ref().map_or("", |one| one.as_str());
+        let name = account.destination.as_ref().map_or("", |destination| destination.as_str());
         if account.stall == Some(Stall::Behind(None)) && !is_reconciled(name, snapshot) {
             account.stall = None;
         }
@@ -152,7 +152,7 @@ fn of_destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Ve
     };
     let about = || About::Destination(id.clone());
     let depths = &snapshot.deployment.depth.destinations;
-    let pending = (depths.iter()).find(|one| one.destination == name && one.events > 0);
+    let pending = (depths.iter()).find(|depth| depth.destination == name && depth.events > 0);
     let mut found = Vec::new();
     let paused = snapshot.is_paused(name);
     let verifying = snapshot
@@ -237,15 +237,16 @@ fn is_harmless(finding: &ReportedFinding, snapshot: &Snapshot) -> bool {
     let mut subscriptions = snapshot
         .subscriptions
         .iter()
-        .filter(|one| Some(&one.consumer) == finding.subscription.as_ref());
+        .filter(|subscription| Some(&subscription.consumer) == finding.subscription.as_ref());
     match finding.code.as_str() {
         // It is shown for an hour, and reconciliation reports the events that were lost.
         "TOPIC_RECREATED" => accounts.any(|account| account.not_checked.is_none()),
         // A stopped consumer matters once an event waits for it. Its own last lag is out of date, so only
         // reconciliation can show that none does.
         "SUBSCRIPTION_UNSERVED" => {
-            subscriptions.all(|one| one.unread + one.stored == 0 && one.reason.is_none())
-                && accounts.clone().any(|account| account.not_checked.is_none())
+            subscriptions.all(|subscription| {
+                subscription.unread + subscription.stored == 0 && subscription.reason.is_none()
+            }) && accounts.clone().any(|account| account.not_checked.is_none())
                 && accounts.all(|account| account.in_transit == 0)
         }
         _ => false,

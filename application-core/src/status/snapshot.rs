@@ -42,8 +42,10 @@ impl Snapshot {
             snapshot.knows_relays = true;
             snapshot.health =
                 snapshot.readable("held records", status.subscription_health().await)?;
-            let holding = snapshot.health.iter().filter(|one| one.held > 0);
-            snapshot.held = holding.map(|one| (one.name.clone(), one.held)).collect();
+            let holding = snapshot.health.iter().filter(|subscription| subscription.held > 0);
+            snapshot.held = holding
+                .map(|subscription| (subscription.name.clone(), subscription.held))
+                .collect();
         } else {
             for hold in snapshot.readable("held records", view.holds(None, u32::MAX).await)? {
                 let consumer = hold.record.consumer.id.to_string();
@@ -98,7 +100,7 @@ impl Snapshot {
             .inventory
             .relays
             .iter()
-            .filter(move |relay| relay.destinations.iter().any(|one| one == destination))
+            .filter(move |relay| relay.destinations.iter().any(|entry| entry == destination))
     }
 
     /// Whether an operator has paused a destination, or the whole outbox.

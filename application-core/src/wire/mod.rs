@@ -230,8 +230,10 @@ impl KeySource {
 impl Formats {
     /// Describes the first setting that a store limited to plain envelopes cannot honour.
     pub fn first_non_default(&self) -> Option<String> {
-        let destination =
-            self.destinations.iter().find(|(_, one)| **one != DestinationFormat::default());
+        let destination = self
+            .destinations
+            .iter()
+            .find(|(_, destination)| **destination != DestinationFormat::default());
         if let Some((name, one)) = destination {
             let format = one.format.as_str();
             let key = one.key.as_str();
@@ -239,7 +241,8 @@ impl Formats {
                 "destination {name} has format = \"{format}\" and key = \"{key}\""
             ));
         }
-        let ((name, version), _) = self.contracts.iter().find(|(_, one)| one.tombstone)?;
+        let ((name, version), _) =
+            self.contracts.iter().find(|(_, contract)| contract.tombstone)?;
         Some(format!("contract {name} version {version} is a tombstone"))
     }
 }

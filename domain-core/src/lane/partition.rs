@@ -31,7 +31,7 @@ impl Partitioner {
 
     /// The inverse of [`Self::as_str`].
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|one| one.as_str() == name)
+        Self::ALL.iter().copied().find(|partitioner| partitioner.as_str() == name)
     }
 
     /// The partition of a record key.

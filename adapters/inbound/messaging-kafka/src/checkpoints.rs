@@ -86,7 +86,7 @@ impl Checkpoints {
     /// Whether any partition has finished records beyond its checkpoint.
     pub(crate) fn is_behind(&self, finished: &Mutex<Ownership>) -> bool {
         let updates = self.updates(finished);
-        updates.iter().any(|(_, one)| one.finished > one.previous)
+        updates.iter().any(|(_, update)| update.finished > update.previous)
     }
 
     /// Saves the finished offsets and the count of filtered records. Without any, it still verifies the checkpoints.

@@ -55,12 +55,12 @@ impl DeliveryCounts {
         if self.last_write.is_some_and(|at| now - at < SAVE_INTERVAL) {
             return None;
         }
-        let unsaved = self.minutes.iter().filter(|(_, one)| one.counted != one.saved);
-        let counts = Vec::from_iter(unsaved.map(|(number, one)| DeliveryCount {
+        let unsaved = self.minutes.iter().filter(|(_, minute)| minute.counted != minute.saved);
+        let counts = Vec::from_iter(unsaved.map(|(number, minute)| DeliveryCount {
             minute: *number,
             age: (now - self.started).saturating_sub(Duration::from_secs(number * 60)),
-            applied: one.counted.0,
-            failed: one.counted.1,
+            applied: minute.counted.0,
+            failed: minute.counted.1,
         }));
         if counts.is_empty() {
             return None;
@@ -83,7 +83,9 @@ mod tests {
     use super::*;
 
     fn totals(counts: &[DeliveryCount]) -> Vec<(u64, u64, u64, u64)> {
-        let total = |one: &DeliveryCount| (one.minute, one.age.as_secs(), one.applied, one.failed);
+        let total = |count: &DeliveryCount| {
+            (count.minute, count.age.as_secs(), count.applied, count.failed)
+        };
         counts.iter().map(total).collect()
     }
 

@@ -206,7 +206,7 @@ fn commits(
     found
         .elements()
         .iter()
-        .map(|one| one.error().map(|()| (one.partition(), commit_of(one))))
+        .map(|element| element.error().map(|()| (element.partition(), commit_of(element))))
         .collect()
 }
 

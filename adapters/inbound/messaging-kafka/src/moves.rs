@@ -162,8 +162,8 @@ impl Member {
             return Ok(false);
         };
         state.partitions.entry(0).or_default();
-        let is_reset = |one: &PartitionState| {
-            one.reset_revision > 0 && one.checkpoint.is_none() && !one.truncated
+        let is_reset = |state: &PartitionState| {
+            state.reset_revision > 0 && state.checkpoint.is_none() && !state.truncated
         };
         if state.partitions.values().all(is_reset) {
             return Ok(true);

@@ -320,7 +320,7 @@ impl Observer for ConsumerStatus {
                 if !answers.is_empty() {
                     self.state().progressed(partition);
                 }
-                let applied = answers.iter().filter(|one| **one == Answer::Applied);
+                let applied = answers.iter().filter(|answer| **answer == Answer::Applied);
                 lock(&self.deliveries).add(Instant::now(), applied.count() as u64, 0);
                 let progress = &mut self.state().progress;
                 for answer in answers {

@@ -173,7 +173,7 @@ impl Member {
         let truncated = state
             .partitions
             .iter()
-            .filter(|(_, one)| one.truncated)
+            .filter(|(_, partition)| partition.truncated)
             .map(|(partition, _)| *partition)
             .collect();
         for (partition, offsets) in
@@ -283,21 +283,23 @@ impl Member {
                 self.save_delivery_counts().await;
             }
             let state = lock(&session.state);
-            for one in &report.partitions {
-                if let Some((next, end)) = one.offsets {
-                    let saved = state.partitions.get(&one.partition);
+            for partition in &report.partitions {
+                if let Some((next, end)) = partition.offsets {
+                    let saved = state.partitions.get(&partition.partition);
                     let stored = saved.map_or(0, |saved| saved.stored);
                     let checkpoint = saved.and_then(|saved| saved.checkpoint);
                     let next = checkpoint.filter(|_| self.has_checkpoints()).unwrap_or(next);
                     // A wait for another member has its own reason and limit.
-                    let waits = lock(&session.waiting_for_peer).contains(&one.partition);
+                    let waits = lock(&session.waiting_for_peer).contains(&partition.partition);
                     self.status.measured(
-                        one.partition,
+                        partition.partition,
                         next,
                         next < end && !waits && !session.is_paused,
                     );
-                    self.status
-                        .lags(one.partition, (end - next).max(0).saturating_add_unsigned(stored));
+                    self.status.lags(
+                        partition.partition,
+                        (end - next).max(0).saturating_add_unsigned(stored),
+                    );
                 }
             }
         }

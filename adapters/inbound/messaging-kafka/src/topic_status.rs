@@ -84,7 +84,7 @@ impl ConsumerStatus {
     }
 
     pub(crate) fn checkpointed(&self, state: &TopicState) {
-        for (partition, _) in state.partitions.iter().filter(|(_, one)| one.truncated) {
+        for (partition, _) in state.partitions.iter().filter(|(_, partition)| partition.truncated) {
             self.truncated(*partition);
         }
         let text = state

@@ -113,7 +113,7 @@ pub fn add(
             let bytes =
                 library_input::SCHEMA.read(file).map_err(|error| file_error(file, error))?;
             from_schema(stem, file, &bytes, open).map_err(|Findings(found)| {
-                let located = found.iter().map(|one| format!("{}: {one}", file.display()));
+                let located = found.iter().map(|finding| format!("{}: {finding}", file.display()));
                 Findings(located.collect())
             })?
         }
@@ -289,7 +289,8 @@ pub fn require_compatibility_with(
     rules: Option<EncodingRules>,
 ) -> Result<(), Findings> {
     let contracts = load(folder)?;
-    let unknown = allowed.iter().filter(|stem| contracts.iter().all(|one| one.stem() != **stem));
+    let unknown =
+        allowed.iter().filter(|stem| contracts.iter().all(|contract| contract.stem() != **stem));
     let mut found: Vec<String> = unknown
         .map(|stem| {
             format!(
@@ -420,7 +421,9 @@ fn replace(file: &Path, text: Option<&str>) -> Result<Option<String>, Findings> 
 fn newly_required(before: &Value, now: &Value, at: &str, output: &mut Vec<String>) {
     for (name, field) in before["properties"].as_object().into_iter().flatten() {
         let requires = |schema: &Value| {
-            schema["required"].as_array().is_some_and(|names| names.iter().any(|one| one == name))
+            schema["required"]
+                .as_array()
+                .is_some_and(|names| names.iter().any(|candidate| candidate == name))
         };
         let at = format!("{at}/{name}");
         if requires(now) && !requires(before) {

@@ -123,7 +123,7 @@ impl Comparison<'_> {
             let each = kinds
                 .iter()
                 .filter_map(|kind| merged(&json!({"type": kind}), &without(old, "type")));
-            let found: Vec<_> = each.flat_map(|one| self.compare(&one, new, at)).collect();
+            let found: Vec<_> = each.flat_map(|branch| self.compare(&branch, new, at)).collect();
             // Report one reason instead of one for each type.
             return if *old == true && !found.is_empty() {
                 problem(self.wording.any_value)
@@ -298,7 +298,9 @@ fn allows(schema: &Value, kind: &str) -> bool {
 }
 
 fn requires(schema: &Value, name: &str) -> bool {
-    schema["required"].as_array().is_some_and(|names| names.iter().any(|one| one == name))
+    schema["required"]
+        .as_array()
+        .is_some_and(|names| names.iter().any(|candidate| candidate == name))
 }
 
 fn listed(schema: &Value) -> Option<&[Value]> {

@@ -327,8 +327,9 @@ mod tests {
             ("shop.v01.toml", "`sensitivity`: must be"),
             ("shop.v01.toml", "unknown key `horizon`"),
         ] {
-            let is_reported =
-                |one: &String| one.starts_with(&format!("{file}: ")) && one.contains(words);
+            let is_reported = |finding: &String| {
+                finding.starts_with(&format!("{file}: ")) && finding.contains(words)
+            };
             assert!(found.iter().any(is_reported), "{file} {words}: {found:#?}");
         }
         assert_eq!(found.len(), 8, "{found:#?}");

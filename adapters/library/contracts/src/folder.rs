@@ -75,8 +75,9 @@ pub fn formats(
     folder: &Path,
     contracts: &[Contract],
 ) -> Result<BTreeMap<(String, u32), ContractFormat>, Findings> {
-    let entry =
-        |one: &Contract| Ok(((one.id.to_string(), one.version.value()), format(folder, one)?));
+    let entry = |contract: &Contract| {
+        Ok(((contract.id.to_string(), contract.version.value()), format(folder, contract)?))
+    };
     contracts.iter().map(entry).collect()
 }
 

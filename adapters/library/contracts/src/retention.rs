@@ -36,10 +36,11 @@ fn read_each<T>(
     contracts: &[Contract],
     term: fn(&str) -> T,
 ) -> Result<BTreeMap<(String, u32), T>, Findings> {
-    let has_file = |one: &&Contract| folder.join(format!("{}{TERMS}", one.stem())).exists();
-    let entry = |one: &Contract| {
-        let value = term(&read(folder, &one.stem(), TERMS)?);
-        Ok(((one.id.to_string(), one.version.value()), value))
+    let has_file =
+        |contract: &&Contract| folder.join(format!("{}{TERMS}", contract.stem())).exists();
+    let entry = |contract: &Contract| {
+        let value = term(&read(folder, &contract.stem(), TERMS)?);
+        Ok(((contract.id.to_string(), contract.version.value()), value))
     };
     contracts.iter().filter(has_file).map(entry).collect()
 }

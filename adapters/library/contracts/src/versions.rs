@@ -45,9 +45,9 @@ pub(crate) fn compare(
     rules: Option<EncodingRules>,
 ) -> Result<BTreeMap<String, [Verdict; 2]>, Findings> {
     let mut sorted: Vec<&Contract> = contracts.iter().collect();
-    sorted.sort_by_key(|one| (one.id.as_str(), one.version.value()));
-    let parse = |one: &Contract| -> Value {
-        serde_json::from_str(&one.schema).expect("a contract's schema is JSON")
+    sorted.sort_by_key(|contract| (contract.id.as_str(), contract.version.value()));
+    let parse = |contract: &Contract| -> Value {
+        serde_json::from_str(&contract.schema).expect("a contract's schema is JSON")
     };
     let pairs = sorted.windows(2).filter(|pair| pair[0].id == pair[1].id);
     let verdicts = pairs.map(|pair| {

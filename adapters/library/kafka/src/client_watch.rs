@@ -335,7 +335,9 @@ impl ClientWatch {
         }
         let start = Instant::now();
         for (address, led) in self.leaders(topic).unwrap_or_default() {
-            let wanted = Vec::from_iter(partitions.iter().copied().filter(|one| led.contains(one)));
+            let wanted = Vec::from_iter(
+                partitions.iter().copied().filter(|partition| led.contains(partition)),
+            );
             let left = LEADER_TIMEOUT.saturating_sub(start.elapsed());
             if self.is_confirmed(topic, &wanted) || self.is_foreign(client) || left.is_zero() {
                 continue;
@@ -399,13 +401,13 @@ impl ClientWatch {
     fn is_confirmed(&self, topic: &str, partitions: &[i32]) -> bool {
         let state = lock(&self.state);
         let confirmed = state.confirmed.get(topic);
-        partitions.iter().all(|one| confirmed.is_some_and(|all| all.contains(one)))
+        partitions.iter().all(|partition| confirmed.is_some_and(|all| all.contains(partition)))
     }
 }
 
 fn led_by(metadata: &Metadata, broker: i32) -> impl Iterator<Item = i32> {
     let all = metadata.topics().iter().flat_map(|topic| topic.partitions());
-    all.filter(move |one| one.leader() == broker).map(|one| one.id())
+    all.filter(move |partition| partition.leader() == broker).map(|partition| partition.id())
 }
 
 /// Host names are case-insensitive.

@@ -83,7 +83,7 @@ fn limit(topic: &Topic, name: &str) -> Option<u64> {
 
 /// That of the least replicated partition. A service that replicates below the Kafka protocol may list no replicas.
 fn replication_factor(topic: &Topic) -> Option<u64> {
-    let replicas = topic.partitions.values().map(|one| one.replicas as u64);
+    let replicas = topic.partitions.values().map(|partition| partition.replicas as u64);
     replicas.min().filter(|replicas| *replicas > 0)
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     fn topic(settings: &str, replicas: usize) -> Topic {
         let partition = |replicas| Partition { has_leader: true, replicas, in_sync: replicas };
-        let settings = settings.split(' ').filter_map(|one| one.split_once('='));
+        let settings = settings.split(' ').filter_map(|pair| pair.split_once('='));
         Topic {
             partitions: [(0, partition(3)), (1, partition(replicas))].into(),
             may_write: true,

@@ -98,9 +98,10 @@ impl Evidence {
         if document.auto_create_topics {
             findings.push("autoCreateTopics is true, but must be false".to_owned());
         }
-        let missing =
-            REFUSED.iter().filter(|one| !document.refused.iter().any(|found| found == *one));
-        findings.extend(missing.map(|one| format!("`refused` must list {one}")));
+        let missing = REFUSED
+            .iter()
+            .filter(|required| !document.refused.iter().any(|found| found == *required));
+        findings.extend(missing.map(|name| format!("`refused` must list {name}")));
         if findings.is_empty() {
             Ok(Self { document, expires_at })
         } else {
@@ -149,7 +150,8 @@ impl Evidence {
                 &partitions,
             );
             // Use the minimum: during a reassignment, a partition lists both its old and its new replicas.
-            let least = topic.partitions.values().map(|one| one.replicas).min().unwrap_or(0);
+            let least =
+                topic.partitions.values().map(|partition| partition.replicas).min().unwrap_or(0);
             let replicas = least.min(stated.replication_factor).to_string();
             let factor = stated.replication_factor.to_string();
             compare(format!("topic {name}: replicationFactor"), &factor, &replicas);

@@ -84,7 +84,8 @@ impl WatchedConsumer {
         timeout: Duration,
     ) -> KafkaResult<TopicPartitionList> {
         let response = self.consumer.offsets_for_times(request, timeout)?;
-        let partitions = Vec::from_iter(response.elements().iter().map(|one| one.partition()));
+        let partitions =
+            Vec::from_iter(response.elements().iter().map(|element| element.partition()));
         match self.verify(topic, &partitions) {
             Ok(_) => Ok(response),
             Err(failure) => Err(KafkaError::Subscription(failure.reason)),

@@ -49,8 +49,8 @@ impl From<EventFilter> for EventSelection {
             state: filter.state,
             failure: filter.failure,
             contract: filter.contract,
-            destinations: filter.destination.map(|one| vec![one]),
-            tenants: filter.tenant.map(|one| vec![one]),
+            destinations: filter.destination.map(|destination| vec![destination]),
+            tenants: filter.tenant.map(|tenant| vec![tenant]),
             before: filter.before,
             aggregate: filter.aggregate,
         }
@@ -59,16 +59,17 @@ impl From<EventFilter> for EventSelection {
 
 impl From<Filter> for EventSelection {
     fn from(filter: Filter) -> Self {
-        let texts = |all: Vec<TenantScope>| all.iter().map(|one| one.as_str().to_owned()).collect();
+        let texts =
+            |all: Vec<TenantScope>| all.iter().map(|name| name.as_str().to_owned()).collect();
         let destinations = filter.destinations;
         Self {
-            state: filter.state.map(|one| one.to_string()),
-            failure: filter.class.map(|one| one.to_string()),
-            contract: filter.contract.map(|one| one.to_string()),
+            state: filter.state.map(|state| state.to_string()),
+            failure: filter.class.map(|class| class.to_string()),
+            contract: filter.contract.map(|contract| contract.to_string()),
             destinations: destinations.map(|all| all.iter().map(ToString::to_string).collect()),
             tenants: filter.tenants.map(texts),
             before: filter.before.map(timestamp::format),
-            aggregate: filter.aggregate.map(|one| one.to_string()),
+            aggregate: filter.aggregate.map(|id| id.to_string()),
         }
     }
 }

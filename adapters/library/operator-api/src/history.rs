@@ -304,7 +304,7 @@ impl From<TailBatch> for TailPage {
 
 impl HistoryLine {
     fn new(event: FoundEvent, outcomes: &[ConsumerOutcome]) -> Self {
-        let own = outcomes.iter().filter(|one| one.position == event.position);
+        let own = outcomes.iter().filter(|outcome| outcome.position == event.position);
         // A requeued event keeps its former failure, which no longer describes it.
         let sent_again =
             matches!(event.state, State::Ready | State::Claimed | State::DeliveryRecorded);
@@ -434,8 +434,8 @@ impl EventTimeline {
             let action = &row.entry;
             let by = Some(action.operator.clone());
             let (at, mut step) = entry(row.acted_at, "operator", action.act.clone(), by);
-            let approval = approvals.iter().find(|one| one.number == row.number);
-            let suffix = approval.map_or_else(String::new, |one| format!(", {one}"));
+            let approval = approvals.iter().find(|approval| approval.number == row.number);
+            let suffix = approval.map_or_else(String::new, |approval| format!(", {approval}"));
             let why = action.reason.as_ref().zip(action.reference.as_ref());
             explained.push(why.map(|(reason, ticket)| format!("{reason} ({ticket}{suffix})")));
             step.why = why.map(|(reason, ticket)| format!("{reason} ({ticket})"));
@@ -450,7 +450,7 @@ impl EventTimeline {
             let step = |at, what| entry(at, "subscription", what, Some(delivery.name()));
             // The current state comes after the attempts that led to it.
             let mut latest = outcome.at;
-            for attempt in delivery.details.iter().flat_map(|one| &one.failures) {
+            for attempt in delivery.details.iter().flat_map(|details| &details.failures) {
                 let at = timestamp::parse(&attempt.at);
                 steps.extend(at.map(|at| step(at, format!("attempt failed: {}", attempt.reason))));
                 latest = latest.max(at);
@@ -461,7 +461,7 @@ impl EventTimeline {
         steps.sort_by_key(|(at, _)| *at);
 
         let mut base = EventDetails::new(event_id, details, history);
-        let actions = base.history.iter_mut().filter(|one| one.by.is_some());
+        let actions = base.history.iter_mut().filter(|entry| entry.by.is_some());
         for (action, why) in actions.zip(explained) {
             action.why = why;
         }

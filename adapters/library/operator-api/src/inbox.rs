@@ -83,7 +83,7 @@ impl HeldDetails {
 impl From<Vec<HeldDetails>> for HeldList {
     /// Keeps only each record's latest attempt, which bounds the size of the response.
     fn from(mut records: Vec<HeldDetails>) -> Self {
-        for details in records.iter_mut().filter_map(|one| one.extra.details.as_mut()) {
+        for details in records.iter_mut().filter_map(|record| record.extra.details.as_mut()) {
             details.failures = Vec::from_iter(details.failures.pop());
         }
         Self { records, next_cursor: None, counts: RecordCounts::default() }

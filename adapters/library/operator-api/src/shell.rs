@@ -2,7 +2,7 @@
 
 /// Quotes a shell word.
 pub fn quoted(text: &str) -> String {
-    let plain = |one: char| one.is_ascii_alphanumeric() || "-_.:/@".contains(one);
+    let plain = |character: char| character.is_ascii_alphanumeric() || "-_.:/@".contains(character);
     if text.chars().all(plain) && !text.is_empty() {
         text.to_owned()
     } else {

@@ -159,40 +159,38 @@ pub struct AdoptedTableLine {
 impl From<Status> for DeploymentStatus {
     fn from(Status { snapshot, problems }: Status) -> Self {
         let (notices, problems): (Vec<_>, Vec<_>) =
-            problems.into_iter().partition(|one| one.severity == Severity::Notice);
+            problems.into_iter().partition(|problem| problem.severity == Severity::Notice);
         let destinations = snapshot
             .deployment
             .inventory
             .destinations
             .iter()
-            .map(|one| destination(one, &snapshot))
+            .map(|entry| destination(entry, &snapshot))
             .collect();
         let outbox = snapshot.outbox;
         let deployment = snapshot.deployment;
-        let contracts = (deployment.inventory.contracts.into_iter()).map(|one| ContractLine {
-            name: one.name,
-            version: one.version,
-            destination: one.destination,
-            aggregate_type: one.aggregate_type,
-            ordered: one.ordered,
-            sensitivity: one.sensitivity,
-            retired: one.retired,
+        let contracts = (deployment.inventory.contracts.into_iter()).map(|contract| ContractLine {
+            name: contract.name,
+            version: contract.version,
+            destination: contract.destination,
+            aggregate_type: contract.aggregate_type,
+            ordered: contract.ordered,
+            sensitivity: contract.sensitivity,
+            retired: contract.retired,
         });
-        let tables = (deployment.adopted_tables.into_iter()).map(|one| AdoptedTableLine {
-            table: one.table,
-            state: one.state,
-            queued: one.queued,
-            quarantined: one.quarantined,
+        let tables = (deployment.adopted_tables.into_iter()).map(|adopted| AdoptedTableLine {
+            table: adopted.table,
+            state: adopted.state,
+            queued: adopted.queued,
+            quarantined: adopted.quarantined,
         });
-        let subscriptions = snapshot.subscriptions.into_iter().map(|one| {
-            let oldest = deployment
-                .inventory
-                .retries
-                .iter()
-                .find(|retry| retry.subscription == one.consumer && retry.topic == one.topic);
+        let subscriptions = snapshot.subscriptions.into_iter().map(|subscription| {
+            let oldest = deployment.inventory.retries.iter().find(|retry| {
+                retry.subscription == subscription.consumer && retry.topic == subscription.topic
+            });
             let mut line = SubscriptionLine {
                 oldest_retry_seconds: oldest.map(|retry| retry.seconds),
-                ..one.into()
+                ..subscription.into()
             };
             line.add_health(&snapshot.health);
             line
@@ -206,7 +204,7 @@ impl From<Status> for DeploymentStatus {
             problems: problems.into_iter().map(Into::into).collect(),
             notices: notices.into_iter().map(Into::into).collect(),
             authority: outbox.epoch.authority.to_string(),
-            paused_aggregates: pauses.filter(|one| matches!(one, Fence::Scope(_))).count(),
+            paused_aggregates: pauses.filter(|pause| matches!(pause, Fence::Scope(_))).count(),
             relays: deployment.inventory.relays.into_iter().map(relay).collect(),
             destinations,
             contracts: contracts.collect(),
@@ -271,7 +269,7 @@ fn destination(destination: &PublishedDestination, snapshot: &Snapshot) -> Desti
         _ if is_stalled => "STALLED",
         _ => "ACTIVE",
     };
-    let pending = (depth.destinations.iter()).find(|one| one.destination == *name);
+    let pending = (depth.destinations.iter()).find(|destination| destination.destination == *name);
     let failed = depth.troubles.iter().filter(|(other, ..)| other == name);
     DestinationLine {
         name: name.clone(),

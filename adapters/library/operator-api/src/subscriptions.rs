@@ -103,7 +103,7 @@ impl SubscriptionLine {
     /// Adds its pause and its failures.
     #[doc(hidden)]
     pub fn add_health(&mut self, all: &[SubscriptionHealth]) {
-        if let Some(own) = all.iter().find(|one| one.name == self.name) {
+        if let Some(own) = all.iter().find(|subscription| subscription.name == self.name) {
             self.oldest_failure_seconds = own.oldest_failure_seconds;
             self.paused_seconds = own.paused_seconds;
             let mut codes = own.findings().into_iter().map(|finding| finding.code);

@@ -33,7 +33,7 @@ pub(crate) fn states() -> Schema {
 }
 
 pub(crate) fn classes() -> Schema {
-    one_of(FailureClass::ALL.iter().map(|one| one.as_str()))
+    one_of(FailureClass::ALL.iter().map(|variant| variant.as_str()))
 }
 
 /// Filters the event list. An absent filter matches every event.
@@ -375,10 +375,14 @@ impl EventDetails {
     /// Merges delivery attempts and operator actions into one history.
     pub fn new(event_id: &EventId, details: ports::EventDetails, history: EventHistory) -> Self {
         let compensating = history.compensating().map(|event| event.to_string());
-        let attempts =
-            history.attempts.into_iter().map(|one| (one.sent_at, HistoryEntry::from(one)));
-        let decisions =
-            history.decisions.into_iter().map(|one| (one.acted_at, HistoryEntry::from(one)));
+        let attempts = history
+            .attempts
+            .into_iter()
+            .map(|attempt| (attempt.sent_at, HistoryEntry::from(attempt)));
+        let decisions = history
+            .decisions
+            .into_iter()
+            .map(|decision| (decision.acted_at, HistoryEntry::from(decision)));
         let mut entries: Vec<_> = attempts.chain(decisions).collect();
         entries.sort_by_key(|(at, _)| *at);
         let (contract, payload_version) = details.contract;
@@ -407,7 +411,7 @@ impl EventDetails {
             waits_for: history.waits_for.map(|event| event.to_string()),
             kept_back: kept_back.as_ref().map(PauseLine::from),
             compensating_event_id: compensating,
-            history: entries.into_iter().map(|(_, one)| one).collect(),
+            history: entries.into_iter().map(|(_, entry)| entry).collect(),
         }
     }
 }

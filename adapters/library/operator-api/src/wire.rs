@@ -246,21 +246,23 @@ fn default_wait_seconds() -> u32 {
 }
 
 fn dispositions() -> Schema {
-    one_of(Disposition::ALL.iter().map(|one| one.as_str()))
+    one_of(Disposition::ALL.iter().map(|variant| variant.as_str()))
 }
 
 fn record_dispositions() -> Schema {
-    one_of(Resume::ALL.iter().map(|one| one.as_str()))
+    one_of(Resume::ALL.iter().map(|variant| variant.as_str()))
 }
 
 /// `COMPENSATE` is excluded because each event needs its own replacement.
 fn bulk_dispositions() -> Schema {
     let all = Disposition::ALL.iter().copied();
-    one_of(all.filter(|one| *one != Disposition::Compensate).map(Disposition::as_str))
+    one_of(
+        all.filter(|disposition| *disposition != Disposition::Compensate).map(Disposition::as_str),
+    )
 }
 
 fn steps() -> Schema {
-    one_of(BulkStep::ALL.iter().map(|one| one.as_str()))
+    one_of(BulkStep::ALL.iter().map(|variant| variant.as_str()))
 }
 
 fn pause_kinds() -> Schema {
@@ -268,7 +270,7 @@ fn pause_kinds() -> Schema {
 }
 
 fn authorities() -> Schema {
-    one_of(Authority::ALL.iter().map(|one| one.as_str()))
+    one_of(Authority::ALL.iter().map(|variant| variant.as_str()))
 }
 
 /// An error response (RFC 9457).

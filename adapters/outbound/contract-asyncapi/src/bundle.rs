@@ -260,8 +260,9 @@ pub struct Proof {
 impl Proof {
     fn of(model: &Model<'_>) -> Self {
         let contracts = &model.contracts;
-        let count =
-            |size: fn(&Profile) -> usize| contracts.iter().map(|one| size(one.profile)).sum();
+        let count = |size: fn(&Profile) -> usize| {
+            contracts.iter().map(|contract| size(contract.profile)).sum()
+        };
         let counts = vec![
             (contracts.len(), "contract"),
             (count(|profile| profile.links.len()), "link"),

@@ -45,7 +45,7 @@ impl<'a> Source<'a> {
     pub(crate) fn fits(&self, model: &Model<'_>, destination: &Node<'a>) -> Fit {
         match self {
             Self::Schema(source) => {
-                let identities = [source, destination].map(|one| model.schemas.identity(one));
+                let identities = [source, destination].map(|schema| model.schemas.identity(schema));
                 // An integer can also be a number, so treat the two types alike.
                 let kind = |schema| match kind(schema) {
                     Some("integer") => Some("number"),
@@ -108,7 +108,7 @@ fn bounded(destination: &Node<'_>, types: &[&str], keys: [&str; 2], bounds: [f64
                     Value::Array(allowed) => allowed.iter().filter_map(Value::as_str).collect(),
                     one => Vec::from_iter(one.as_str()),
                 };
-                let allowed = allowed.iter().any(|one| types.contains(one));
+                let allowed = allowed.iter().any(|name| types.contains(name));
                 if allowed { Fit::Yes } else { Fit::Never }
             }
             (key, _) if ANNOTATIONS.contains(&key) => Fit::Yes,

@@ -69,7 +69,7 @@ impl<'a> Model<'a> {
             documents,
             files,
             runtime_schema_check,
-            positions: positions.map(|(position, one)| (one.file, position)).collect(),
+            positions: positions.map(|(position, contract)| (contract.file, position)).collect(),
             contracts,
             schemas: Schemas::default(),
         }
@@ -237,7 +237,7 @@ impl<'a> Operation<'a> {
                 .flat_map(Node::items)
                 .filter_map(|message| {
                     let target = message.resolved().ok()?;
-                    let same = |one: &&Node<'a>| one.place() == target.place();
+                    let same = |node: &&Node<'a>| node.place() == target.place();
                     all.values().find(same).cloned()
                 })
                 .collect(),

@@ -248,7 +248,7 @@ pub(crate) fn parts<'a>(message: &Node<'a>) -> Vec<Node<'a>> {
     let mut parts = Vec::from_iter(payload(message));
     parts.extend(message.get("headers"));
     for one in message.get("traits").iter().flat_map(|all| all.items()) {
-        parts.extend(one.resolved().ok().and_then(|one| one.get("headers")));
+        parts.extend(one.resolved().ok().and_then(|message| message.get("headers")));
     }
     parts
 }

@@ -61,7 +61,8 @@ fn count(node: &Node<'_>, key: &str) -> usize {
         return 0;
     };
     let mut count = 0;
-    for one in holder.members().map(|(_, one)| one).chain(holder.items()).take(MAX_PARTS + 1) {
+    for one in holder.members().map(|(_, member)| member).chain(holder.items()).take(MAX_PARTS + 1)
+    {
         count += 1 + one
             .resolved()
             .map_or(0, |target| target.pointer.len().max(one.pointer.len()) / 512);

@@ -124,9 +124,9 @@ impl ClusterStatus {
     /// The first access error in `next`, a probe with new credentials. Topics that are already unusable are ignored.
     pub(crate) fn would_lose(&self, next: &View) -> Option<Failure> {
         let now = self.view();
-        let refused = |one: &&Failure| {
+        let refused = |failure: &&Failure| {
             use FailureClass::{AuthenticationFailed, TlsFailed, Unauthorized};
-            matches!(one.class, AuthenticationFailed | TlsFailed | Unauthorized)
+            matches!(failure.class, AuthenticationFailed | TlsFailed | Unauthorized)
         };
         let topics = next.topics.iter().filter_map(|(destination, topic)| {
             let is_usable = matches!(now.topics.get(destination), Some(Ok(_)));
@@ -207,8 +207,11 @@ impl View {
         let configuration = &setup.configuration;
         let options = &setup.options;
         let since = Instant::now();
-        let topics: Vec<_> =
-            configuration.destinations.values().map(|one| one.topic.as_str()).collect();
+        let topics: Vec<_> = configuration
+            .destinations
+            .values()
+            .map(|destination| destination.topic.as_str())
+            .collect();
         let mut found = inspect(producer.client(), &topics, timeout);
         for (name, topic) in found.iter_mut().flatten() {
             if let Ok(topic) = topic {
@@ -270,7 +273,7 @@ impl View {
             .clone()
             .filter_map(|topic| topic.as_ref().ok())
             .flat_map(BTreeMap::values)
-            .filter_map(|one| one.as_ref().err());
+            .filter_map(|result| result.as_ref().err());
         let topics = topics.filter_map(|topic| topic.as_ref().err());
         self.brokers.as_ref().err().into_iter().chain(topics).chain(partitions).next()
     }

@@ -45,7 +45,7 @@ impl LogWatch {
         // The client queues its connection errors until it is polled.
         self.consumer.serve_events();
         let topic = options.inspect_settings(client, name, self.timeout).ok()?;
-        if topic.partitions.values().any(|one| !one.has_leader) {
+        if topic.partitions.values().any(|partition| !partition.has_leader) {
             return None;
         }
         let (identity, partitions) = identify(client, name, self.timeout).ok()?;

@@ -27,7 +27,7 @@ impl std::fmt::Display for Difference {
 
 pub(crate) fn differences(wanted: &Value, found: &Value) -> Vec<Difference> {
     let empty = serde_json::Map::new();
-    let [wanted, found] = [wanted, found].map(|one| one.as_object().unwrap_or(&empty));
+    let [wanted, found] = [wanted, found].map(|schema| schema.as_object().unwrap_or(&empty));
     let difference = |field: &String| Difference {
         field: field.clone(),
         wanted: wanted.get(field).cloned(),

@@ -104,15 +104,15 @@ impl PostgresStore {
                 ));
             }
             tx.simple("ALTER TABLE countersign.outbox_contract DISABLE TRIGGER only_grows").await?;
-            for one in contracts {
+            for contract in contracts {
                 let changed = "DELETE FROM countersign.outbox_contract \
                                WHERE contract_id = $1 AND payload_version = $2 \
                     AND (destination, aggregate_type, ordered, requeue_horizon, \
                     sensitivity, schema, event_type, tombstone) \
                         IS DISTINCT FROM ($3, $4, $5, $6 * interval '1 second', $7, $8, \
                         $9, $10)";
-                tx.execute(with_contract(changed, one, formats)).await?;
-                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
+                tx.execute(with_contract(changed, contract, formats)).await?;
+                tx.execute(with_contract(PUBLISH_CONTRACT, contract, formats)).await?;
             }
             tx.simple("ALTER TABLE countersign.outbox_contract ENABLE TRIGGER only_grows").await?;
             tx.commit().await

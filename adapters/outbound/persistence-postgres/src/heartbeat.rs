@@ -79,9 +79,9 @@ impl Heartbeat {
         consumer: &str,
         start: impl FnOnce() -> JoinHandle<()>,
     ) -> Option<String> {
-        let digest = self.with(consumer, |one| {
-            one.asked_at = Some(Instant::now());
-            Some(one.beat()?.0.digest.clone())
+        let digest = self.with(consumer, |entry| {
+            entry.asked_at = Some(Instant::now());
+            Some(entry.beat()?.0.digest.clone())
         });
         let mut task = lock(&self.task);
         if task.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -93,21 +93,21 @@ impl Heartbeat {
     /// The consumers to query for.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let mut consumers = lock(&self.consumers);
-        consumers.retain(|_, one| one.asked_at.is_some_and(|at| at.elapsed() < INTEREST));
+        consumers.retain(|_, entry| entry.asked_at.is_some_and(|at| at.elapsed() < INTEREST));
         consumers.keys().cloned().collect()
     }
 
     pub(crate) fn record(&self, beat: Beat, began_at: Instant) {
-        self.with(&beat.consumer.clone(), |one| one.beat = Some((beat, began_at)));
+        self.with(&beat.consumer.clone(), |entry| entry.beat = Some((beat, began_at)));
     }
 
     pub(crate) fn may_have_replays(&self, consumer: &str) -> bool {
-        self.with(consumer, |one| one.beat().is_none_or(|(beat, _)| beat.has_replays))
+        self.with(consumer, |entry| entry.beat().is_none_or(|(beat, _)| beat.has_replays))
     }
 
     /// Makes the next polls of a partition run, because a retry may be due before the next query.
     pub(crate) fn written(&self, consumer: &str, partition: String) {
-        self.with(consumer, |one| one.written_at.insert(partition, Instant::now()));
+        self.with(consumer, |entry| entry.written_at.insert(partition, Instant::now()));
     }
 
     /// Reads a partition's deliverable records, unless it had none and nothing has changed since.
@@ -117,15 +117,15 @@ impl Heartbeat {
         partition: String,
         read: impl Future<Output = Result<Vec<T>, E>>,
     ) -> Result<Vec<T>, E> {
-        let reads = self.with(consumer, |one| Arc::clone(&one.reads));
+        let reads = self.with(consumer, |entry| Arc::clone(&entry.reads));
         // The version is read after the wait, because a result that arrives meanwhile can make the read unnecessary.
         let _permit = reads.acquire().await;
-        let (version, drained) =
-            self.with(consumer, |one| (one.version(&partition), one.drained.remove(&partition)));
+        let (version, drained) = self
+            .with(consumer, |entry| (entry.version(&partition), entry.drained.remove(&partition)));
         let records =
             if version.is_some() && version == drained { Vec::new() } else { read.await? };
         if let Some(version) = version.filter(|_| records.is_empty()) {
-            self.with(consumer, |one| one.drained.insert(partition, version));
+            self.with(consumer, |entry| entry.drained.insert(partition, version));
         }
         Ok(records)
     }

@@ -18,14 +18,14 @@ impl StatusStore for PostgresStore {
         findings: &[ReportedFinding],
     ) -> Result<(), StoreError> {
         let json = serde_json::json!(findings).to_string();
-        let ages: Vec<_> = findings.iter().map(|one| one.seconds.cast_signed()).collect();
+        let ages: Vec<_> = findings.iter().map(|finding| finding.seconds.cast_signed()).collect();
         let report = "SELECT countersign.report_process($1, $2, $3, $4, $5::jsonb, $6)";
         let report = || {
             sqlx::query(report)
                 .bind(&process.token.as_bytes()[..])
                 .bind(&process.name)
                 .bind(process.version)
-                .bind(findings.iter().any(|one| one.stops_relay))
+                .bind(findings.iter().any(|finding| finding.stops_relay))
                 .bind(&json)
                 .bind(&ages)
         };

@@ -49,30 +49,32 @@ impl SqliteStore {
         limits: impl Fn(&str) -> Option<(u32, TenantMode)>,
     ) -> Result<(), StoreError> {
         let mut tx = self.begin().await?;
-        for one in contracts {
-            let (maximum_envelope_bytes, tenants) = limits(&one.destination).ok_or_else(|| {
-                Fault::refused(format!(
-                    "contract {} names the unknown destination {}; publish them together",
-                    one.name, one.destination
-                ))
-            })?;
+        for contract in contracts {
+            let (maximum_envelope_bytes, tenants) =
+                limits(&contract.destination).ok_or_else(|| {
+                    Fault::refused(format!(
+                        "contract {} names the unknown destination {}; publish them together",
+                        contract.name, contract.destination
+                    ))
+                })?;
             // A reformatted schema is the same contract, and keeps its published text.
             let published = "SELECT schema FROM outbox_contract WHERE contract_id = $1 AND payload_version = $2";
-            let published = sqlx::query_scalar(published).bind(&one.name).bind(one.version);
+            let published =
+                sqlx::query_scalar(published).bind(&contract.name).bind(contract.version);
             let published: Option<String> =
                 published.fetch_optional(&mut *tx).await.map_err(Fault::from)?;
             let same = |text: &&String| {
-                identity(text).is_some_and(|hash| Some(hash) == identity(&one.schema))
+                identity(text).is_some_and(|hash| Some(hash) == identity(&contract.schema))
             };
-            let schema = published.as_ref().filter(same).unwrap_or(&one.schema);
+            let schema = published.as_ref().filter(same).unwrap_or(&contract.schema);
             let publish = sqlx::query(include_str!("sql/publish.sql"))
-                .bind(&one.name)
-                .bind(one.version)
-                .bind(&one.destination)
-                .bind(&one.aggregate)
-                .bind(one.ordered)
-                .bind(one.requeue_horizon.as_secs().cast_signed() * 1_000_000)
-                .bind(&one.sensitivity)
+                .bind(&contract.name)
+                .bind(contract.version)
+                .bind(&contract.destination)
+                .bind(&contract.aggregate)
+                .bind(contract.ordered)
+                .bind(contract.requeue_horizon.as_secs().cast_signed() * 1_000_000)
+                .bind(&contract.sensitivity)
                 .bind(Sha256Digest::of(schema.replace("\r\n", "\n").as_bytes()).to_hex())
                 .bind(schema)
                 .bind(maximum_envelope_bytes)
@@ -82,7 +84,7 @@ impl SqliteStore {
                     "already published with different content; publish the change as a new version";
                 return Err(Fault::refused(format!(
                     "{} version {}: {what}",
-                    one.name, one.version
+                    contract.name, contract.version
                 ))
                 .into());
             }

@@ -147,9 +147,10 @@ impl Registry {
         let mut links = Vec::new();
         let mut pending = Vec::from_iter(&schema.references);
         while !pending.is_empty() {
-            let has_pending_import =
-                |one: &&Reference| pending.iter().any(|other| one.imports.contains(&other.name));
-            let next = pending.iter().position(|one| !has_pending_import(one));
+            let has_pending_import = |reference: &&Reference| {
+                pending.iter().any(|other| reference.imports.contains(&other.name))
+            };
+            let next = pending.iter().position(|reference| !has_pending_import(reference));
             let one = pending.remove(next.unwrap_or(0));
             let imports = select(&links, &one.imports);
             let own = one.registered.as_ref().map_or(&one.name, |(own, _)| own);
@@ -300,7 +301,7 @@ impl Registry {
         schema.imports = names(&pending);
         while let Some(link) = pending.pop() {
             admit(&schema).map_err(|error| RegistryError::Rejected(error.into()))?;
-            if schema.references.iter().all(|one| one.name != link.name) {
+            if schema.references.iter().all(|reference| reference.name != link.name) {
                 let parent = root.subject.as_deref().unwrap_or_default();
                 let subject = in_context_of(parent, &link.subject);
                 let found = self.version(&subject, link.version).await?;

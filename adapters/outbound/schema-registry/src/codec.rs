@@ -46,7 +46,7 @@ pub fn is_union(schema: &RegistrySchema) -> bool {
 
 /// Checks the limits on a schema's size.
 pub(crate) fn admit(schema: &RegistrySchema) -> Result<(), SchemaError> {
-    let bytes: usize = schema.references.iter().map(|one| one.schema.len()).sum();
+    let bytes: usize = schema.references.iter().map(|reference| reference.schema.len()).sum();
     if schema.schema.len() + bytes > MAX_SCHEMA_BYTES || schema.references.len() > MAX_REFERENCES {
         Err(SchemaError(format!(
             "the schema exceeds the limit of {MAX_SCHEMA_BYTES} bytes and {MAX_REFERENCES} references; remove unused types"
@@ -62,7 +62,7 @@ impl Codec {
         match schema.schema_type {
             SchemaType::Avro => {
                 let texts = std::iter::once(&schema.schema)
-                    .chain(schema.references.iter().map(|one| &one.schema));
+                    .chain(schema.references.iter().map(|reference| &reference.schema));
                 let documents =
                     texts.map(|text| avro::read(text)).collect::<Result<Vec<_>, _>>()?;
                 avro::Schema::parse(&avro::inline(&documents[0], &documents)?, &schema.message)

@@ -33,12 +33,12 @@ pub fn read_avro(files: &[PathBuf], message: Option<&str>) -> Result<RegistrySch
 
 /// The full name of the record that `message` names, or else of the only one that could be meant.
 fn choose_record(documents: &[Value], message: Option<&str>) -> Result<String, SchemaError> {
-    let types = documents
-        .iter()
-        .flat_map(|one| one.as_array().map_or(std::slice::from_ref(one), Vec::as_slice));
+    let types = documents.iter().flat_map(|document| {
+        document.as_array().map_or(std::slice::from_ref(document), Vec::as_slice)
+    });
     let records: Vec<_> = types
-        .filter(|one| one["type"] == "record")
-        .filter_map(|one| avro::full_name(one, ""))
+        .filter(|schema| schema["type"] == "record")
+        .filter_map(|schema| avro::full_name(schema, ""))
         .collect();
     let needs_every_file = |name: &str| {
         (0..documents.len()).all(|omitted| {
@@ -83,7 +83,7 @@ fn add_import(
     name: String,
     depth: usize,
 ) -> Result<(), SchemaError> {
-    if schema.references.iter().any(|one| one.name == name) {
+    if schema.references.iter().any(|reference| reference.name == name) {
         return Ok(());
     }
     if depth > MAX_REFERENCES

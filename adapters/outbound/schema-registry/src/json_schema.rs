@@ -12,7 +12,7 @@ const EXAMPLE_VALUES: usize = 2_000;
 pub(crate) fn document(name: &str, mut definitions: Map<String, Value>) -> Value {
     let mut root = definitions[name].clone();
     let own = reference(name).to_string();
-    if !definitions.values().any(|one| one.to_string().contains(&own)) {
+    if !definitions.values().any(|definition| definition.to_string().contains(&own)) {
         definitions.remove(name);
     }
     root["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
@@ -111,7 +111,7 @@ fn sample<'a>(
     } else if let Some(target) = schema["$ref"].as_str().and_then(|name| root.pointer(&name[1..])) {
         inner(target)
     } else if let Some(branches) = schema["anyOf"].as_array() {
-        let preferred = branches.iter().find(|one| (one["type"] == "null") == is_minimal);
+        let preferred = branches.iter().find(|branch| (branch["type"] == "null") == is_minimal);
         preferred.or(branches.first()).map_or(Value::Null, inner)
     } else {
         match schema["type"].get(0).unwrap_or(&schema["type"]).as_str() {
@@ -124,7 +124,7 @@ fn sample<'a>(
                 let is_required = |name: &str| {
                     schema["required"]
                         .as_array()
-                        .is_some_and(|all| all.iter().any(|one| one == name))
+                        .is_some_and(|all| all.iter().any(|candidate| candidate == name))
                 };
                 let properties = schema["properties"].as_object().into_iter().flatten();
                 // All but the first field of a oneof have a dependent schema.

@@ -33,7 +33,7 @@ pub(super) async fn check(
         let destination = &recorded.destination;
         let active = &recorded.cluster_id;
         let mut configured = profile.destinations.iter();
-        if *active == new || !configured.any(|one| one.id.as_str() == destination) {
+        if *active == new || !configured.any(|candidate| candidate.id.as_str() == destination) {
             continue;
         }
         if !recorded.refused_cluster_ids.contains(&new) {

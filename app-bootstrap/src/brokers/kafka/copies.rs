@@ -44,7 +44,7 @@ pub(crate) fn spawn(
     stores: &Stores,
 ) -> oneshot::Receiver<()> {
     let profile = live.get();
-    let topic = profile.destinations.first().map(|one| one.topic.as_str());
+    let topic = profile.destinations.first().map(|destination| destination.topic.as_str());
     let watch = Watch {
         profile: live.clone(),
         store: stores.relay.clone(),
@@ -142,7 +142,9 @@ impl Watch {
         let own = &self.profile.get().subscriptions;
         let findings = unserved
             .iter()
-            .filter(|(name, _)| own.iter().all(|one| one.consumer.as_str() != name))
+            .filter(|(name, _)| {
+                own.iter().all(|subscription| subscription.consumer.as_str() != name)
+            })
             .map(|(name, records)| Finding::subscription_unserved(name, *records));
         (self.health).set_findings("unserved subscriptions", findings.collect());
         Ok(())

@@ -92,8 +92,8 @@ async fn monitor(
             if let Some(all) = all {
                 let findings = all.iter().flat_map(SubscriptionHealth::findings);
                 health.set_findings("subscription failures", findings.collect());
-                let holding = all.into_iter().filter(|one| one.held > 0);
-                held = holding.map(|one| (one.name, one.held)).collect();
+                let holding = all.into_iter().filter(|subscription| subscription.held > 0);
+                held = holding.map(|subscription| (subscription.name, subscription.held)).collect();
             }
         }
         ticks = ticks.wrapping_add(1);
@@ -221,8 +221,8 @@ async fn consumer(shared: &Shared, profile: &Profile, name: &str) -> anyhow::Res
         contracts.set_decoder(registry.decoder());
     }
     contracts.set_mapping(
-        published.iter().fold(profile.mapping(subscription), |mapping, one| {
-            mapping.aggregate_type(&one.name, &one.aggregate)
+        published.iter().fold(profile.mapping(subscription), |mapping, contract| {
+            mapping.aggregate_type(&contract.name, &contract.aggregate)
         }),
     )?;
     let consumer =

@@ -35,12 +35,12 @@ pub(super) async fn run(profile: &Profile, input: &str) -> anyhow::Result<Accoun
         profile.file.display()
     );
     let contracts = portfolio::contracts();
-    let destination = contracts.first().map(|one| &one.destination);
+    let destination = contracts.first().map(|contract| &contract.destination);
     let topic = profile
         .destinations
         .iter()
-        .find(|one| Some(&one.id) == destination)
-        .map(|one| one.topic.clone());
+        .find(|entry| Some(&entry.id) == destination)
+        .map(|destination| destination.topic.clone());
     let owner = database::open(profile, DATABASE, &profile.database)?;
     owner.migrate().await?;
     publish(profile, &owner, &contracts, PublishMode::Online).await?;

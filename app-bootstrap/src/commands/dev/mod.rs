@@ -46,7 +46,7 @@ pub(crate) async fn run(options: Dev, mut profile: Profile, json: bool) -> anyho
     );
     let mut runtime = Runtime::new(worker_name(), &crate::runtime::Host::Binary);
     runtime.health.set_development();
-    let configured = profile.operators.as_ref().map(|one| one.listen.port());
+    let configured = profile.operators.as_ref().map(|operators| operators.listen.port());
     let port = options.port.or(configured).unwrap_or(DEFAULT_PORT);
     profile.operators =
         Some(Operators { listen: SocketAddr::from((Ipv4Addr::LOCALHOST, port)), issuer: None });

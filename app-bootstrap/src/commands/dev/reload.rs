@@ -91,8 +91,10 @@ impl Reloader {
         let (mut publication, mut formats) =
             publish::prepare(&profile, &self.store, &loaded, true).await?;
         // The journal stores envelopes, so it needs no registry.
-        for one in
-            formats.destinations.values_mut().filter(|one| one.format.schema_type().is_some())
+        for one in formats
+            .destinations
+            .values_mut()
+            .filter(|destination| destination.format.schema_type().is_some())
         {
             one.format = application_core::wire::Format::Payload;
         }

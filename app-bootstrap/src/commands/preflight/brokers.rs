@@ -123,9 +123,9 @@ async fn destinations(
                 consumer_groups(profile, destination, findings).await;
             }
         }
-        let known = bound
-            .iter()
-            .find(|one| one.name == destination.id.as_str() && one.topic == destination.topic);
+        let known = bound.iter().find(|bound| {
+            bound.name == destination.id.as_str() && bound.topic == destination.topic
+        });
         let found = partitions.get(&destination.id);
         match (kafka.ready(&lane), known, found) {
             (Err(failure), _, _) => findings.fail(label, with_advice(&failure)),

@@ -11,7 +11,9 @@ const BASE: u64 = 256 << 20;
 const RECORDS: u64 = 4;
 
 pub(super) fn check(profile: &Profile, findings: &mut Findings) {
-    let Some(largest) = profile.subscriptions.iter().max_by_key(|one| one.record_bytes) else {
+    let Some(largest) =
+        profile.subscriptions.iter().max_by_key(|subscription| subscription.record_bytes)
+    else {
         return;
     };
     let budget = profile.consumer_memory();

@@ -232,7 +232,7 @@ fn database_problems(
     ];
     let problems =
         checks.into_iter().filter(|(failed, _)| *failed).map(|(_, message)| message.to_owned());
-    let missing = roles.iter().filter(|role| !fitness.roles.iter().any(|one| one == *role));
+    let missing = roles.iter().filter(|role| !fitness.roles.iter().any(|granted| granted == *role));
     let missing = missing.map(|role| {
         let alternative = if *role == "countersign_operator" {
             ", or set operators.database to a user who has it"
@@ -299,8 +299,8 @@ async fn published(
             return Vec::new();
         }
     };
-    let longest = contracts.iter().max_by_key(|one| one.requeue_horizon);
-    if let Some(contract) = longest.filter(|one| one.requeue_horizon > profile.keep) {
+    let longest = contracts.iter().max_by_key(|contract| contract.requeue_horizon);
+    if let Some(contract) = longest.filter(|contract| contract.requeue_horizon > profile.keep) {
         findings.warn(
             "retention.period",
             format!(
@@ -316,12 +316,12 @@ async fn published(
     if let Err(error) = check_topics(profile, &bound) {
         findings.unpublished("topics", error.to_string());
     }
-    let own = |one: &Destination| {
+    let own = |destination: &Destination| {
         let mut names = profile.destinations.iter().map(|own| own.id.as_str());
-        names.any(|name| name == one.name)
+        names.any(|name| name == destination.name)
     };
-    let tenants = bound.iter().filter(|one| own(one));
-    if let Some(one) = tenants.clone().find(|one| one.tenants != profile.tenants) {
+    let tenants = bound.iter().filter(|bound| own(bound));
+    if let Some(one) = tenants.clone().find(|contract| contract.tenants != profile.tenants) {
         findings.unpublished(
             "tenants",
             format!(
@@ -348,9 +348,9 @@ async fn published(
     registry::check(profile, store, &local, findings).await;
     appends::check(profile, store, &local, findings).await;
     let published = |contract: &contracts::Contract| {
-        contracts.iter().find(|one| {
-            one.name == contract.id.as_str()
-                && i64::from(one.version) == i64::from(contract.version.value())
+        contracts.iter().find(|published| {
+            published.name == contract.id.as_str()
+                && i64::from(published.version) == i64::from(contract.version.value())
         })
     };
     let changed = local.iter().filter(|contract| {

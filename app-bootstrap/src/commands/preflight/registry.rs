@@ -37,7 +37,7 @@ async fn run(
         return Ok(());
     }
     let mut pins = store.schema_pins().await?;
-    for one in registrations.iter().filter(|one| one.pin_in(&pins).is_none()) {
+    for one in registrations.iter().filter(|registration| registration.pin_in(&pins).is_none()) {
         findings.unpublished(
             one.contract.stem(),
             "its schema id is not pinned; run `countersign contracts publish`",
@@ -48,7 +48,10 @@ async fn run(
     };
     // Removing a version's files ends the check of its schema. A relay without any files checks all.
     if !local.is_empty() {
-        pins = registrations.iter().filter_map(|one| one.pin_in(&pins).cloned()).collect();
+        pins = registrations
+            .iter()
+            .filter_map(|registration| registration.pin_in(&pins).cloned())
+            .collect();
     }
     // A profile that only reads has no pins, so any id tests its address and login.
     if pins.is_empty()

@@ -47,7 +47,7 @@ impl Revert {
                     for field in translate(&table, Settings::new(config)).mapping.fields_mut() {
                         let column = &field.column;
                         if !has_reference("", column)
-                            && table.columns.iter().all(|one| one.name != *column)
+                            && table.columns.iter().all(|candidate| candidate.name != *column)
                         {
                             problems.push(format!("the connector reads column {column}, which {name} does not have; update its settings"));
                         }

@@ -156,7 +156,7 @@ impl Translator<'_> {
             );
         }
         let name = settings.take_or("publication.name", "dbz_publication");
-        let publication = table.publications.iter().find(|one| one.name == name);
+        let publication = table.publications.iter().find(|publication| publication.name == name);
         match publication {
             None => settings
                 .block("publication.name", "the publication does not carry this table's inserts"),
@@ -168,7 +168,10 @@ impl Translator<'_> {
         let included = settings.take("table.include.list");
         let only_this = included
             .is_some_and(|list| list.replace('\\', "").eq_ignore_ascii_case(&table.debezium_name));
-        if is_connector && !only_this && publication.is_some_and(|one| one.other_tables) {
+        if is_connector
+            && !only_this
+            && publication.is_some_and(|publication| publication.other_tables)
+        {
             let text = format!(
                 "the connector may capture other tables, which stopping it would cut off; restrict it to {} and its partitions",
                 table.debezium_name
@@ -322,7 +325,9 @@ impl Translator<'_> {
             let column = parts.next().unwrap_or_default();
             let placement = parts.next().unwrap_or_default().to_ascii_lowercase();
             let name = parts.next().unwrap_or(column).to_owned();
-            if ignore_missing && !self.table.columns.iter().any(|one| one.name == column) {
+            if ignore_missing
+                && !self.table.columns.iter().any(|candidate| candidate.name == column)
+            {
                 continue;
             }
             let (field, schema) = self.field(SETTING, column);

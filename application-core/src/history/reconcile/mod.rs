@@ -127,7 +127,7 @@ impl Reconcile<'_> {
         let from = ReadFrom::Offsets(next.clone());
         let mut cursor = self.reader.read(topic, from).await?;
         while let Some(records) = cursor.next_batch().await? {
-            next.extend(records.iter().map(|one| (one.partition, one.offset + 1)));
+            next.extend(records.iter().map(|record| (record.partition, record.offset + 1)));
             let sightings: Vec<_> = records.into_iter().filter_map(sighting).collect();
             self.expected.mark_found(topic, &sightings, &next).await?;
         }

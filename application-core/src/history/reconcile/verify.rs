@@ -117,11 +117,16 @@ impl Verifier {
         let before = self.describe(topic).await?;
         while let Some(page) = run.next_delivered().await? {
             heartbeat();
-            if page.iter().filter_map(|one| one.format.as_ref()).any(|format| format.lacks_pin()) {
+            if page
+                .iter()
+                .filter_map(|event| event.format.as_ref())
+                .any(|format| format.lacks_pin())
+            {
                 let what = "a delivered event has no pinned schema id; run `countersign contracts publish`".to_owned();
                 return Err(StoreError::Refused { what, unready: false }.into());
             }
-            let expected = |one: &DeliveredEvent| (one.event.position, expected_digest(one));
+            let expected =
+                |delivered: &DeliveredEvent| (delivered.event.position, expected_digest(delivered));
             run.expect(&page.iter().map(expected).collect::<Vec<_>>()).await?;
         }
         run.locate().await?;

@@ -52,7 +52,7 @@ impl Plan {
     ) -> Self {
         Self {
             id: replay.id.clone(),
-            ranges: ranges.iter().map(|one| (one.partition, *one)).collect(),
+            ranges: ranges.iter().map(|range| (range.partition, *range)).collect(),
             selector,
             interval: Duration::from_secs(1).checked_div(replay.rate),
             next_slot: Mutex::new(clock.now()),

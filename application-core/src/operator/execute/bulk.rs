@@ -91,7 +91,7 @@ pub(super) async fn step<T: BulkTransaction>(
     let republish = tx.republish_approval(id).await?;
     let starter = republish
         .as_ref()
-        .and_then(|one| one.started_by.as_deref())
+        .and_then(|republish| republish.started_by.as_deref())
         .unwrap_or(context.operator.as_str());
     if let Some(approver) = &bulk.approver
         && tx.may_share_identity(starter, approver).await?

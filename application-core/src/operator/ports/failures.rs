@@ -89,7 +89,7 @@ fn parse(error: &str, schemas: &str) -> Option<(String, &'static str)> {
 
 /// Whether a name looks like a field name rather than data. Errors stored by some releases contain unredacted names.
 fn is_identifier(name: &str) -> bool {
-    let legal = |one: char| one.is_alphanumeric() || "_-$".contains(one);
+    let legal = |character: char| character.is_alphanumeric() || "_-$".contains(character);
     let digits = name.bytes().filter(u8::is_ascii_digit).count();
     name.len() <= 64 && digits <= 6 && name.chars().all(legal)
 }

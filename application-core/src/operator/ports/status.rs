@@ -147,7 +147,7 @@ pub struct LiveRelay {
 impl LiveRelay {
     /// Whether it is still making the checks that precede its first lease.
     pub fn is_starting(&self) -> bool {
-        self.findings.iter().any(|one| one.code == RELAY_STARTING)
+        self.findings.iter().any(|finding| finding.code == RELAY_STARTING)
     }
 }
 

@@ -368,7 +368,7 @@ pub trait OperatorView: Send + Sync {
     ) -> Result<Vec<BulkStatus>, StoreError> {
         fn is_within<T: PartialEq>(own: Option<&[T]>, allowed: Option<&[T]>) -> bool {
             allowed.is_none_or(|allowed| {
-                own.is_some_and(|own| own.iter().all(|one| allowed.contains(one)))
+                own.is_some_and(|own| own.iter().all(|name| allowed.contains(name)))
             })
         }
         let mut bulks = self.bulks(u32::MAX).await?;

@@ -394,7 +394,7 @@ impl<T> Scheduler<T> {
     fn earliest_start(&self, class: Class) -> Option<Duration> {
         self.ready[class as usize].front()?;
         let in_flight: usize =
-            self.partitions.values().map(|one| one.in_flight[class as usize]).sum();
+            self.partitions.values().map(|partition| partition.in_flight[class as usize]).sum();
         let turn = match self.probes(class) {
             _ if !self.has_free_slot() => return None,
             Some(probes) if in_flight == 0 => probes.next,
@@ -413,7 +413,7 @@ impl<T> Scheduler<T> {
     }
 
     fn has_free_slot(&self) -> bool {
-        let in_flight = self.partitions.values().map(|one| one.starts.len());
+        let in_flight = self.partitions.values().map(|partition| partition.starts.len());
         in_flight.sum::<usize>() < self.concurrency()
     }
 

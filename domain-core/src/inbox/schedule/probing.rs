@@ -82,7 +82,7 @@ impl<T> Scheduler<T> {
     pub(super) fn next_parallel_probe(&self) -> Duration {
         let slots = u32::try_from(self.concurrency()).unwrap_or(u32::MAX);
         let interval = self.policy.attempt_timeout.unwrap_or_default() / slots;
-        let starts = self.partitions.values().filter_map(|one| one.starts.back());
+        let starts = self.partitions.values().filter_map(|partition| partition.starts.back());
         let newest = starts.max().copied().unwrap_or_default();
         newest.saturating_add(interval.max(HANGS_AFTER))
     }

@@ -97,8 +97,10 @@ impl Configuration {
         for contract in contracts {
             let key = (contract.id.to_string(), contract.version.value());
             let format = formats.remove(&key).unwrap_or_default();
-            let destination =
-                self.destinations.iter().find(|one| one.name == contract.destination.as_str());
+            let destination = self
+                .destinations
+                .iter()
+                .find(|destination| destination.name == contract.destination.as_str());
             let route = match destination {
                 _ if contract.ordered || format.tombstone => Err("it is ordered or a tombstone, \
                      so a lost event would corrupt its consumers' state; \

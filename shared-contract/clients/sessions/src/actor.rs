@@ -265,7 +265,9 @@ impl Actor {
         }));
         let (Ok(id), true) = (id, findings.is_empty()) else {
             let findings = findings.iter();
-            return Err(findings.map(|one| format!("actor `{}`: {one}", self.id)).collect());
+            return Err(findings
+                .map(|finding| format!("actor `{}`: {finding}", self.id))
+                .collect());
         };
         Ok(Arc::new(Admission {
             id,

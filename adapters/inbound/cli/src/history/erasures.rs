@@ -187,10 +187,10 @@ fn details(erasure: &Erasure) -> String {
         lines.push(format!("  erased {}", counts(&erasure.erased)));
     } else {
         lines.push(format!("  would erase {}", counts(&erasure.preview)));
-        lines.extend(erasure.matches.iter().map(|one| {
+        lines.extend(erasure.matches.iter().map(|matched| {
             format!(
                 "{:>10}  events of type {}, tenant {}",
-                one.events, one.aggregate_type, one.tenant
+                matched.events, matched.aggregate_type, matched.tenant
             )
         }));
     }

@@ -234,7 +234,7 @@ async fn retrying(session: &Session, id: &str) -> Result<Option<RetryLine>, Call
     }
     let list: RetryList = session.get(&format!("inbox/retries?record={}", segment(id))).await?;
     // An earlier release ignores the filter.
-    Ok(list.records.into_iter().find(|one| one.record == id))
+    Ok(list.records.into_iter().find(|record| record.record == id))
 }
 
 async fn attempts(session: &Session, record: &str, why: &Justification) -> anyhow::Result<Exit> {

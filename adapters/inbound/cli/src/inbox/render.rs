@@ -48,7 +48,7 @@ pub(super) fn held_record(held: &HeldDetails) -> String {
 pub(super) fn held_details(held: &HeldDetails) -> String {
     let record = &held.record;
     let mut attempts = String::new();
-    for attempt in held.extra.details.iter().flat_map(|one| &one.failures) {
+    for attempt in held.extra.details.iter().flat_map(|details| &details.failures) {
         let _ = write!(
             attempts,
             "{INDENT}{}  attempt failed: {}",
@@ -133,7 +133,7 @@ pub(super) fn subscription(one: &SubscriptionLine) -> String {
     let filtered = one.filtered.filter(|count| *count > 0);
     lines.extend(filtered.map(|count| format!("records filtered out: {count}")));
     lines.extend(one.oldest_retries.iter().map(|retry| {
-        let latest = retry.details.as_ref().and_then(|one| one.failures.last());
+        let latest = retry.details.as_ref().and_then(|details| details.failures.last());
         let cause = latest.map(|failure| format!(" ({})", failure.reason.escape_debug()));
         format!(
             "retrying {}, next attempt at {}{}",

@@ -97,8 +97,9 @@ async fn list(session: &Session, query: &AuditSearch, limit: usize) -> anyhow::R
             let approval = page.approval(row.number);
             let listed = Listed {
                 row,
-                approved_by: approval.and_then(|one| one.approved_by.as_ref()),
-                unverified_reference: approval.and_then(|one| one.unverified_reference.as_ref()),
+                approved_by: approval.and_then(|approval| approval.approved_by.as_ref()),
+                unverified_reference: approval
+                    .and_then(|approval| approval.unverified_reference.as_ref()),
             };
             session.print(&listed, |_| render::audit_row(row, approval))?;
         }

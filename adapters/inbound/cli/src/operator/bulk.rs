@@ -127,7 +127,7 @@ pub(crate) async fn create_and_apply(
             });
             return Ok(if dry_run { Exit::Done } else { Exit::Rejected });
         }
-        for warning in bulk.extra.republish.iter().flat_map(|one| one.warnings()) {
+        for warning in bulk.extra.republish.iter().flat_map(|republish| republish.warnings()) {
             print_stderr(format_args!("warning: {warning}"));
         }
         if !no_input && !confirm(&render::bulk_summary(&bulk))? {

@@ -42,7 +42,7 @@ impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, 
         }
         if let Some((name, arguments)) = subcommand
             && let Some(descriptor) =
-                descriptors(Contracts::GROUP).find(|one| one.command[1] == name)
+                descriptors(Contracts::GROUP).find(|descriptor| descriptor.command[1] == name)
         {
             let action = Group::of(
                 Endpoint::from_arg_matches(arguments)?,
@@ -60,9 +60,9 @@ impl<C: FromArgMatches, S: SecretRef> FromArgMatches for WithContractActions<C, 
 
 impl<C: Subcommand, S: SecretRef> Subcommand for WithContractActions<C, S> {
     fn augment_subcommands(root: Command) -> Command {
-        let actions = descriptors(Contracts::GROUP).map(|one| {
-            Endpoint::<S>::augment_args(described::subcommand(one))
-                .about(one.summary)
+        let actions = descriptors(Contracts::GROUP).map(|descriptor| {
+            Endpoint::<S>::augment_args(described::subcommand(descriptor))
+                .about(descriptor.summary)
                 .after_help(EXIT_CODES)
         });
         let list = Command::new(LIST).about(

@@ -93,7 +93,8 @@ impl<C: Commands, S: SecretRef> Group<C, S> {
 impl<C: Commands> FromArgMatches for Member<C> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         if let Some((name, arguments)) = matches.subcommand()
-            && let Some(descriptor) = descriptors(C::GROUP).find(|one| one.command[1] == name)
+            && let Some(descriptor) =
+                descriptors(C::GROUP).find(|descriptor| descriptor.command[1] == name)
         {
             return Described::parse(descriptor, arguments).map(Self::Described);
         }
@@ -116,6 +117,7 @@ impl<C: Commands> Subcommand for Member<C> {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        C::has_subcommand(name) || descriptors(C::GROUP).any(|one| one.command[1] == name)
+        C::has_subcommand(name)
+            || descriptors(C::GROUP).any(|descriptor| descriptor.command[1] == name)
     }
 }

@@ -28,15 +28,15 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
         );
     }
     let name = &event.destination;
-    let destination = status.destinations.iter().find(|one| one.name == *name)?;
+    let destination = status.destinations.iter().find(|destination| destination.name == *name)?;
     let cause = match destination.state.as_str() {
         "UNSERVED" => format!("because no running relay has the destination {name} in its profile"),
         "STALLED" => format!("because delivery to the destination {name} is stalled"),
         _ => "for a running relay to send it".to_owned(),
     };
-    let problems = status.problems.iter().filter(|one| {
-        one.subscription.is_none() && one.destination.iter().all(|other| other == name)
+    let problems = status.problems.iter().filter(|problem| {
+        problem.subscription.is_none() && problem.destination.iter().all(|other| other == name)
     });
-    let summaries: String = problems.map(|one| format!(" {}", one.summary)).collect();
+    let summaries: String = problems.map(|problem| format!(" {}", problem.summary)).collect();
     Some(format!("This event waits {cause}.{summaries} For details:\n  countersign status{SERVER}"))
 }

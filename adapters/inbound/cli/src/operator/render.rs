@@ -395,9 +395,13 @@ pub(crate) fn approval(approver: Option<&str>, state: &str) -> Option<String> {
 
 /// Escapes the control characters of another system's text, so that it cannot add lines to a list.
 pub(crate) fn one_line(text: &str) -> String {
-    let escaped = text
-        .chars()
-        .map(|one| if one.is_control() { one.escape_debug().to_string() } else { one.to_string() });
+    let escaped = text.chars().map(|character| {
+        if character.is_control() {
+            character.escape_debug().to_string()
+        } else {
+            character.to_string()
+        }
+    });
     escaped.collect()
 }
 

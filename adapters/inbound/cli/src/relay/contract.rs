@@ -166,7 +166,7 @@ impl Project<'_> {
     fn warn_of_undefined_destinations(&self) {
         let versions = command::list(self.contracts).unwrap_or_default();
         let mut undefined: BTreeSet<_> =
-            versions.into_iter().filter_map(|one| one.destination).collect();
+            versions.into_iter().filter_map(|version| version.destination).collect();
         undefined.retain(|name| self.destinations.iter().all(|id| id.as_str() != name));
         for name in undefined.iter().filter(|_| !self.destinations.is_empty()) {
             print_stderr(format_args!(

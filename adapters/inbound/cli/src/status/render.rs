@@ -18,8 +18,8 @@ pub(super) fn status(status: &DeploymentStatus) -> String {
         let environment = status.environment.as_ref().map(|name| format!(" ({name})"));
         parts[0] = format!("{}\nDatabase: {database}{}", parts[0], environment.unwrap_or_default());
     }
-    parts.extend(status.problems.iter().map(|one| problem('!', one)));
-    parts.extend(status.notices.iter().map(|one| problem('?', one)));
+    parts.extend(status.problems.iter().map(|line| problem('!', line)));
+    parts.extend(status.notices.iter().map(|notice| problem('?', notice)));
     parts.extend(tables(status).into_iter().flatten());
     if status.authority != "POLLING_V2" {
         parts.push(format!("Publisher: {}, not the relay.", status.authority));
@@ -55,52 +55,57 @@ fn problem(mark: char, problem: &StatusProblem) -> String {
 }
 
 fn tables(status: &DeploymentStatus) -> [Option<String>; 5] {
-    let relays = status.relays.iter().map(|one| {
+    let relays = status.relays.iter().map(|relay| {
         [
-            one.name.clone(),
-            one.state.clone(),
-            one.version.as_deref().unwrap_or("-").to_owned(),
-            one.partitions.to_string(),
-            one.destinations.join(", "),
+            relay.name.clone(),
+            relay.state.clone(),
+            relay.version.as_deref().unwrap_or("-").to_owned(),
+            relay.partitions.to_string(),
+            relay.destinations.join(", "),
         ]
     });
-    let destinations = status.destinations.iter().map(|one| {
+    let destinations = status.destinations.iter().map(|destination| {
         [
-            one.name.clone(),
-            one.state.clone(),
-            one.topic.clone(),
-            one.pending.to_string(),
-            match one.pending {
+            destination.name.clone(),
+            destination.state.clone(),
+            destination.topic.clone(),
+            destination.pending.to_string(),
+            match destination.pending {
                 0 => "-".to_owned(),
-                _ => duration(one.oldest_seconds),
+                _ => duration(destination.oldest_seconds),
             },
-            one.failed.to_string(),
+            destination.failed.to_string(),
         ]
     });
-    let subscriptions = status.subscriptions.iter().map(|one| {
+    let subscriptions = status.subscriptions.iter().map(|subscription| {
         [
-            one.name.clone(),
-            one.state.clone(),
-            one.topic.clone(),
-            one.lag.to_string(),
-            one.held.to_string(),
-            one.retrying.to_string(),
-            one.oldest_retry_seconds.map_or_else(|| "-".to_owned(), duration),
-            if one.failing { "failing" } else { "" }.to_owned(),
+            subscription.name.clone(),
+            subscription.state.clone(),
+            subscription.topic.clone(),
+            subscription.lag.to_string(),
+            subscription.held.to_string(),
+            subscription.retrying.to_string(),
+            subscription.oldest_retry_seconds.map_or_else(|| "-".to_owned(), duration),
+            if subscription.failing { "failing" } else { "" }.to_owned(),
         ]
     });
-    let adopted = status.adopted_tables.iter().map(|one| {
-        [one.table.clone(), one.state.clone(), one.queued.to_string(), one.quarantined.to_string()]
+    let adopted = status.adopted_tables.iter().map(|adopted| {
+        [
+            adopted.table.clone(),
+            adopted.state.clone(),
+            adopted.queued.to_string(),
+            adopted.quarantined.to_string(),
+        ]
     });
-    let accounts = status.reconciliation.accounts.iter().map(|one| {
-        let names = one.destination.iter().chain(&one.subscription);
+    let accounts = status.reconciliation.accounts.iter().map(|account| {
+        let names = account.destination.iter().chain(&account.subscription);
         [
             names.cloned().collect::<Vec<_>>().join(" -> "),
-            one.state.clone(),
-            one.missing.to_string(),
-            one.unexplained.to_string(),
-            one.in_transit.to_string(),
-            one.not_checked.join("; "),
+            account.state.clone(),
+            account.missing.to_string(),
+            account.unexplained.to_string(),
+            account.in_transit.to_string(),
+            account.not_checked.join("; "),
         ]
     });
     [

@@ -40,8 +40,10 @@ impl SharedClient {
     pub(super) fn of(connection: &Connection) -> KafkaResult<Arc<Self>> {
         let mut clients = lock(&CLIENTS);
         clients.retain(|client| client.strong_count() > 0);
-        if let Some(client) =
-            clients.iter().filter_map(Weak::upgrade).find(|one| one.connection.is_same(connection))
+        if let Some(client) = clients
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|client| client.connection.is_same(connection))
         {
             return Ok(client);
         }

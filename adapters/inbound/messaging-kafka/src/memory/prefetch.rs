@@ -100,7 +100,8 @@ impl<C: Context> Prefetcher<C> {
 
     pub(crate) fn remove(&self, client: &BaseConsumer<C>, number: i32) {
         let shared = client.context().shared();
-        for partition in lock(&self.partitions).extract_if(.., |one| one.grant.partition == number)
+        for partition in
+            lock(&self.partitions).extract_if(.., |partition| partition.grant.partition == number)
         {
             // Resume the partition first, or it would still be paused when it is assigned again.
             if lock(&partition.buffer).is_paused()
@@ -146,9 +147,9 @@ impl<C: Context> Prefetcher<C> {
 /// come, and copies queued records into the buffers. `turn` is one partition's allowance in bytes.
 fn serve<C: Context>(client: &BaseConsumer<C>, partitions: &mut [Partition<C>]) -> KafkaResult<()> {
     let limit = client.context().shared().share.prefetched();
-    let backlogs = partitions.iter().filter(|one| one.has_backlog()).count();
+    let backlogs = partitions.iter().filter(|partition| partition.has_backlog()).count();
     let turn = turns::size(limit, backlogs);
-    let mut usage: Vec<_> = partitions.iter_mut().map(|one| one.usage(turn)).collect();
+    let mut usage: Vec<_> = partitions.iter_mut().map(|partition| partition.usage(turn)).collect();
     if turns::is_short(limit, turn, &usage) {
         for (partition, usage) in partitions.iter_mut().zip(&mut usage) {
             let dropped = lock(&partition.buffer).truncate(turn);

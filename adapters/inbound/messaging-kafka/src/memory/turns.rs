@@ -38,28 +38,29 @@ pub(super) fn spare(limit: usize, free: usize) -> usize {
 
 /// Whether a starving partition lacks room for its turn, so that the others must give back what exceeds theirs.
 pub(super) fn is_short(limit: usize, turn: usize, usage: &[Usage]) -> bool {
-    let used: usize = usage.iter().map(|one| one.bytes).sum();
-    let starving = usage.iter().filter(|one| one.starving_since.is_some()).count();
+    let used: usize = usage.iter().map(|usage| usage.bytes).sum();
+    let starving = usage.iter().filter(|usage| usage.starving_since.is_some()).count();
     starving > 0 && used + starving * turn > limit
 }
 
 pub(super) fn plan(limit: usize, turn: usize, usage: &[Usage]) -> Changes {
-    let mut used: usize = usage.iter().map(|one| one.bytes).sum();
-    let mut stuck = usage.iter().enumerate().filter(|(_, one)| one.is_stuck);
-    let wants_turn =
-        |(_, one): &(usize, &Usage)| one.is_paused && !one.is_stuck && one.bytes <= turn / 2;
+    let mut used: usize = usage.iter().map(|usage| usage.bytes).sum();
+    let mut stuck = usage.iter().enumerate().filter(|(_, usage)| usage.is_stuck);
+    let wants_turn = |(_, usage): &(usize, &Usage)| {
+        usage.is_paused && !usage.is_stuck && usage.bytes <= turn / 2
+    };
     let mut waiting: Vec<_> = usage.iter().enumerate().filter(wants_turn).collect();
-    waiting.sort_by_key(|(_, one)| (one.starving_since.is_none(), one.starving_since));
+    waiting.sort_by_key(|(_, usage)| (usage.starving_since.is_none(), usage.starving_since));
     let mut changes = Changes::default();
-    for (index, one) in waiting {
-        let needed = turn - one.bytes;
-        let is_starving = one.starving_since.is_some();
+    for (index, usage) in waiting {
+        let needed = turn - usage.bytes;
+        let is_starving = usage.starving_since.is_some();
         while is_starving
             && used + needed > limit
-            && let Some((index, one)) = stuck.next()
+            && let Some((index, usage)) = stuck.next()
         {
             changes.rewind.push(index);
-            used -= one.bytes;
+            used -= usage.bytes;
         }
         let fits = used + needed <= limit;
         // The running partitions must not take what a starving one waits for.

@@ -96,7 +96,8 @@ impl Reader {
             consumer: self.consumer.clone(),
             forwards_headers: subscription.forwards_headers(),
         };
-        let ends: BTreeMap<_, _> = ranges.iter().map(|one| (one.partition, one.end)).collect();
+        let ends: BTreeMap<_, _> =
+            ranges.iter().map(|range| (range.partition, range.end)).collect();
         let mut unfinished: BTreeSet<_> = ends.keys().copied().collect();
         while !unfinished.is_empty() && !cancelled.load(Ordering::Acquire) {
             let partition = match self.client.poll(POLL) {

@@ -71,12 +71,12 @@ async fn direct(context: &Context, id: &str) -> Result<Vec<Match>, ErrorPage> {
     }
     let list = probe(context, "/subscriptions").await?;
     let subscriptions = list["subscriptions"].as_array();
-    if subscriptions.is_some_and(|all| all.iter().any(|one| one["name"] == id)) {
+    if subscriptions.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         let page = url("/console/inbox", &[("subscription", id)]);
         matches.push(("Subscription", page));
     }
     let receive_only = list["receiveOnly"].as_array();
-    if receive_only.is_some_and(|all| all.iter().any(|one| one["name"] == id)) {
+    if receive_only.is_some_and(|all| all.iter().any(|candidate| candidate["name"] == id)) {
         matches.push(("Consumer", "/console/inbox#receive-only".to_owned()));
     }
     matches.extend(schedule_key(context, id).await?);
@@ -101,7 +101,7 @@ async fn blocked_aggregate(context: &Context, key: &str) -> Result<Option<String
     let mut cursor = Some("0".to_owned());
     while let Some(after) = cursor {
         let page: Events = context.get(&format!("/scopes?limit=1000&cursor={after}")).await?;
-        if let Some(first) = page.events.into_iter().find(|one| one.record_key == key) {
+        if let Some(first) = page.events.into_iter().find(|event| event.record_key == key) {
             return Ok(Some(first.aggregate));
         }
         cursor = page.next_cursor;

@@ -23,7 +23,7 @@ pub(super) fn algorithms(key: &Jwk) -> Vec<Algorithm> {
         _ => Vec::new(),
     };
     if let Some(named) = key.common.key_algorithm {
-        allowed.retain(|one| KeyAlgorithm::from(*one) == named);
+        allowed.retain(|algorithm| KeyAlgorithm::from(*algorithm) == named);
     }
     allowed
 }

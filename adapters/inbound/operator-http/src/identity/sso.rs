@@ -138,7 +138,7 @@ pub(crate) fn describe_error(error: &str, description: Option<&str>, secrets: &[
     }
     let words = text.split_whitespace().map(|word| if word.len() > 66 { REDACTED } else { word });
     let line = words.collect::<Vec<_>>().join(" ");
-    line.chars().filter(|one| !one.is_control()).take(400).collect()
+    line.chars().filter(|character| !character.is_control()).take(400).collect()
 }
 
 impl Sso {
@@ -216,7 +216,7 @@ impl Sso {
     async fn oauth(&self, secret: Option<&SecretString>) -> Result<Client<EndpointSet>, String> {
         let metadata = self.metadata().await?;
         let methods = &metadata.token_endpoint_auth_methods_supported;
-        let supports = |method: &str| methods.iter().any(|one| one == method);
+        let supports = |method: &str| methods.iter().any(|supported| supported == method);
         let method = if supports("client_secret_post") && !supports("client_secret_basic") {
             AuthType::RequestBody
         } else {

@@ -156,7 +156,7 @@ impl Talk {
         let mut second = poll_timer();
         let mut taken = 0;
         let why = loop {
-            let due = self.followed.values().map(|one| one.due).min();
+            let due = self.followed.values().map(|session| session.due).min();
             let messages = tokio::select! {
                 () = sleep_until(end) => break (close_code::AWAY, "the connection reached its 10-minute limit; reconnect"),
                 _ = second.tick() => {
@@ -231,7 +231,7 @@ impl Talk {
 
     /// Polls the session that is due first.
     async fn news(&mut self) -> Result<Vec<Value>, Refusal> {
-        let first = self.followed.iter_mut().min_by_key(|(_, one)| one.due);
+        let first = self.followed.iter_mut().min_by_key(|(_, session)| session.due);
         let Some((session, attachment)) = first else {
             return Ok(Vec::new());
         };

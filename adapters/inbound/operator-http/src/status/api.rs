@@ -20,12 +20,13 @@ pub(crate) async fn deployment_status(
     findings: Option<Extension<Findings>>,
     installation: Option<Extension<Installation>>,
 ) -> Result<Json<DeploymentStatus>, ApiError> {
-    let local = findings
-        .map_or_else(Vec::new, |Extension(findings)| findings())
-        .into_iter()
-        .map(|(about, one)| ReportedFinding::new(&one.code, &about, one.text, one.seconds));
+    let local = findings.map_or_else(Vec::new, |Extension(findings)| findings()).into_iter().map(
+        |(about, finding)| {
+            ReportedFinding::new(&finding.code, &about, finding.text, finding.seconds)
+        },
+    );
     let mut status = DeploymentStatus::from(api.status(&who, local.collect()).await?);
-    status.environment = installation.and_then(|Extension(one)| one.environment);
+    status.environment = installation.and_then(|Extension(installation)| installation.environment);
     let location = api.view.location();
     status.database = location.map(|(name, server)| format!("{name} on {server}"));
     Ok(Json(status))

@@ -17,7 +17,7 @@ use maud::{Markup, html};
 /// Renders urgent problems (severity `page`), then those that can wait (`ticket`), then notices. Empty without any.
 pub(crate) fn section(who: &Principal, status: &DeploymentStatus) -> Markup {
     let mut problems = Vec::from_iter(&status.problems);
-    problems.sort_by_key(|one| one.severity.as_deref() == Some("ticket"));
+    problems.sort_by_key(|problem| problem.severity.as_deref() == Some("ticket"));
     html! {
         @if !status.problems.is_empty() {
             section aria-labelledby="findings" {
@@ -78,15 +78,15 @@ fn actions(
         _ => return Vec::new(),
     };
     // A subscription has a line for each of its topics.
-    let lines = || status.subscriptions.iter().filter(|one| one.name == name);
-    let is_running = lines().any(|one| one.paused_seconds.is_none());
+    let lines = || status.subscriptions.iter().filter(|subscription| subscription.name == name);
+    let is_running = lines().any(|line| line.paused_seconds.is_none());
     let mut actions = Vec::new();
     for (label, kind, suits) in [
         (format!("Pause subscription {name}"), ActionKind::PauseSubscription, pause),
         (
             "Retry all now".to_owned(),
             ActionKind::RetryNow,
-            retry_now && lines().any(|one| one.retrying > 0),
+            retry_now && lines().any(|line| line.retrying > 0),
         ),
     ] {
         let (form, action) = prefilled(who, kind, &[("name", name)]);
@@ -95,7 +95,7 @@ fn actions(
         }
     }
     if retry_held
-        && lines().any(|one| one.held > 0)
+        && lines().any(|line| line.held > 0)
         && missing(who, needed(Resume::Retry)).is_none()
     {
         let form = url("/console/select-records/retry", &[("subscription", name)]);

@@ -100,8 +100,12 @@ impl Reader<'_> {
         let parts = match item {
             Item::Struct(item) => vec![(item.ident.to_string(), &item.attrs, Some(&item.fields))],
             Item::Enum(item) => {
-                let variants = item.variants.iter().map(|one| {
-                    (format!("{}::{}", item.ident, one.ident), &one.attrs, Some(&one.fields))
+                let variants = item.variants.iter().map(|variant| {
+                    (
+                        format!("{}::{}", item.ident, variant.ident),
+                        &variant.attrs,
+                        Some(&variant.fields),
+                    )
                 });
                 variants.chain([(item.ident.to_string(), &item.attrs, None)]).collect()
             }
@@ -286,7 +290,7 @@ impl Reader<'_> {
     /// A single type is serialized as itself, and several as an array.
     fn tuple<'t>(&mut self, types: impl ExactSizeIterator<Item = &'t Type>, at: &str) -> Json {
         let count = types.len();
-        let mut items: Vec<Json> = types.map(|one| self.of(one, at)).collect();
+        let mut items: Vec<Json> = types.map(|element| self.of(element, at)).collect();
         if count == 1 {
             return items.remove(0);
         }

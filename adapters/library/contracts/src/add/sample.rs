@@ -74,13 +74,13 @@ fn schema_of(all: &[&Value], at: &str, inference: &mut Inference) -> Json {
         inference.notes.add(at, format!("cannot infer {what}; specify it in the schema"));
         unknown()
     };
-    let non_null: Vec<&Value> = all.iter().copied().filter(|one| !one.is_null()).collect();
-    let are = |kind: fn(&Value) -> bool| non_null.iter().all(|one| kind(one));
+    let non_null: Vec<&Value> = all.iter().copied().filter(|value| !value.is_null()).collect();
+    let are = |kind: fn(&Value) -> bool| non_null.iter().all(|value| kind(value));
     let schema = if non_null.is_empty() {
         cannot_infer("the type, because every sample value is null")
     } else if are(Value::is_boolean) {
         kind("boolean")
-    } else if are(|one| one.is_number() && !one.is_f64()) {
+    } else if are(|value| value.is_number() && !value.is_f64()) {
         inference.notes.add(at, INTEGER);
         kind("integer")
     } else if are(Value::is_number) {
@@ -108,7 +108,7 @@ fn fields_of(objects: &[&Value], at: &str, inference: &mut Inference) -> Fields 
     // In the order of their first appearance.
     let mut names: Vec<&String> = Vec::new();
     let mut by_name = BTreeMap::<&String, Vec<&Value>>::new();
-    for (name, value) in objects.iter().filter_map(|one| one.as_object()).flatten() {
+    for (name, value) in objects.iter().filter_map(|value| value.as_object()).flatten() {
         let values = by_name.entry(name).or_default();
         if values.is_empty() {
             names.push(name);

@@ -33,9 +33,9 @@ impl Serde {
                     value = Some(meta.value()?.parse::<LitStr>()?.value());
                 } else if meta.input.peek(syn::token::Paren) {
                     // `rename(serialize = "…", deserialize = "…")`
-                    meta.parse_nested_meta(|one| {
-                        let text = one.value()?.parse::<LitStr>()?.value();
-                        if one.path.is_ident("serialize") {
+                    meta.parse_nested_meta(|nested| {
+                        let text = nested.value()?.parse::<LitStr>()?.value();
+                        if nested.path.is_ident("serialize") {
                             value = Some(text);
                         }
                         Ok(())

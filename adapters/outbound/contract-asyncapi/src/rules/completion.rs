@@ -115,7 +115,8 @@ fn cancellation(
             let [message] = of.operation.messages.as_slice() else {
                 return false;
             };
-            let identity = payload(message).and_then(|one| model.schemas.identity(&one).ok());
+            let identity =
+                payload(message).and_then(|payload| model.schemas.identity(&payload).ok());
             of.operation.sends == sends
                 && of.channel.parameters.len() == 1
                 && identity.is_some()

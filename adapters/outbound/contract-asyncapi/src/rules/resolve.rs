@@ -61,7 +61,7 @@ fn imports(
 fn cycles<'m>(model: &'m Model<'_>) -> HashSet<(&'m str, &'m str)> {
     let paths = |file: &str| -> Vec<&'m str> {
         let contract = model.contract(file);
-        let imports = contract.iter().flat_map(|one| one.profile.imports.values());
+        let imports = contract.iter().flat_map(|contract| contract.profile.imports.values());
         imports.map(|import| import.path.as_str()).collect()
     };
     let mut found = HashSet::new();

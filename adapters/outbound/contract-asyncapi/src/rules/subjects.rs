@@ -99,7 +99,7 @@ fn filters(contract: &Contract<'_>, name: &str, channel: &Channel<'_>, findings:
 impl Contract<'_> {
     /// Parses a subscription filter, whose placeholders are the channel's parameters.
     pub(crate) fn filter(&self, channel: &str, text: &str) -> Result<Pattern, PatternError> {
-        let parameters = self.profile.channels.get(channel).map(|one| &one.parameters);
+        let parameters = self.profile.channels.get(channel).map(|channel| &channel.parameters);
         Pattern::parse(text, |name| {
             let kind = parameters?.get(name)?;
             self.domains.get(kind.as_str())?.clone().ok()

@@ -182,8 +182,11 @@ impl<'m, 'a> Converter<'m, 'a> {
         let of = self.operation(name)?;
         let reply = of.profile.request_reply.as_ref().map(|options| {
             let listed = of.operation.node.get("reply").and_then(|reply| reply.get("messages"));
-            let mut messages: Vec<_> =
-                listed.iter().flat_map(Node::items).filter_map(|one| one.resolved().ok()).collect();
+            let mut messages: Vec<_> = listed
+                .iter()
+                .flat_map(Node::items)
+                .filter_map(|node| node.resolved().ok())
+                .collect();
             if messages.is_empty() {
                 let channel =
                     of.operation.reply_channel().and_then(|name| self.contract.channels.get(name));

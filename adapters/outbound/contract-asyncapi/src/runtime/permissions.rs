@@ -68,7 +68,7 @@ impl Boundary {
         let channel_of = |operation: &str| Some(contract.operations.get(operation)?.channel);
         let completions = profile.interactions.values().map(|interaction| &interaction.completion);
         let cancellations: Vec<_> = completions
-            .filter_map(|one| channel_of(one.cancel_result_operation.as_ref()?))
+            .filter_map(|completion| channel_of(completion.cancel_result_operation.as_ref()?))
             .collect();
         let identities = profile.channels.iter().filter(|(name, channel)| {
             channel.publisher_identity.is_some() || cancellations.contains(&name.as_str())

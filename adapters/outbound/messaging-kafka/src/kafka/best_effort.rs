@@ -32,8 +32,9 @@ impl BestEffortBroker for Kafka {
         sent.partition = None;
         // The client implements the default itself.
         let partitioner = parts.setup().options.partitioners.get(&topic).copied();
-        if let Some((partitioner, key)) =
-            partitioner.filter(|one| *one != Partitioner::default()).zip(record.key.as_ref())
+        if let Some((partitioner, key)) = partitioner
+            .filter(|partitioner| *partitioner != Partitioner::default())
+            .zip(record.key.as_ref())
         {
             let partitions = self.topics().remove(destination).ok_or_else(closed)?;
             sent.partition = Some(partitioner.partition_of(key, partitions));

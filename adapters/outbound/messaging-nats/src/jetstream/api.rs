@@ -209,7 +209,7 @@ pub(super) async fn stream_info(
     let response = call::<StreamInfo>(connection, "STREAM.INFO", stream, json!({})).await?;
     let info = response.map_err(|error| error.failure(stream))?;
     // Without a leader, a replica responds with its own state.
-    if info.cluster.as_ref().is_some_and(|one| one.leader.is_none()) {
+    if info.cluster.as_ref().is_some_and(|partition| partition.leader.is_none()) {
         let reason = format!("stream {stream} has no leader");
         return Err(rejected(FailureClass::BrokerUnavailable, reason));
     }

@@ -75,7 +75,7 @@ pub(super) async fn publish(
             }
         }
     }
-    let offsets: Vec<_> = sequences.into_iter().map_while(|one| one).collect();
+    let offsets: Vec<_> = sequences.into_iter().map_while(|sequence| sequence).collect();
     let outcome = match failure {
         None if offsets.len() == events.len() => BatchOutcome::Complete,
         failure => incomplete(failure, reached > offsets.len()),

@@ -248,7 +248,7 @@ impl TopicInspector for JetStream {
 
     fn is_shared(&self, destination: &str) -> bool {
         let shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.iter().any(|one| one == destination)
+        shared.iter().any(|candidate| candidate == destination)
     }
 
     async fn group_offsets(

@@ -60,7 +60,8 @@ impl Probe {
         if let Err(failure) = require_supported(connection).await {
             return Self { servers: Err(failure), streams: BTreeMap::new() };
         }
-        let names: BTreeSet<&str> = bindings.values().map(|one| one.stream.as_str()).collect();
+        let names: BTreeSet<&str> =
+            bindings.values().map(|binding| binding.stream.as_str()).collect();
         let requests = names.iter().map(|name| api::stream_info(connection, name));
         let infos = join_all(Vec::from_iter(requests)).await;
         let infos: BTreeMap<_, _> = names.iter().copied().zip(infos).collect();
@@ -78,9 +79,9 @@ impl Probe {
             .values()
             .map(|info| info.as_ref().err())
             .map(|failure| {
-                failure.filter(|one| {
+                failure.filter(|failure| {
                     !matches!(
-                        one.class,
+                        failure.class,
                         FailureClass::DestinationMissing | FailureClass::Unauthorized
                     )
                 })

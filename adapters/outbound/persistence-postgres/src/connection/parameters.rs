@@ -92,8 +92,8 @@ impl Parameters {
 
     /// Removes the parameters with matching names and returns them in order.
     pub(super) fn take_all(&mut self, matches: impl Fn(&str) -> bool) -> Vec<(String, String)> {
-        let taken = self.remaining.extract_if(.., |one| matches(&one.name));
-        taken.map(|one| (one.name, one.value)).collect()
+        let taken = self.remaining.extract_if(.., |parameter| matches(&parameter.name));
+        taken.map(|parameter| (parameter.name, parameter.value)).collect()
     }
 
     /// Records a warning once, however many hosts it applies to.

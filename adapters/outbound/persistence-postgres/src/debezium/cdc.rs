@@ -199,10 +199,10 @@ impl ExpectedEvents for Pending {
         sightings: &[Sighting],
         next: &Offsets,
     ) -> Result<(), StoreError> {
-        let ids: Vec<_> = sightings.iter().map(|one| one.event_id.as_str()).collect();
-        let keys: Vec<_> = sightings.iter().map(|one| one.key.as_deref()).collect();
+        let ids: Vec<_> = sightings.iter().map(|sighting| sighting.event_id.as_str()).collect();
+        let keys: Vec<_> = sightings.iter().map(|sighting| sighting.key.as_deref()).collect();
         let hashes: Vec<&[u8]> =
-            sightings.iter().map(|one| &one.value_sha256.as_bytes()[..]).collect();
+            sightings.iter().map(|sighting| &sighting.value_sha256.as_bytes()[..]).collect();
         let statement = || {
             query("SELECT countersign.cdc_confirm($1, $2, $3, $4, $5, $6::text::jsonb)")
                 .bind(self.connector)

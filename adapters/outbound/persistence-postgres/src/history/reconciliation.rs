@@ -99,23 +99,23 @@ async fn observe_log<'t>(
     let observe = "SELECT countersign.observe_log($1, $2, $3, $4, $5, $6, $7 * interval '1 ms', $8 * interval '1 s') AS is_current";
     let bounds = topic.bounds.as_ref();
     // Compaction can move the start of a partition that still has records.
-    let starts = bounds.map(|one| {
+    let starts = bounds.map(|topic| {
         let start = |(start, end): (&i64, &i64)| {
-            if one.cleanup.compacts && start < end { 0 } else { *start }
+            if topic.cleanup.compacts && start < end { 0 } else { *start }
         };
-        Vec::from_iter(one.starts.iter().zip(&one.ends).map(start))
+        Vec::from_iter(topic.starts.iter().zip(&topic.ends).map(start))
     });
     let observe = sqlx::query(observe)
         .bind(destination)
         .bind(topic.shared)
         .bind(topic.name)
-        .bind(bounds.and_then(|one| one.identity.cluster_id.as_deref()))
-        .bind(bounds.and_then(|one| one.identity.topic_id.as_deref()))
+        .bind(bounds.and_then(|topic| topic.identity.cluster_id.as_deref()))
+        .bind(bounds.and_then(|topic| topic.identity.topic_id.as_deref()))
         .bind(starts)
-        .bind(bounds.and_then(|one| cleanup_rules::retention_millis(one.cleanup)))
-        .bind(bounds.map(|one| one.read_at.elapsed().as_secs_f64()));
+        .bind(bounds.and_then(|topic| cleanup_rules::retention_millis(topic.cleanup)))
+        .bind(bounds.map(|topic| topic.read_at.elapsed().as_secs_f64()));
     let is_current: bool = tx.fetch(observe).await?.row()?.get("is_current")?;
-    Ok(bounds.filter(|_| is_current).map_or(&[][..], |one| &one.ends))
+    Ok(bounds.filter(|_| is_current).map_or(&[][..], |topic| &topic.ends))
 }
 
 /// Resends missing events. The republish of their keys' later events gets the action's id.

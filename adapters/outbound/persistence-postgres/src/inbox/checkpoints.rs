@@ -158,17 +158,17 @@ impl CheckpointStore for PostgresInbox {
         counts: &[DeliveryCount],
     ) -> Result<(), StoreError> {
         let column = |value: fn(&DeliveryCount) -> u64| {
-            Vec::from_iter(counts.iter().map(|one| value(one).cast_signed()))
+            Vec::from_iter(counts.iter().map(|count| value(count).cast_signed()))
         };
-        let ages = Vec::from_iter(counts.iter().map(|one| one.age.as_secs_f64()));
+        let ages = Vec::from_iter(counts.iter().map(|count| count.age.as_secs_f64()));
         let save = || {
             sqlx::query("SELECT countersign.save_delivery_counts($1, $2, $3, $4, $5, $6)")
                 .bind(self.consumer.id.as_str())
                 .bind(member)
-                .bind(column(|one| one.minute))
+                .bind(column(|count| count.minute))
                 .bind(&ages)
-                .bind(column(|one| one.applied))
-                .bind(column(|one| one.failed))
+                .bind(column(|count| count.applied))
+                .bind(column(|count| count.failed))
         };
         self.store.run_query(save).await.map(drop)
     }
@@ -218,9 +218,9 @@ async fn resume(
     let Some(epoch) = tx.fetch(lock).await?.optional_scalar()? else {
         return tx.rollback().await.map(|()| None);
     };
-    let numbers: Vec<_> = partitions.iter().map(|one| one.partition).collect();
-    let commit = |one: &AssignedPartition| {
-        let commit = one.commit.map(|(offset, origin)| (offset, name(origin)));
+    let numbers: Vec<_> = partitions.iter().map(|partition| partition.partition).collect();
+    let commit = |assigned: &AssignedPartition| {
+        let commit = assigned.commit.map(|(offset, origin)| (offset, name(origin)));
         commit.unzip()
     };
     let (commits, origins): (Vec<_>, Vec<_>) = partitions.iter().map(commit).unzip();

@@ -18,13 +18,13 @@ pub(super) async fn erased(
                                      WITH ORDINALITY AS given (topic, partition, record_offset, event_id, value, place) \
                                ORDER BY place) AS erased";
     let each = || records.iter();
-    let heads = each().map(|one| &one.value[..one.value.len().min(HEADER_BYTES)]);
+    let heads = each().map(|record| &record.value[..record.value.len().min(HEADER_BYTES)]);
     let check = sqlx::query(check)
         .bind(consumer.id.as_str())
-        .bind(Vec::from_iter(each().map(|one| &*one.topic)))
-        .bind(Vec::from_iter(each().map(|one| one.partition)))
-        .bind(Vec::from_iter(each().map(|one| one.offset)))
-        .bind(Vec::from_iter(each().map(|one| one.headers.id.as_deref())))
+        .bind(Vec::from_iter(each().map(|record| &*record.topic)))
+        .bind(Vec::from_iter(each().map(|record| record.partition)))
+        .bind(Vec::from_iter(each().map(|record| record.offset)))
+        .bind(Vec::from_iter(each().map(|record| record.headers.id.as_deref())))
         .bind(Vec::from_iter(heads));
     tx.fetch_and_commit(check).await?.scalar()
 }

@@ -24,7 +24,7 @@ impl GroupStore for PostgresStore {
     async fn check_group(&self, check: GroupCheck<'_>) -> Result<Option<i64>, StoreError> {
         let (ranks, hosts): (Option<Vec<i64>>, Option<Vec<String>>) = check
             .members
-            .map(|all| all.iter().map(|one| (one.rank, one.host.clone())).unzip())
+            .map(|all| all.iter().map(|member| (member.rank, member.host.clone())).unzip())
             .unzip();
         let held = match check.role {
             GroupRole::Member(rank) => Some(rank),

@@ -183,10 +183,13 @@ impl PostgresInbox {
         keep_checkpoints: bool,
     ) -> Result<TopicState, StoreError> {
         let subscription = Subscription { inbox: self, topic };
-        let (partitions, truncated): (Vec<_>, Vec<_>) =
-            report.partitions.iter().map(|one| (one.partition, one.truncated)).unzip();
+        let (partitions, truncated): (Vec<_>, Vec<_>) = report
+            .partitions
+            .iter()
+            .map(|partition| (partition.partition, partition.truncated))
+            .unzip();
         let (next, end): (Vec<_>, Vec<_>) =
-            report.partitions.iter().map(|one| one.offsets.unzip()).unzip();
+            report.partitions.iter().map(|partition| partition.offsets.unzip()).unzip();
         let reason = report.reason.as_ref().map(|reason| reason.replace('\0', "\u{fffd}"));
         self.store
             .run(async |mut tx| {

@@ -188,8 +188,8 @@ async fn select_invalid(
     let mut rest = &candidates[..];
     while !rest.is_empty() && started.elapsed() < MAX_TIME {
         let page;
-        (page, rest) = rest.split_at(page_length(rest.iter().map(|one| one.bytes)));
-        let stored = envelopes(tx, page.iter().map(|one| one.event_position).collect()).await?;
+        (page, rest) = rest.split_at(page_length(rest.iter().map(|candidate| candidate.bytes)));
+        let stored = envelopes(tx, page.iter().map(|event| event.event_position).collect()).await?;
         for candidate in page {
             // An event that is absent has just been erased.
             if let Some(event) = stored.get(&candidate.event_position) {
@@ -209,7 +209,7 @@ async fn select_invalid(
     }
     save_items(tx, id, &selected.items).await?;
     add_counts(tx, id, &mut outcome).await?;
-    let failed = candidates.iter().filter(|one| one.failed).count();
+    let failed = candidates.iter().filter(|candidate| candidate.failed).count();
     outcome["excluded"] = excluded.into();
     outcome["more"] = (!rest.is_empty() || i32::try_from(failed) == Ok(MAX_EVENTS)).into();
     Ok(Ok(outcome))

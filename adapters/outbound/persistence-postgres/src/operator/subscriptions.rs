@@ -102,11 +102,13 @@ impl SubscriptionAdmin for PostgresStore {
     async fn retry_details(&self, records: &[HeldRecord]) -> Result<Vec<RetryDetails>, StoreError> {
         self.run(async |tx| {
             let query = sqlx::query(include_str!("sql/retry_details.sql"))
-                .bind(Vec::from_iter(records.iter().map(|one| one.consumer.id.as_str())))
-                .bind(Vec::from_iter(records.iter().map(|one| one.consumer.effect_generation)))
-                .bind(Vec::from_iter(records.iter().map(|one| one.topic.as_str())))
-                .bind(Vec::from_iter(records.iter().map(|one| one.partition)))
-                .bind(Vec::from_iter(records.iter().map(|one| one.offset)));
+                .bind(Vec::from_iter(records.iter().map(|record| record.consumer.id.as_str())))
+                .bind(Vec::from_iter(
+                    records.iter().map(|record| record.consumer.effect_generation),
+                ))
+                .bind(Vec::from_iter(records.iter().map(|record| record.topic.as_str())))
+                .bind(Vec::from_iter(records.iter().map(|record| record.partition)))
+                .bind(Vec::from_iter(records.iter().map(|record| record.offset)));
             let rows = tx.fetch_and_commit(query).await?;
             rows.all()?.into_iter().map(retry_details).collect()
         })

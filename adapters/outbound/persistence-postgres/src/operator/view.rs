@@ -180,8 +180,8 @@ impl OperatorView for PostgresStore {
     ) -> Result<Vec<BulkStatus>, StoreError> {
         self.run(async |tx| {
             let find = sqlx::query(include_str!("sql/listed_bulks.sql"))
-                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
-                .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))))
+                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))))
+                .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))))
                 .bind(i64::from(limit));
             tx.fetch_and_commit(find).await?.each(|row| rows::bulk_status(row, []))
         })
@@ -319,6 +319,6 @@ pub(super) fn bind<'q>(query: Statement<'q>, filter: &Filter) -> Statement<'q> {
 }
 
 pub(super) fn texts<T: AsRef<str>>(values: Option<&[T]>) -> Option<Vec<String>> {
-    let owned = |values: &[T]| values.iter().map(|one| one.as_ref().to_owned()).collect();
+    let owned = |values: &[T]| values.iter().map(|value| value.as_ref().to_owned()).collect();
     values.map(owned)
 }

@@ -44,8 +44,8 @@ pub(crate) fn with_contract<'q>(
         .bind(contract.requeue_horizon.as_secs_f64())
         .bind(&contract.sensitivity)
         .bind(&contract.schema)
-        .bind(format.and_then(|one| one.event_type.as_deref()))
-        .bind(format.is_some_and(|one| one.tombstone))
+        .bind(format.and_then(|options| options.event_type.as_deref()))
+        .bind(format.is_some_and(|options| options.tombstone))
 }
 
 /// The argument `options` of `publish_binding`.
@@ -90,43 +90,44 @@ impl PostgresStore {
     ) -> Result<(), StoreError> {
         let Publication { destinations, contracts, handover_groups: groups, wait } = publication;
         self.run_for(*wait, async |mut tx| {
-            for one in destinations {
+            for destination in destinations {
                 let before = "SELECT topic, partitions FROM countersign.outbox_destination \
                               WHERE destination = $1";
-                let before = sqlx::query(before).bind(&one.name);
+                let before = sqlx::query(before).bind(&destination.name);
                 let before: Option<(String, i32)> = tx.optional(before).await?;
-                let format = formats.destinations.get(&one.name);
+                let format = formats.destinations.get(&destination.name);
                 let publish = sqlx::query(
                     "SELECT countersign.publish_binding($1, $2, $3, $4, $5, $6, $7, \
                      $8::text::jsonb, $9)",
                 )
-                .bind(&one.name)
-                .bind(&one.topic)
-                .bind(one.partitions)
-                .bind(one.maximum_payload_bytes)
-                .bind(one.tenants.as_str())
-                .bind(format.map(|one| one.format.as_str()))
-                .bind(format.map(|one| one.key.as_str()))
-                .bind(options.get(&one.name).map_or(json!({}), options_json).to_string())
+                .bind(&destination.name)
+                .bind(&destination.topic)
+                .bind(destination.partitions)
+                .bind(destination.maximum_payload_bytes)
+                .bind(destination.tenants.as_str())
+                .bind(format.map(|options| options.format.as_str()))
+                .bind(format.map(|options| options.key.as_str()))
+                .bind(options.get(&destination.name).map_or(json!({}), options_json).to_string())
                 .bind(self.capability_level());
                 tx.execute(publish).await?;
-                for pin in options.get(&one.name).into_iter().flat_map(|options| &options.new_pins)
+                for pin in
+                    options.get(&destination.name).into_iter().flat_map(|options| &options.new_pins)
                 {
-                    super::pins::insert(&mut tx, &one.name, pin).await?;
+                    super::pins::insert(&mut tx, &destination.name, pin).await?;
                 }
                 if let Some((topic, partitions)) = before {
                     let handover = sqlx::query(include_str!("sql/begin_handover.sql"))
-                        .bind(&one.name)
+                        .bind(&destination.name)
                         .bind(topic)
                         .bind(partitions)
-                        .bind(groups.get(&one.name).cloned().unwrap_or_default());
+                        .bind(groups.get(&destination.name).cloned().unwrap_or_default());
                     if tx.execute(handover).await? > 0 {
-                        require_unpaused(&mut tx, &one.name).await?;
+                        require_unpaused(&mut tx, &destination.name).await?;
                     }
                 }
             }
-            for one in contracts {
-                tx.execute(with_contract(PUBLISH_CONTRACT, one, formats)).await?;
+            for contract in contracts {
+                tx.execute(with_contract(PUBLISH_CONTRACT, contract, formats)).await?;
             }
             tx.commit().await
         })

@@ -71,7 +71,7 @@ pub(crate) async fn accept(tx: &mut Tx, action: &Invocation) -> Result<Result<Va
     let destination = action.subject();
     let cluster = action.option("clusterId").unwrap_or_default();
     let clusters = clusters(tx).await?;
-    let Some(known) = clusters.iter().find(|one| one.destination == destination) else {
+    let Some(known) = clusters.iter().find(|cluster| cluster.destination == destination) else {
         return Ok(Err(Rejection::NotFound(format!(
             "No relay has served a destination named {destination}. Check the name with `countersign describe`."
         ))));

@@ -156,7 +156,7 @@ impl Writer<'_> {
         let labels = branches
             .iter()
             .map(|index| &self.types[*index])
-            .map(|one| if is_tagged { &one.name } else { one.json_type() });
+            .map(|branch| if is_tagged { &branch.name } else { branch.json_type() });
         let place = labels.clone().position(|other| other == label).ok_or_else(|| {
             let form = if is_tagged {
                 "an object whose only key is one of"

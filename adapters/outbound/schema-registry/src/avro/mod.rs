@@ -157,8 +157,10 @@ impl Schema {
     }
 
     fn union(&mut self, definitions: &[Value], field: &str) -> Result<Kind, SchemaError> {
-        let branches =
-            definitions.iter().map(|one| self.add(one, field)).collect::<Result<Vec<_>, _>>()?;
+        let branches = definitions
+            .iter()
+            .map(|definition| self.add(definition, field))
+            .collect::<Result<Vec<_>, _>>()?;
         let json_types: std::collections::BTreeSet<_> =
             branches.iter().map(|index| self.types[*index].json_type()).collect();
         Ok(Kind::Union { is_tagged: json_types.len() < branches.len(), branches })

@@ -32,10 +32,10 @@ pub(crate) fn inline(root: &Value, documents: &[Value]) -> Result<Value, SchemaE
         names.collect(document, "", outline);
     }
     // The root is parsed after the documents that it refers to.
-    let last = documents.iter().position(|one| one == root);
+    let last = documents.iter().position(|document| document == root);
     for outline in &outlines {
         for name in &outline.used_early {
-            let is_in = |one: &Outline| one.defined.contains(name);
+            let is_in = |outline: &Outline| outline.defined.contains(name);
             let short = split(name).1;
             let comes_later = is_in(outline) || last.is_some_and(|last| is_in(&outlines[last]));
             // Avro's Java parser takes the type without a namespace, and its specification the other.
@@ -91,7 +91,9 @@ impl<'a> Names<'a> {
         let fields = schema["fields"].as_array().into_iter().flatten().map(|field| &field["type"]);
         let members = ["type", "items", "values"]
             .into_iter()
-            .filter(|member| *member != "type" || !COMPLEX.iter().any(|one| schema["type"] == *one))
+            .filter(|member| {
+                *member != "type" || !COMPLEX.iter().any(|name| schema["type"] == *name)
+            })
             .filter_map(|member| schema.get(member));
         for inner in schema.as_array().into_iter().flatten().chain(fields).chain(members) {
             self.collect(inner, namespace, outline);
@@ -129,7 +131,7 @@ impl<'a> Names<'a> {
             (Value::Array(branches), _) => {
                 copy = branches
                     .iter()
-                    .map(|one| self.resolve(one, namespace, depth + 1))
+                    .map(|branch| self.resolve(branch, namespace, depth + 1))
                     .collect::<Result<_, _>>()?
             }
             (_, Some(name)) if PRIMITIVES.contains(&name) => {}

@@ -36,12 +36,11 @@ impl Schema {
         let (file, implied) = source::compile(schema)?;
         let wanted = schema.message.as_str();
         let is_only = wanted.is_empty() && file.messages().len() == 1;
-        let event = file
-            .messages()
-            .enumerate()
-            .find(|(_, one)| is_only || [one.name(), one.full_name()].contains(&wanted));
+        let event = file.messages().enumerate().find(|(_, message)| {
+            is_only || [message.name(), message.full_name()].contains(&wanted)
+        });
         let event = event.ok_or_else(|| {
-            let names: Vec<_> = file.messages().map(|one| one.name().to_owned()).collect();
+            let names: Vec<_> = file.messages().map(|message| message.name().to_owned()).collect();
             if names.is_empty() {
                 return SchemaError::new(
                     "the file defines no message; pass the one with the event",
@@ -91,7 +90,7 @@ impl Schema {
         let outermost = self.file.messages().nth(if length == 0 { 0 } else { next()? })?;
         (1..length).try_fold(outermost, |outer, _| {
             let nested = outer.child_messages();
-            nested.filter(|one| !self.implied.contains(one.full_name())).nth(next()?)
+            nested.filter(|message| !self.implied.contains(message.full_name())).nth(next()?)
         })
     }
 }

@@ -29,7 +29,8 @@ impl FileResolver for Sources {
 pub(super) fn compile(
     schema: &RegistrySchema,
 ) -> Result<(FileDescriptor, BTreeSet<String>), SchemaError> {
-    let references = schema.references.iter().map(|one| (one.name.as_str(), &one.schema));
+    let references =
+        schema.references.iter().map(|reference| (reference.name.as_str(), &reference.schema));
     let files: BTreeMap<String, File> = references
         .chain([(ROOT, &schema.schema)])
         .map(|(name, text)| Ok((name.to_owned(), parse(name, text)?)))

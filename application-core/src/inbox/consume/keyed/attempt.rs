@@ -147,8 +147,9 @@ impl Keyed {
         task: &Task<Item>,
         response: Option<&Response>,
     ) -> Result<bool, StoreError> {
-        let is_poison = response
-            .is_some_and(|one| one.status == UNPROCESSABLE && one.kind == FailureKind::Rejected);
+        let is_poison = response.is_some_and(|response| {
+            response.status == UNPROCESSABLE && response.kind == FailureKind::Rejected
+        });
         if !is_poison || !self.shared().scheduler.may_give_up(task) {
             return Ok(false);
         }

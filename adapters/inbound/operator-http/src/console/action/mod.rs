@@ -171,7 +171,7 @@ impl Action {
 
 /// Names the first of these permissions that the principal lacks.
 pub(crate) fn missing(who: &Principal, needed: &[Permission]) -> Option<String> {
-    let missing = needed.iter().find(|one| !who.may(**one))?;
+    let missing = needed.iter().find(|permission| !who.may(**permission))?;
     Some(format!("you lack the permission {missing}"))
 }
 

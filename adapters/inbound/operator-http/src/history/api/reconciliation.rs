@@ -33,7 +33,7 @@ pub(crate) async fn discrepancies(
 ) -> Result<Json<DiscrepancyList>, ApiError> {
     let destination = query.destination.map(LogicalDestinationId::parse);
     let filter = DiscrepancyFilter {
-        destinations: optional("destination", destination)?.map(|one| vec![one]),
+        destinations: optional("destination", destination)?.map(|value| vec![value]),
         subscription: query.subscription,
         kind: query.kind,
         event: query.event,

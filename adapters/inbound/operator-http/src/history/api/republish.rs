@@ -50,8 +50,8 @@ fn filter(events: RepublishFilter) -> Result<port::RepublishFilter, ApiError> {
     let tenant = events.tenant.as_deref().map(TenantScope::from_stored);
     Ok(port::RepublishFilter {
         events: Filter {
-            destinations: optional("events/destination", destination)?.map(|one| vec![one]),
-            tenants: optional("events/tenant", tenant)?.map(|one| vec![one]),
+            destinations: optional("events/destination", destination)?.map(|value| vec![value]),
+            tenants: optional("events/tenant", tenant)?.map(|value| vec![value]),
             aggregate: optional("events/aggregate", events.aggregate.map(AggregateId::parse))?,
             ..Filter::default()
         },

@@ -28,7 +28,7 @@ pub(crate) async fn replays(
 ) -> Result<Json<Replays>, ApiError> {
     let mut replays = api.replays(&who, None, MOST).await?;
     let mut older = api.view.unstarted_reprocessing(MOST).await.map_err(Denial::from)?;
-    older.retain(|one| replays.iter().all(|listed| listed.id != one.id));
+    older.retain(|replay| replays.iter().all(|listed| listed.id != replay.id));
     replays.extend(older);
     let replays = replays.into_iter().map(ReplayLine::from).collect();
     Ok(Json(Replays { replays }))

@@ -17,7 +17,7 @@ pub(crate) async fn subscriptions(
     Who(who): Who,
 ) -> Result<Json<SubscriptionList>, ApiError> {
     let statuses = api.subscriptions(&who).await?;
-    let retries = statuses.iter().flat_map(|one| &one.oldest_retries);
+    let retries = statuses.iter().flat_map(|status| &status.oldest_retries);
     let records: Vec<_> = retries.map(|retry| retry.record.clone()).collect();
     let mut details = api.retry_details(&who, &records).await?;
     let mut filtered = api.filtered_counts(&who).await?;

@@ -14,7 +14,7 @@ use maud::html;
 
 /// Whether a receiver has answered one of the record's failed attempts.
 pub(crate) fn exist(details: &RecordDetails) -> bool {
-    details.failures.iter().any(|one| one.status.is_some())
+    details.failures.iter().any(|failure| failure.status.is_some())
 }
 
 pub(crate) fn action(who: &Principal, record: &str) -> Action {

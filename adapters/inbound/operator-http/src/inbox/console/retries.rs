@@ -44,7 +44,7 @@ pub(crate) fn identity(
     event_id: Option<&str>,
     details: Option<&RecordDetails>,
 ) -> Markup {
-    let name = details.and_then(|one| one.aggregate.as_deref());
+    let name = details.and_then(|details| details.aggregate.as_deref());
     html! {
         td.name { a href={ "/console/inbox/" (segment(record)) } title=(name.unwrap_or(record)) { (name.unwrap_or(record)) } }
         td { @if let Ok(parsed) = record.parse::<HeldRecord>() { (parsed.consumer) } }

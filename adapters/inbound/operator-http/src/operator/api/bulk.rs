@@ -27,13 +27,13 @@ pub(crate) fn filter(prefix: &str, events: EventSelection) -> Result<Filter, Api
         all.collect::<Result<_, IdentityError>>()
     });
     let tenants = events.tenants.map(|all| {
-        let all = all.iter().map(|one| TenantScope::from_stored(one));
+        let all = all.iter().map(|name| TenantScope::from_stored(name));
         all.collect::<Result<_, IdentityError>>()
     });
     let name = |field| format!("{prefix}{field}");
     Ok(Filter {
-        state: events.state.and_then(|one| EventState::from_name(&one)),
-        class: events.failure.and_then(|one| FailureClass::from_name(&one)),
+        state: events.state.and_then(|state| EventState::from_name(&state)),
+        class: events.failure.and_then(|name| FailureClass::from_name(&name)),
         contract: optional(&name("contract"), events.contract.map(ContractId::parse))?,
         destinations: optional(&name("destinations"), destinations)?,
         tenants: optional(&name("tenants"), tenants)?,

@@ -19,10 +19,10 @@ pub(crate) async fn causes(
     let Groups { groups, more } = api.causes(&who).await?;
     let mut causes = Vec::new();
     for group in groups {
-        let fields = api.failing_fields(&who, &group).await?.into_iter().map(|one| FieldCause {
-            field: one.field,
-            problem: one.problem.to_owned(),
-            events: one.events,
+        let fields = api.failing_fields(&who, &group).await?.into_iter().map(|cause| FieldCause {
+            field: cause.field,
+            problem: cause.problem.to_owned(),
+            events: cause.events,
         });
         causes.push(CauseDetails {
             base: group.into(),

@@ -88,7 +88,7 @@ fn operation(descriptor: &Descriptor) -> Operation {
         ["contracts" | "scheduled", _] => descriptor.name.to_owned(),
         [_, verb] => verb.replace('-', "_"),
     };
-    let permissions = descriptor.permissions.iter().map(|one| one.as_str());
+    let permissions = descriptor.permissions.iter().map(|permission| permission.as_str());
     OperationBuilder::new()
         .operation_id(Some(id))
         .tag(tag)

@@ -49,7 +49,7 @@ pub(crate) fn deliveries(
     throughput: &SubscriptionThroughput,
 ) -> Markup {
     // A subscription has a line for each of its topics.
-    let names = BTreeSet::from_iter(subscriptions.iter().map(|one| &one.name));
+    let names = BTreeSet::from_iter(subscriptions.iter().map(|subscription| &subscription.name));
     html! { @if !names.is_empty() {
         section.charts.deliveries aria-label="Deliveries in the last hour" { @for name in names {
             (delivery_chart(name, throughput.subscriptions.get(name).map(Vec::as_slice)))
@@ -62,18 +62,18 @@ fn delivery_chart(subscription: &str, minutes: Option<&[DeliveryMinute]>) -> Mar
     let Some(minutes) = minutes else {
         return html! { figure { figcaption { span.name { (name) } " " strong { "no data" } " in the last hour" } } };
     };
-    let peak = minutes.iter().map(|one| one.applied + one.failed).max();
+    let peak = minutes.iter().map(|minute| minute.applied + minute.failed).max();
     let share = |number: u64| number as f64 / peak.unwrap_or(0).max(1) as f64;
-    let bars = Vec::from_iter(minutes.iter().map(|one| Bar {
-        height: share(one.applied + one.failed),
-        failed: match one.failed {
+    let bars = Vec::from_iter(minutes.iter().map(|minute| Bar {
+        height: share(minute.applied + minute.failed),
+        failed: match minute.failed {
             0 => 0.0,
             failed => share(failed).max(LEAST_FAILED),
         },
-        value: format!("{} applied and {} failed", count(one.applied), count(one.failed)),
+        value: format!("{} applied and {} failed", count(minute.applied), count(minute.failed)),
     }));
-    let applied = minutes.iter().map(|one| one.applied).sum();
-    let failed = minutes.iter().map(|one| one.failed).sum();
+    let applied = minutes.iter().map(|minute| minute.applied).sum();
+    let failed = minutes.iter().map(|minute| minute.failed).sum();
     html! {
         figure {
             figcaption {

@@ -85,10 +85,9 @@ pub(crate) async fn show(context: Context, Path(id): Path<String>) -> Result<Res
 fn action_sections(who: &Principal, event: &EventTimeline, own: Vec<Action>) -> Markup {
     let id = &event.event_id;
     let subscriptions = event.extra.subscriptions.iter();
-    let mut groups = Vec::from_iter(
-        subscriptions
-            .map(|one| (format!("Actions at {}", one.name()), consumers::actions(who, id, one))),
-    );
+    let mut groups = Vec::from_iter(subscriptions.map(|subscription| {
+        (format!("Actions at {}", subscription.name()), consumers::actions(who, id, subscription))
+    }));
     let own =
         own.into_iter().map(|action| (format!("/console/events/{id}/{}", action.word), action));
     groups.push(("Actions on the event".to_owned(), own.collect()));

@@ -22,11 +22,11 @@ pub(crate) fn actions_on_event(
         .map(str::to_owned)
         .unwrap_or_else(|| format!("{}.{}", event.delivery_generation, event.row_version));
     let state = State::from_name(&event.state);
-    let decisions = Disposition::ALL.iter().filter(|one| {
+    let decisions = Disposition::ALL.iter().filter(|disposition| {
         // Accept applies only to unverified events, so it is hidden for all others.
-        **one != Disposition::AcceptLegacy || state == Some(State::LegacyRecordedUnverified)
+        **disposition != Disposition::AcceptLegacy || state == Some(State::LegacyRecordedUnverified)
     });
-    let decisions = decisions.map(|one| decision(who, event, state, *one, &seen));
+    let decisions = decisions.map(|disposition| decision(who, event, state, *disposition, &seen));
     decisions
         .chain([true, false].map(|held| legal_hold(who, event, held)))
         .chain([payload(who, ("outbox", "events"), &event.event_id, &event.sensitivity)])

@@ -83,7 +83,7 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
             }
         }
     };
-    let open = || counts.iter().filter(|one| one.state.is_trouble());
+    let open = || counts.iter().filter(|count| count.state.is_trouble());
     html! {
         nav.tabs aria-label="Event states" {
             (tab("Needs an operator", None, open().map(|one| one.events).sum(), open().any(|one| one.more), true))
@@ -105,8 +105,8 @@ fn tabs(counts: &[StateCount], current: Option<&str>) -> Markup {
 }
 
 fn filter(params: &Params) -> Markup {
-    let states = LISTED.iter().map(|one| one.as_str());
-    let classes = FailureClass::ALL.iter().map(|one| one.as_str());
+    let states = LISTED.iter().map(|state| state.as_str());
+    let classes = FailureClass::ALL.iter().map(|state| state.as_str());
     let fields = html! {
         (choice_filter(params, "state", "State", "needs an operator", states))
         (choice_filter(params, "failure", "Failure class", "any", classes))

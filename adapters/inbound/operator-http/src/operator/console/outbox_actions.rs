@@ -112,7 +112,7 @@ fn set_frozen(frozen: bool) -> Action {
 fn switch_authority(status: &OutboxStatus, params: &Params) -> Action {
     let expected = params.get("seen").and_then(|epoch| epoch.parse().ok()).unwrap_or(status.epoch);
     let authority = params.get("authority").map_or_else(|| "AUTHORITY".to_owned(), quoted);
-    let choices = Authority::ALL.iter().map(|one| (one.as_str(), one.as_str()));
+    let choices = Authority::ALL.iter().map(|choice| (choice.as_str(), choice.as_str()));
     let effect = "Starts a new epoch in which another system is responsible for publishing.";
     Action {
         seen: expected.to_string(),

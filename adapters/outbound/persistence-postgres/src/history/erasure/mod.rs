@@ -81,7 +81,7 @@ impl ErasureStore for PostgresStore {
             let query = sqlx::query(include_str!("erasures.sql"))
                 .bind(None::<&str>)
                 .bind(aggregate.map(|id| id.as_str()))
-                .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))));
+                .bind(tenants.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))));
             tx.fetch_and_commit(query).await?.each(erasure)
         })
         .await
@@ -167,9 +167,9 @@ impl Effect<Tx> for ErasureSubject {
         let (aggregate, aggregate_type) = self.aggregate();
         let insert = sqlx::query(include_str!("request.sql"))
             .bind(id.as_str())
-            .bind(aggregate.map(|one| one.as_str()))
-            .bind(aggregate_type.map(|one| one.as_str()))
-            .bind(self.tenant().map(|one| one.as_str()))
+            .bind(aggregate.map(|id| id.as_str()))
+            .bind(aggregate_type.map(|name| name.as_str()))
+            .bind(self.tenant().map(|tenant| tenant.as_str()))
             .bind(context.operator.as_str())
             .bind(context.reference.as_str());
         tx.execute(insert).await?;

@@ -51,7 +51,7 @@ impl VerificationReports for PostgresStore {
         self.run(async |tx| {
             let query = sqlx::query(include_str!("reports.sql"))
                 .bind(None::<&str>)
-                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|one| one.as_str()))));
+                .bind(destinations.map(|all| Vec::from_iter(all.iter().map(|name| name.as_str()))));
             tx.fetch_and_commit(query).await?.each(report)
         })
         .await

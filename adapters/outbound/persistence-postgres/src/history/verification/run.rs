@@ -141,18 +141,18 @@ impl VerificationRun for Run {
     ) -> Result<(), StoreError> {
         let remove = || {
             (self.query(include_str!("match.sql")))
-                .bind(column(records, |one| content_hash(&one.digest)))
-                .bind(column(records, |one| one.event_id.as_ref().map(|id| id.as_str())))
+                .bind(column(records, |item| content_hash(&item.digest)))
+                .bind(column(records, |item| item.event_id.as_ref().map(|id| id.as_str())))
         };
         self.step(remove).await?;
         if compacted {
             let supersede = || {
                 (self.query(include_str!("supersede.sql")))
-                    .bind(column(records, |one| key_hash(&one.digest)))
-                    .bind(column(records, |one| one.partition))
-                    .bind(column(records, |one| one.offset))
-                    .bind(column(records, |one| one.digest.timestamp))
-                    .bind(column(records, |one| one.event_id.as_ref().map(|id| id.as_str())))
+                    .bind(column(records, |item| key_hash(&item.digest)))
+                    .bind(column(records, |item| item.partition))
+                    .bind(column(records, |item| item.offset))
+                    .bind(column(records, |item| item.digest.timestamp))
+                    .bind(column(records, |item| item.event_id.as_ref().map(|id| id.as_str())))
             };
             self.step(supersede).await?;
         }
@@ -219,11 +219,11 @@ impl VerificationRun for Run {
                 "SELECT countersign.record_unexplained_contents($1, $2, $3, $4, $5, $6, $7)",
             )
             .bind(&self.report)
-            .bind(column(records, |one| one.destination.as_str()))
-            .bind(column(records, |one| one.event_id.as_str()))
-            .bind(column(records, |one| one.partition))
-            .bind(column(records, |one| one.offset))
-            .bind(column(records, |one| one.timestamp))
+            .bind(column(records, |item| item.destination.as_str()))
+            .bind(column(records, |item| item.event_id.as_str()))
+            .bind(column(records, |item| item.partition))
+            .bind(column(records, |item| item.offset))
+            .bind(column(records, |item| item.timestamp))
             .bind(fingerprints)
         };
         self.step(record).await.map(drop)

@@ -104,7 +104,7 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
     if let Some(source) = sources.iter().find(|source| source.is_in_progress()) {
         return source.advance(connection).await;
     }
-    let new: Vec<_> = sources.iter().filter(|one| one.phase.is_none()).collect();
+    let new: Vec<_> = sources.iter().filter(|source| source.phase.is_none()).collect();
     match (from, new.as_slice()) {
         (Layout1::Detect, [source]) => return source.begin(connection).await,
         (Layout1::Detect, [_, _, ..]) => {
@@ -115,7 +115,7 @@ pub(super) async fn step(connection: &mut Connection, from: &Layout1) -> sqlx::R
                 names.join(", ")
             )));
         }
-        (Layout1::Schema(name), _) => match sources.iter().find(|one| one.name == *name) {
+        (Layout1::Schema(name), _) => match sources.iter().find(|source| source.name == *name) {
             None => {
                 let reason = format!("schema {name} does not hold a layout 1 outbox");
                 return Ok(Step::Rejected(reason));

@@ -82,9 +82,9 @@ pub fn advice(class: FailureClass) -> &'static str {
             "The broker rejected only this record. Fix the cause and requeue the event, or skip it."
         }
         FailureClass::RecordTooLarge => {
-            "Raise the topic's `max.message.bytes` (a stream's `max_msg_size` and its server's `max_payload`) \
-             and the profile's `destinations.*.record-bytes`, run \
-             `countersign contracts publish`, wait ten seconds, then requeue the event."
+            "Raise the topic's `max.message.bytes` (a stream's `max_msg_size` and its server's \
+             `max_payload`) and the profile's `destinations.*.record-bytes`, \
+             run `countersign contracts publish`, wait ten seconds, then requeue the event."
         }
         FailureClass::RecordIntegrity => {
             "The stored event no longer matches its hash. Find out what modified the database before resolving it."

@@ -208,9 +208,8 @@ pub(crate) async fn unpublished_formats(
         let published = published.get(destination.id.as_str())?;
         (wanted != *published).then(|| {
             format!(
-                "{} has format {} and key {} in the profile, \
-                 but is published with {} and {}; run `countersign \
-                 contracts publish`",
+                "{} has format {} and key {} in the profile, but is published with {} and {}; \
+                 run `countersign contracts publish`",
                 destination.id,
                 wanted.format.as_str(),
                 wanted.key.as_str(),

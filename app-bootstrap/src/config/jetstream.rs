@@ -167,9 +167,8 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(
                 keys::SUBSCRIPTION_DESTINATION.of(name),
                 format!(
-                    "subscriptions need a Kafka topic, \
-                     but destination {destination} is a JetStream stream; read it \
-                     with a NATS consumer"
+                    "subscriptions need a Kafka topic, but destination {destination} is a \
+                     JetStream stream; read it with a NATS consumer"
                 ),
             );
         }
@@ -209,8 +208,7 @@ fn check_destination(validation: &mut Validation<'_>, name: &str) {
             subject,
             format!(
                 "must be 1 to {MOST_TOKENS} dot-separated tokens of ASCII letters, digits, \
-                 underscores and hyphens, \
-                 without wildcards, such as shop.events"
+                 underscores and hyphens, without wildcards, such as shop.events"
             ),
         );
     }

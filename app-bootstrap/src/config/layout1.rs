@@ -104,8 +104,7 @@ pub(crate) fn convert(file: &Path) -> anyhow::Result<ConvertedProfile> {
     if old.contains_key("store.path") {
         converted.notes.push(
             "No profile was written: `serve` needs PostgreSQL and Kafka. \
-             A program that embeds the relay imports the \
-             SQLite file when it opens it."
+             A program that embeds the relay imports the SQLite file when it opens it."
                 .to_owned(),
         );
         return Ok(converted);

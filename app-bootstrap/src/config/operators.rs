@@ -55,16 +55,14 @@ pub(super) fn check(validation: &mut Validation<'_>) {
             validation.reject(
                 keys::OPERATORS_ISSUER,
                 "missing; in production, operators.listen requires a token issuer: \
-                 set operators.issuer and \
-                 operators.keys",
+                 set operators.issuer and operators.keys",
             );
         }
         if !listen.ip().is_loopback() {
             validation.reject(
                 keys::OPERATORS_LISTEN,
-                "must be a loopback address in production, \
-                 because the endpoint has no TLS; put a TLS proxy in front \
-                 of it",
+                "must be a loopback address in production, because the endpoint has no TLS; \
+                 put a TLS proxy in front of it",
             );
         }
     }

@@ -50,8 +50,9 @@ fn cause(kind: ErrorKind) -> String {
         ErrorKind::TimedOut => {
             "timed out; if it is a pipe, check the command that writes to it".to_owned()
         }
-        ErrorKind::InvalidData => "it is not UTF-8 text; save a UTF-16 file as UTF-8, and convert a DER or PKCS #12 file to \
-            PEM, for example with `openssl x509 -inform der -in FILE`"
+        ErrorKind::InvalidData => "it is not UTF-8 text; save a UTF-16 file as UTF-8, \
+                                   and convert a DER or PKCS #12 file to PEM, \
+                                   for example with `openssl x509 -inform der -in FILE`"
             .to_owned(),
         kind => kind.to_string(),
     }

@@ -124,7 +124,8 @@ impl Reloader {
             about: About::Whole("profile"),
             stops: &[],
             text: format!(
-                "the previous values stay in use for {}; the process's log has the cause. Keep the old credentials valid",
+                "the previous values stay in use for {}; the process's log has the cause. \
+                 Keep the old credentials valid",
                 names.join(", ")
             ),
         })

@@ -82,8 +82,7 @@ pub(crate) fn unknown(
     (!known.is_empty() && !unknown.is_empty()).then(|| {
         format!(
             "contracts not published for {}: {}. Correct subscriptions.{}.contracts; \
-             if another service produces \
-             them, publish its contracts in this database too",
+             if another service produces them, publish its contracts in this database too",
             subscription.destination,
             unknown.join(", "),
             subscription.consumer

@@ -183,9 +183,17 @@ fn generate(random: &mut Random, number: usize, id: &str) -> Vec<String> {
     for (key, tenant) in chosen {
         let name = format!("{key} of {}", tenant.trim_matches('\''));
         calls.push(if random.one_in(3) {
-            format!("INSERT INTO call (action, name, cancelled) SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})")
+            format!(
+                "INSERT INTO call (action, name, cancelled) \
+                 SELECT 'cancel', '{name}', countersign.cancel_by_key('{key}', {tenant})"
+            )
         } else {
-            schedule(random, &name, &format!("schedule_by_key('{key}', "), &format!("tenant_id => {tenant}"))
+            schedule(
+                random,
+                &name,
+                &format!("schedule_by_key('{key}', "),
+                &format!("tenant_id => {tenant}"),
+            )
         });
     }
     calls

@@ -23,7 +23,8 @@ impl Deployment {
     /// Creates the topic, an empty database and the project's files.
     pub(crate) fn empty(name: &'static str) -> Self {
         let binary = std::env::var("COUNTERSIGN_TEST_DEPLOYABLE").expect(
-            "this test needs the deployable binary; run it with `cargo xtask test --test production`",
+            "this test needs the deployable binary; run it with \
+             `cargo xtask test --test production`",
         );
         let this =
             Self { name, binary, https: Https::start(), folder: tempfile::tempdir().unwrap() };

@@ -450,9 +450,8 @@ fn failure_lines(
         line(
             event,
             format!(
-                "event {event} failed ({state}) and blocks later events of its \
-             aggregate: {reason}. {advice} \
-             Details: `countersign events show {event}`"
+                "event {event} failed ({state}) and blocks later events of its aggregate: \
+                 {reason}. {advice} Details: `countersign events show {event}`"
             ),
         )
     });

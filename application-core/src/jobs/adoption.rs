@@ -94,8 +94,7 @@ fn unadopted(tables: &[String]) -> Option<Finding> {
         stops: &[],
         text: format!(
             "{}: the former connector's table list matches, but the table is not adopted, \
-             so its rows are not published. \
-             Adopt it, or exclude it as the runbook shows",
+             so its rows are not published. Adopt it, or exclude it as the runbook shows",
             tables.join(", ")
         ),
     })
@@ -139,8 +138,7 @@ pub fn adoption_findings(statuses: &[Status]) -> Vec<Finding> {
 fn trigger(status: &Status) -> Option<String> {
     (status.state == State::Active && !status.trigger_enabled).then(|| {
         "the trigger is missing or disabled, or the table was replaced, \
-         so new rows are not published. \
-         Run `countersign adopt apply` to restore it"
+         so new rows are not published. Run `countersign adopt apply` to restore it"
             .to_owned()
     })
 }
@@ -149,9 +147,8 @@ fn quarantine(status: &Status) -> Option<String> {
     let Status { quarantined, blocked, .. } = status;
     (*quarantined > 0).then(|| {
         format!(
-            "{quarantined} rows are quarantined and block {blocked} later rows with the \
-             same keys. List them with \
-             `countersign adopt status`"
+            "{quarantined} rows are quarantined and block {blocked} later rows with the same \
+             keys. List them with `countersign adopt status`"
         )
     })
 }

@@ -111,9 +111,8 @@ pub(crate) fn unverified(depth: &Depth) -> Option<Finding> {
         about: About::Whole("outbox"),
         stops: &[],
         text: format!(
-            "{events} or more events were appended under another publication authority and \
-             have no proof of \
-             publication; list them with `countersign events list --state {state}`, \
+            "{events} or more events were appended under another publication authority and have \
+             no proof of publication; list them with `countersign events list --state {state}`, \
              then requeue or accept them"
         ),
     })
@@ -124,7 +123,7 @@ pub(crate) fn appends_frozen(by_cutover: bool) -> Finding {
         "a cutover has frozen appends, so they fail; see `countersign cutover status`"
     } else {
         "an operator has frozen appends, so they fail; committed events are still delivered. To allow appends, run \
-             `countersign outbox unfreeze`"
+         `countersign outbox unfreeze`"
     };
     Finding {
         code: "FROZEN",

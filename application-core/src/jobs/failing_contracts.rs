@@ -34,9 +34,8 @@ pub(crate) async fn findings(
         about: About::Destination(destination),
         stops: &[],
         text: format!(
-            "{}. They are kept, and block their aggregates. \
-             Stop any deploy that caused this, then run \
-             `countersign events causes`",
+            "{}. They are kept, and block their aggregates. Stop any deploy that caused this, \
+             then run `countersign events causes`",
             contracts.join("; ")
         ),
     });

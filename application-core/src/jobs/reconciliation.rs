@@ -107,8 +107,8 @@ pub(crate) fn findings(account: &Account) -> Vec<Finding> {
     );
     let stalled = account.stall.as_ref().map(|stall| match stall {
         Stall::Full => "too many events are pending, failed or unread, \
-                        so newer ones are not checked and a loss would go \
-             unnoticed. Resolve the backlog; see `countersign reconciliation status`"
+                        so newer ones are not checked and a loss would go unnoticed. \
+                        Resolve the backlog; see `countersign reconciliation status`"
             .to_owned(),
         Stall::OldTopic => "its destination has moved, but it does not read the new topic, \
                             so it receives no new events. \

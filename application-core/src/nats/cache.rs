@@ -127,7 +127,7 @@ impl Executor {
         record.replay(loaded.revision, &loaded.entries).ok_or_else(|| StoreError::Refused {
             what: format!(
                 "operation {id} has an unreadable entry; \
-                           it was edited, or written by a later release"
+                       it was edited, or written by a later release"
             ),
             unready: false,
         })?;

@@ -78,8 +78,8 @@ impl HeaderSet {
                     let value = pointer.scalar_in(payload).ok().filter(fits);
                     value.ok_or_else(|| {
                         let rule = format!(
-                            "must be a string, number or boolean of at most {MAX_VALUE_BYTES} bytes, \
-                             because it is sent as header {name}"
+                            "must be a string, number or boolean of at most {MAX_VALUE_BYTES} \
+                             bytes, because it is sent as header {name}"
                         );
                         RenderError::at(pointer.to_string(), rule)
                     })?

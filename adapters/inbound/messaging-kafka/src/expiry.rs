@@ -25,7 +25,8 @@ impl Member {
         if let Ok(Some(partitions)) = check.await {
             let detail = partitions.first().map(|first| {
                 format!(
-                    "unread records have used over half of the retention of topic {}, in partition {first} and {} others",
+                    "unread records have used over half of the retention of topic {}, \
+                     in partition {first} and {} others",
                     self.configuration.topic,
                     partitions.len() - 1
                 )

@@ -37,9 +37,8 @@ impl Member {
         waiting.retain(|partition| lock(&session.waiting_for_peer).contains(partition));
         (peers.is_overdue && !peers.contracts.is_empty() && !waiting.is_empty()).then(|| {
             format!(
-                "partitions {waiting:?} wait at records of {}, \
-                 which only other replicas accept; finish or roll back \
-                 the deploy, so that all replicas have the same contracts",
+                "partitions {waiting:?} wait at records of {}, which only other replicas accept; \
+                 finish or roll back the deploy, so that all replicas have the same contracts",
                 peers.contracts.join(", ")
             )
         })

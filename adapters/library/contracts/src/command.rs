@@ -186,8 +186,8 @@ pub fn withdrawal_advice(folder: &Path, contract: &Contract) -> Option<String> {
         .find(|number| !lock.has(&format!("{}.v{number}", contract.id)))?;
     lock.has(&stem).then(|| {
         format!(
-            "{stem} is locked. If no environment has published it, withdraw it: delete {}.*, leave contracts.lock as it is, \
-             and add the corrected schema with --version {next}",
+            "{stem} is locked. If no environment has published it, withdraw it: delete {}.*, \
+             leave contracts.lock as it is, and add the corrected schema with --version {next}",
             folder.join(&stem).display()
         )
     })

@@ -152,9 +152,8 @@ pub(crate) fn parse_stem(stem: &str) -> Result<(ContractId, PayloadVersion), Str
     }
     let id = ContractId::parse(name).map_err(|error| {
         format!(
-            "{error}. Use lower-case words joined by dots, \
-             such as `clinic.appointment.booked`. If consumers expect \
-             this name as the event's type, \
+            "{error}. Use lower-case words joined by dots, such as `clinic.appointment.booked`. \
+             If consumers expect this name as the event's type, \
              set `event-type = {name:?}` in the contract's .toml file"
         )
     })?;
@@ -286,8 +285,7 @@ impl Terms {
         let unknown = self.table.into_iter().flatten().map(|(key, _)| {
             format!(
                 "unknown key `{key}`; valid keys are destination, aggregate, ordering, \
-                 requeue-horizon, \
-                 retention, sequence, sensitivity, event-type and tombstone"
+                 requeue-horizon, retention, sequence, sensitivity, event-type and tombstone"
             )
         });
         self.findings.into_iter().chain(unknown)

@@ -158,8 +158,11 @@ impl Mapping {
         );
         let no_rule = (self.ignores_id_header && self.id_rule.is_none())
             .then(|| "ignoring the `id` header needs an `id` rule; set one".to_owned());
-        let two_sources = (self.reads_schema_type && self.type_header.is_some())
-            .then(|| "the event type cannot come from both the schema and a type header; remove one setting".to_owned());
+        let two_sources = (self.reads_schema_type && self.type_header.is_some()).then(|| {
+            "the event type cannot come from both the schema and a type header; \
+             remove one setting"
+                .to_owned()
+        });
         let findings =
             self.findings.iter().cloned().chain(missing).chain(no_rule).chain(two_sources);
         Findings(findings.collect()).or(())

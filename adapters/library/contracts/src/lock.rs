@@ -109,8 +109,7 @@ impl Lock {
                 };
                 format!(
                     "{stem}: {name} changed from {was} to {now}{note}, \
-                     but this version is locked; \
-                     revert the change or add it as version {next}"
+                     but this version is locked; revert the change or add it as version {next}"
                 )
             })
             .collect()

@@ -28,19 +28,28 @@ impl Durability {
         let retention = self.minimum_retention.and_then(|minimum| {
             if deletes(topic) && !topic.settings.contains_key("retention.ms") {
                 return Some(
-                    "minimum-retention is set, but the brokers do not report retention.ms; confirm it with the \
-                     provider and set it under [destinations.NAME.declared]"
+                    "minimum-retention is set, but the brokers do not report retention.ms; \
+                     confirm it with the provider and set it under [destinations.NAME.declared]"
                         .to_owned(),
                 );
             }
             let minimum = minimum.as_millis();
-            let millis = limit(topic, "retention.ms").filter(|millis| u128::from(*millis) < minimum)?;
-            Some(format!("retention.ms is {millis}, but must be at least {minimum} (minimum-retention)"))
+            let millis =
+                limit(topic, "retention.ms").filter(|millis| u128::from(*millis) < minimum)?;
+            Some(format!(
+                "retention.ms is {millis}, but must be at least {minimum} (minimum-retention)"
+            ))
         });
         let replicas = self.minimum_replicas.and_then(|minimum| match replication_factor(topic) {
-            None => Some("minimum-replication-factor is set, but the brokers list no replicas; remove it".to_owned()),
+            None => Some(
+                "minimum-replication-factor is set, but the brokers list no replicas; remove it"
+                    .to_owned(),
+            ),
             Some(replicas) => (replicas < minimum).then(|| {
-                format!("the replication factor is {replicas}, but must be at least {minimum} (minimum-replication-factor)")
+                format!(
+                    "the replication factor is {replicas}, but must be at least {minimum} \
+                     (minimum-replication-factor)"
+                )
             }),
         });
         retention.into_iter().chain(replicas)
@@ -60,11 +69,21 @@ impl Durability {
             });
         let bytes = limit(topic, "retention.bytes")
             .filter(|bytes| *bytes < ADVISED_RETENTION_BYTES)
-            .map(|bytes| format!("retention.bytes is {bytes}, so a backlog of less than 1 GiB per partition can be deleted unread"));
+            .map(|bytes| {
+                format!(
+                    "retention.bytes is {bytes}, so a backlog of less than 1 GiB per partition \
+                     can be deleted unread"
+                )
+            });
         let advised = self.advised_replicas;
         let replicas = replication_factor(topic)
             .filter(|replicas| self.minimum_replicas.is_none() && *replicas < advised)
-            .map(|replicas| format!("the replication factor is {replicas}, so a broker failure can lose records or stop delivery; {advised} is advised"));
+            .map(|replicas| {
+                format!(
+                    "the replication factor is {replicas}, so a broker failure can lose records \
+                     or stop delivery; {advised} is advised"
+                )
+            });
         [millis, bytes, replicas].into_iter().flatten().collect()
     }
 }

@@ -109,10 +109,13 @@ impl Republish {
     pub fn warnings(&self) -> impl Iterator<Item = String> {
         self.out_of_order.iter().map(|(name, aggregates)| match aggregates {
             Some(aggregates) => format!(
-                "events will arrive out of order at {name}, which lacks a selected event but has applied a later one \
-                 (aggregates affected: {aggregates})"
+                "events will arrive out of order at {name}, which lacks a selected event but has \
+                 applied a later one (aggregates affected: {aggregates})"
             ),
-            None => format!("events may arrive out of order at {name}; the selection is too large to check, so narrow it to find out"),
+            None => format!(
+                "events may arrive out of order at {name}; the selection is too large to check, \
+                 so narrow it to find out"
+            ),
         })
     }
 

@@ -167,12 +167,14 @@ pub(crate) fn describe(error: &sqlx::Error) -> String {
     let Some(answer) = database_error(error) else {
         return match error {
             sqlx::Error::PoolTimedOut => {
-                "timed out waiting for a free database connection; look for slow transactions, or raise postgres.max-connections"
+                "timed out waiting for a free database connection; look for slow transactions, \
+                 or raise postgres.max-connections"
                     .to_owned()
             }
             sqlx::Error::Io(error) => {
                 format!(
-                    "the database connection failed: {error}; check that PostgreSQL is running and reachable"
+                    "the database connection failed: {error}; check that PostgreSQL is running \
+                     and reachable"
                 )
             }
             sqlx::Error::Tls(error) => format!(

@@ -39,7 +39,8 @@ impl PostgresStore {
         );
         match self.read_text(&grant).await {
             Some(grant) => fault.into_error(&format!(
-                "the database user lacks a role: have an administrator run `{grant}`, or connect as a user that has it"
+                "the database user lacks a role: have an administrator run `{grant}`, \
+                 or connect as a user that has it"
             )),
             None => fault.into_error(ANY_ROLE),
         }

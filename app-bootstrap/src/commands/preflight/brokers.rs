@@ -176,8 +176,8 @@ async fn consumer_groups(
             Err(error) => findings.warn(
                 label,
                 format!(
-                    "{error:#}. Delivery would stall after partitions are added; check that the relay's principal has \
-                     Describe on the group"
+                    "{error:#}. Delivery would stall after partitions are added; \
+                     check that the relay's principal has Describe on the group"
                 ),
             ),
         }

@@ -49,9 +49,10 @@ fn container_warning(budget: u64, root: &Path, groups: &str) -> Option<String> {
     let needed = BASE + 2 * budget;
     (limit < needed).then(|| {
         format!(
-            "this container may use {} MiB, but `serve` can need {} MiB during a backlog; raise its memory limit or lower \
-             this budget (see docs/guides/sizing.md)",
-            limit >> 20, needed >> 20
+            "this container may use {} MiB, but `serve` can need {} MiB during a backlog; \
+             raise its memory limit or lower this budget (see docs/guides/sizing.md)",
+            limit >> 20,
+            needed >> 20
         )
     })
 }

@@ -187,9 +187,8 @@ async fn check_connection(
         findings.warn(
             "postgres.max-connections",
             format!(
-                "{} per process is more than half of the {} connections that this user may \
-                 open; lower it or raise \
-                 the limit, so that applications and a second relay can connect",
+                "{} per process is more than half of the {} connections that this user may open; \
+                 lower it or raise the limit, so that applications and a second relay can connect",
                 profile.max_connections(),
                 platform.connection_limit
             ),
@@ -304,9 +303,8 @@ async fn published(
         findings.warn(
             "retention.period",
             format!(
-                "{} is shorter than the {} requeue horizon of {}, \
-                 so delivered events are deleted while they could \
-                 still be resent; raise it to the horizon",
+                "{} is shorter than the {} requeue horizon of {}, so delivered events are \
+                 deleted while they could still be resent; raise it to the horizon",
                 Value::Span(profile.keep),
                 Value::Span(contract.requeue_horizon),
                 contract.name
@@ -360,8 +358,7 @@ async fn published(
         findings.fail(
             contract.stem(),
             "the schema file differs from the published schema, which is immutable; \
-             revert the file and put the \
-             change in a new contract version",
+             revert the file and put the change in a new contract version",
         );
     }
     let missing: Vec<_> = local

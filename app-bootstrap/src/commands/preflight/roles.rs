@@ -10,13 +10,11 @@ pub(super) fn check(platform: &Platform, findings: &mut Findings) {
     findings.warn(
         "database roles",
         format!(
-            "single-user installation: \
-             the server lacks {}, so applications, `serve` and operators connect as the \
-             schema's owner. Each of them can read all payloads, \
-             change or delete events and audit rows, and bypass \
-             two-person approval with SQL. \
-             To separate them, have an administrator create the roles and run \
-             `countersign migrate` again; see docs/guides/deployment.md",
+            "single-user installation: the server lacks {}, so applications, `serve` and \
+             operators connect as the schema's owner. Each of them can read all payloads, change \
+             or delete events and audit rows, and bypass two-person approval with SQL. To \
+             separate them, have an administrator create the roles and run `countersign migrate` \
+             again; see docs/guides/deployment.md",
             platform.missing_roles.join(", ")
         ),
     );

@@ -211,9 +211,8 @@ impl Procedure for Revert {
             ("drain", _) => Ok(match capture.undelivered(&plan.table).await? {
                 Undelivered { failed: true, .. } => Outcome::Waiting(FAILED_EVENTS.to_owned()),
                 Undelivered { pending: true, .. } => Outcome::Waiting(
-                    "earlier rows are not delivered yet; \
-                     if this lasts, run `countersign outbox status` and \
-                     `countersign adopt status`"
+                    "earlier rows are not delivered yet; if this lasts, \
+                     run `countersign outbox status` and `countersign adopt status`"
                         .to_owned(),
                 ),
                 _ => Outcome::Done,

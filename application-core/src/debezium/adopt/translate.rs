@@ -138,10 +138,9 @@ impl Translator<'_> {
         if !settings.take_is("plugin.name", "pgoutput") && is_connector {
             settings.block(
                 "plugin.name",
-                "the handover reads the unpublished rows from the connector's slot, \
-                 and can decode only pgoutput. Debezium's \
-                 default is decoderbufs, and a slot cannot change its plugin, \
-                 so move the connector to a pgoutput slot first",
+                "the handover reads the unpublished rows from the connector's slot, and can \
+                 decode only pgoutput. Debezium's default is decoderbufs, and a slot cannot \
+                 change its plugin, so move the connector to a pgoutput slot first",
             );
         }
         if settings.take_is("slot.drop.on.stop", "true") {
@@ -231,9 +230,8 @@ impl Translator<'_> {
                 self.settings.take_all(&format!("{key}."));
                 self.settings.block(
                     key,
-                    "only the string and JSON converters, and binary payloads, \
-                     are reproduced; for Avro or Protobuf, \
-                     serialize into a bytea column, \
+                    "only the string and JSON converters, and binary payloads, are reproduced; \
+                     for Avro or Protobuf, serialize into a bytea column, \
                      as docs/guides/schema-registry.md describes",
                 );
             }

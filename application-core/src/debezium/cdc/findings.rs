@@ -69,9 +69,8 @@ pub(crate) fn unmonitored() -> Finding {
         code: DRIFT,
         about: About::Whole("cdc"),
         stops: &[Role::Relay],
-        text: "CDC is the publication authority, \
-               but this process started without a [cdc] section and cannot monitor \
-               the connector; add the section and restart"
+        text: "CDC is the publication authority, but this process started without a [cdc] \
+               section and cannot monitor the connector; add the section and restart"
             .to_owned(),
     }
 }

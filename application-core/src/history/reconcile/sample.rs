@@ -107,7 +107,7 @@ impl Sample {
         let names: Vec<_> = fitting.map(|other| format!("{:?}", other.as_str())).collect();
         let remedy = if names.is_empty() {
             "no other partitioner fits, so check for a custom partitioner, \
-                     several kinds of producer or recently added partitions"
+             several kinds of producer or recently added partitions"
                 .to_owned()
         } else {
             format!("set {table}.partitioner = {} before the first append", names.join(" or "))

@@ -91,9 +91,11 @@ pub trait OperatorStore: Send + Sync {
         _: &AuditEntry,
     ) -> Result<ExportPage, StoreError> {
         Err(StoreError::Refused {
-what: "this store cannot export the events of a bulk action; read their payloads one at a time".to_owned(),
-unready: false,
-})
+            what: "this store cannot export the events of a bulk action; \
+                   read their payloads one at a time"
+                .to_owned(),
+            unready: false,
+        })
     }
 
     /// Deletes old resolved events without a legal hold, oldest first, and returns how many. Batches, attempts and audit

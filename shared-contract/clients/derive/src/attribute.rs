@@ -23,8 +23,8 @@ impl Declared {
         attribute.map_or_else(
             || {
                 let form = r#"#[event("shop.order.placed", version = 1, to = "shop-events", aggregate = "order")]"#;
-                Err(syn::Error::new(name.span(), format!("missing attribute that names the event's contract; add one \
-                    such as {form}")))
+                Err(syn::Error::new(name.span(), format!("missing attribute that names the \
+                                                          event's contract; add one such as {form}")))
             },
             Attribute::parse_args,
         )

@@ -115,7 +115,10 @@ impl CurrentEvidence {
         };
         let hours = evidence.expires_at_ms().saturating_sub(now_ms) / HOUR_MS;
         Ok((hours < WARNING_HOURS).then(|| {
-            format!("the NATS evidence expires in {hours} hours, and operations are then refused; sign a new document")
+            format!(
+                "the NATS evidence expires in {hours} hours, and operations are then refused; \
+                 sign a new document"
+            )
         }))
     }
 

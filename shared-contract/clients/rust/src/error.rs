@@ -26,8 +26,13 @@ impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Refused(findings) => return write!(f, "the event is refused: {findings}"),
-            Self::Frozen => "appends are frozen by an operator; retry after `countersign outbox unfreeze`",
-            Self::Exists(_) => "duplicate event: the outbox already has this event ID, or this aggregate's sequence and event index",
+            Self::Frozen => {
+                "appends are frozen by an operator; retry after `countersign outbox unfreeze`"
+            }
+            Self::Exists(_) => {
+                "duplicate event: the outbox already has this event ID, \
+                 or this aggregate's sequence and event index"
+            }
             Self::Database(_) => "cannot append the event: database error",
         })
     }

@@ -104,8 +104,7 @@ pub(crate) async fn create_and_apply(
         && create_path != republish::PATH
     {
         problem.detail = "Nothing that needs this action matches the filters, \
-                          so nothing was changed. Records already \
-                          queued for retry do not match. \
+                          so nothing was changed. Records already queued for retry do not match. \
                           Check the filters with the `list` command."
             .to_owned();
     }

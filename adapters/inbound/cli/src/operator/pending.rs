@@ -22,8 +22,8 @@ pub(super) async fn reason(session: &Session, event: &EventDetails) -> Option<St
     }
     if status.relays.is_empty() {
         return Some(
-            "This event waits because no relay is running. Start `countersign serve`, or `countersign dev` to work \
-             without Kafka."
+            "This event waits because no relay is running. Start `countersign serve`, \
+             or `countersign dev` to work without Kafka."
                 .to_owned(),
         );
     }

@@ -156,12 +156,17 @@ pub(crate) fn id_defect(path: &str) -> Option<&'static str> {
     path.split('/').find_map(|id| match id {
         "" => Some("The ID is empty. If it is a shell variable, check the command that set it."),
         _ if id.contains("%0D") => Some(
-            "The ID contains a carriage return, as the lines of a Windows file do. Remove it, for example with `tr -d '\\r'`.",
+            "The ID contains a carriage return, as the lines of a Windows file do. Remove it, \
+             for example with `tr -d '\\r'`.",
         ),
-        _ if id.contains("%0A") => {
-            Some("The ID has several lines. Pass only the ID; `psql -qAt` prints a result without its heading.")
-        }
-        _ if ["%20", "%09", "%C2%A0", "%EF%BB%BF"].iter().any(|blank| id.starts_with(blank) || id.ends_with(blank)) => {
+        _ if id.contains("%0A") => Some(
+            "The ID has several lines. Pass only the ID; `psql -qAt` prints a result without its \
+             heading.",
+        ),
+        _ if ["%20", "%09", "%C2%A0", "%EF%BB%BF"]
+            .iter()
+            .any(|blank| id.starts_with(blank) || id.ends_with(blank)) =>
+        {
             Some("The ID starts or ends with a space or an invisible character. Remove it.")
         }
         _ => None,

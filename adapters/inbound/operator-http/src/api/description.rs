@@ -22,10 +22,8 @@ pub fn description() -> OpenApi {
         .version("1")
         .description(Some(
             "Inspect a transactional outbox and its consumers, \
-             and resolve failed events and held records. Every POST \
-             needs an `Idempotency-Key`: \
-             repeating an action with the same key returns the first result and changes \
-             nothing.",
+             and resolve failed events and held records. Every POST needs an `Idempotency-Key`: \
+             repeating an action with the same key returns the first result and changes nothing.",
         ))
         .build();
     let mut components = ComponentsBuilder::from(api.components.take().unwrap_or_default())

@@ -125,7 +125,7 @@ impl Keys {
             Ok(())
         } else {
             Err("no signing key has a `kid` and is for RS256, PS256, \
-                          ES256 or EdDSA, so every token would be rejected"
+                 ES256 or EdDSA, so every token would be rejected"
                 .to_owned())
         }
     }

@@ -53,10 +53,9 @@ impl Authenticator {
         let pairwise = tokens.sso.as_ref()?.has_only_pairwise_subjects().await.ok()?;
         (pairwise && tokens.person_claim.is_none()).then_some(
             "the provider gives each client another `sub` for the same person, \
-             so a two-person approval across the console and \
-             the CLI is refused unless both tokens have `oid`; \
-             set this key to a claim that is the same for every client \
-             (Entra ID: \"oid\", with the scope \"profile\")",
+             so a two-person approval across the console and the CLI is refused unless both \
+             tokens have `oid`; set this key to a claim that is the same for every client (Entra \
+             ID: \"oid\", with the scope \"profile\")",
         )
     }
 }

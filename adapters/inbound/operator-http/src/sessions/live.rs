@@ -53,8 +53,8 @@ pub(super) async fn follow(
             let id = id.to_str().ok().and_then(|id| id.parse().ok());
             id.filter(|id| *id >= 0).ok_or_else(|| {
                 ApiError::invalid(
-                    "Last-Event-ID: must be the id of the last update \
-                                   received, an integer of at least 0",
+                    "Last-Event-ID: must be the id of the last update received, \
+                     an integer of at least 0",
                 )
             })?
         }

@@ -185,9 +185,12 @@ impl Import {
             if !keep {
                 let note = match nearest_keyword(name) {
                     Some(keyword) => format!(
-                        "warning: removed the unknown keyword `{name}`, so its rule is not enforced; did you mean `{keyword}`?"
+                        "warning: removed the unknown keyword `{name}`, \
+                         so its rule is not enforced; did you mean `{keyword}`?"
                     ),
-                    None => format!("removed `{name}`, which is not a keyword that contracts support"),
+                    None => {
+                        format!("removed `{name}`, which is not a keyword that contracts support")
+                    }
                 };
                 self.note(at, note);
             }
@@ -365,12 +368,11 @@ impl Import {
                 at,
                 if open {
                     "added `\"additionalProperties\": true`; \
-                         the object accepts undeclared fields"
+                     the object accepts undeclared fields"
                 } else {
-                    "added `\"additionalProperties\": false`; \
-                          a field that the schema omits will be rejected, so \
-                    export the schema of what is serialized, \
-                    with aliases and computed fields, or pass --open"
+                    "added `\"additionalProperties\": false`; a field that the schema omits will \
+                     be rejected, so export the schema of what is serialized, \
+                     with aliases and computed fields, or pass --open"
                 },
             );
         }

@@ -119,7 +119,10 @@ impl Reader<'_> {
                 });
             for (at, attributes) in fields.chain([(part.clone(), attributes)]) {
                 self.notes.extend(attributes.iter().filter_map(unevaluated).map(|name| {
-                    format!("{at}: warning: #[{name}] is not evaluated; make the schema match the JSON that your build writes")
+                    format!(
+                        "{at}: warning: #[{name}] is not evaluated; \
+                         make the schema match the JSON that your build writes"
+                    )
                 }));
             }
         }

@@ -80,22 +80,20 @@ pub(crate) fn render(draft: &Draft, base: Option<&str>, lock: &Lock) -> Result<S
 /// A warning for each given value that differs from the locked one, or else from that in the `previous` version's file.
 pub(crate) fn conflicts(draft: &Draft, lock: &Lock, previous: Option<&str>) -> Vec<String> {
     let stem = &draft.stem;
-    let conflict = |(key, given): (&str, &str)| {
-        match lock.setting(stem, key) {
+    let conflict = |(key, given): (&str, &str)| match lock.setting(stem, key) {
         Some(locked) => (locked != given).then(|| {
             format!(
-                "{WARNING}{stem} is locked, so its {key} stays {locked}. To use {given}, add the contract under \
-                 another name"
+                "{WARNING}{stem} is locked, so its {key} stays {locked}. To use {given}, \
+                 add the contract under another name"
             )
         }),
         None => {
             let other = read_setting(previous?, key).filter(|other| other != given)?;
             Some(format!(
-                "{WARNING}the previous version's {key} is {other}; `countersign contracts check` fails until all \
-                 versions have the same one"
+                "{WARNING}the previous version's {key} is {other}; \
+                 `countersign contracts check` fails until all versions have the same one"
             ))
         }
-    }
     };
     draft.given().filter_map(conflict).collect()
 }

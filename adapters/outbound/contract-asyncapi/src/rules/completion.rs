@@ -126,16 +126,14 @@ fn cancellation(
     let mut found = Vec::new();
     if !carries(&completion.cancel_operation, true, "CancelRequest") {
         found.push(
-            "cancelOperation must send CancelRequest from profile/cancellation.schema.json \
-             to a subject whose only \
-             parameter is the peer.",
+            "cancelOperation must send CancelRequest from profile/cancellation.schema.json to a \
+             subject whose only parameter is the peer.",
         );
     }
     if !carries(&completion.cancel_result_operation, false, "CancelResult") {
         found.push(
             "cancelResultOperation must receive CancelResult from \
-             profile/cancellation.schema.json on a subject \
-             whose only parameter is the peer.",
+             profile/cancellation.schema.json on a subject whose only parameter is the peer.",
         );
     }
     if completion.cancel_timeout_ms.is_none() {

@@ -142,7 +142,8 @@ fn difference<'a>(
         let [ours, theirs] = values.map(|it| it.map_or("nothing".to_owned(), ToString::to_string));
         let part = if index == 0 && has_payload { "payload" } else { "headers" };
         Some(format!(
-            " It first differs from `{}` at /{part}{pointer}: the sender has {ours:.200}, and the receiver has {theirs:.200}.",
+            " It first differs from `{}` at /{part}{pointer}: the sender has {ours:.200}, \
+             and the receiver has {theirs:.200}.",
             name(received)
         ))
     })

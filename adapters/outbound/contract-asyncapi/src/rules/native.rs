@@ -228,9 +228,8 @@ fn durable_name(contract: &Contract<'_>, consumer: &str, config: &Value) -> Opti
     }
     (longest > LONGEST_NAME).then(|| {
         format!(
-            "The name can be {longest} bytes long, \
-                          but the server's limit is {LONGEST_NAME}; shorten \
-            it."
+            "The name can be {longest} bytes long, but the server's limit is {LONGEST_NAME}; \
+             shorten it."
         )
     })
 }

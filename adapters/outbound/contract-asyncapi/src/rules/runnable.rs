@@ -83,8 +83,8 @@ pub(crate) fn aggregation_mismatch(
     let fits = fits && (field.is_none() || allows(Some(&schema), "object"));
     (!fits).then(|| {
         format!(
-            "{} returns {output}, which its outputSchema does not allow; declare that type, either directly or as the \
-             only required property of an object",
+            "{} returns {output}, which its outputSchema does not allow; declare that type, \
+             either directly or as the only required property of an object",
             adapter.version
         )
     })

@@ -13,9 +13,10 @@ use sqlx::Connection as _;
 pub enum UrlError {
     /// The text is not a valid PostgreSQL URL.
     #[error(
-        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE, without quotes; check the ports, hostaddr and sslmode (disable, \
-         allow, prefer, require, verify-ca or verify-full), give one port or one \
-         for each host, and percent-encode special characters in the password"
+        "not a URL such as postgres://USER:PASSWORD@HOST:5432/DATABASE, without quotes; \
+         check the ports, hostaddr and sslmode (disable, allow, prefer, require, \
+         verify-ca or verify-full), give one port or one for each host, \
+         and percent-encode special characters in the password"
     )]
     Malformed,
     /// The URL would allow a remote connection without TLS.

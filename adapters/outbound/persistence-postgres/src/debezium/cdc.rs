@@ -302,8 +302,7 @@ fn explain_replication(error: StoreError) -> StoreError {
     match error {
         StoreError::Refused { unready: true, .. } => StoreError::Refused {
             what: "creating and dropping replication slots needs a database user with the \
-                   REPLICATION attribute; \
-                   pass one with --database"
+                   REPLICATION attribute; pass one with --database"
                 .to_owned(),
             unready: true,
         },

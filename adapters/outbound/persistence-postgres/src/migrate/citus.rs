@@ -45,8 +45,9 @@ pub(super) fn unguarded() -> Finding {
         code: "CITUS_UNGUARDED",
         about: About::Whole("database"),
         stops: &[],
-        text: "the two-phase commit guard for Citus is missing or disabled, so a write to a distributed table can commit \
-               without its event or inbox row; run `countersign migrate`"
+        text: "the two-phase commit guard for Citus is missing or disabled, \
+               so a write to a distributed table can commit without its event or inbox row; \
+               run `countersign migrate`"
             .to_owned(),
     }
 }

@@ -47,9 +47,8 @@ impl Effect<Tx> for ListedSelection {
         let complete = outcome.filter(|outcome| outcome["matched"] == targets.len());
         Ok(complete.ok_or_else(|| {
             let message = "Nothing was selected, because an item is listed twice, \
-                           has changed since you read it, does not \
-                           exist or is outside your roles. \
-                           Read the items again and repeat the request.";
+                           has changed since you read it, does not exist or is outside your \
+                           roles. Read the items again and repeat the request.";
             Rejection::NotAllowed(message.to_owned())
         }))
     }

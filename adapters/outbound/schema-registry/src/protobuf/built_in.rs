@@ -11,7 +11,8 @@ const FILES: [(&str, &str); 19] = [
         extend google.protobuf.FieldOptions { Meta field_meta = 1088; }
         extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
         extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }"),
-    ("confluent/type/decimal", "message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }"),
+    ("confluent/type/decimal", "message Decimal { bytes value = 1; uint32 precision = 2; \
+                                int32 scale = 3; }"),
     ("confluent/type/variant", "message Variant { bytes metadata = 1; bytes value = 2; }"),
     ("google/type/calendar_period", "enum CalendarPeriod { CALENDAR_PERIOD_UNSPECIFIED = 0; DAY = 1; WEEK = 2;
         FORTNIGHT = 3; MONTH = 4; QUARTER = 5; HALF = 6; YEAR = 7; }"),
@@ -32,7 +33,8 @@ const FILES: [(&str, &str); 19] = [
     ("google/type/interval", "import 'google/protobuf/timestamp.proto';
         message Interval { google.protobuf.Timestamp start_time = 1; google.protobuf.Timestamp end_time = 2; }"),
     ("google/type/latlng", "message LatLng { double latitude = 1; double longitude = 2; }"),
-    ("google/type/money", "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }"),
+    ("google/type/money", "message Money { string currency_code = 1; int64 units = 2; \
+                           int32 nanos = 3; }"),
     ("google/type/month", "enum Month { MONTH_UNSPECIFIED = 0; JANUARY = 1; FEBRUARY = 2; MARCH = 3; APRIL = 4;
         MAY = 5; JUNE = 6; JULY = 7; AUGUST = 8; SEPTEMBER = 9; OCTOBER = 10; NOVEMBER = 11; DECEMBER = 12; }"),
     ("google/type/phone_number", "message PhoneNumber {
@@ -42,7 +44,8 @@ const FILES: [(&str, &str); 19] = [
         string language_code = 3; string postal_code = 4; string sorting_code = 5; string administrative_area = 6;
         string locality = 7; string sublocality = 8; repeated string address_lines = 9;
         repeated string recipients = 10; string organization = 11; }"),
-    ("google/type/quaternion", "message Quaternion { double x = 1; double y = 2; double z = 3; double w = 4; }"),
+    ("google/type/quaternion", "message Quaternion { double x = 1; double y = 2; double z = 3; \
+                                double w = 4; }"),
     ("google/type/timeofday", "message TimeOfDay { int32 hours = 1; int32 minutes = 2; int32 seconds = 3;
         int32 nanos = 4; }"),
 ];

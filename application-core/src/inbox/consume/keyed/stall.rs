@@ -118,9 +118,8 @@ fn explain(pause: Pause, shared: &Shared) -> String {
             "the circuit breaker is open ({last_failure}); \
              delivery resumes automatically once that is fixed"
         ),
-        Pause::StorageFull => "the limit of stored records is reached; \
-                               fix the receiver or resolve held records \
-                               (`countersign inbox list`)"
+        Pause::StorageFull => "the limit of stored records is reached; fix the receiver or \
+                               resolve held records (`countersign inbox list`)"
             .to_owned(),
     }
 }

@@ -43,7 +43,8 @@ async fn handlers_run_in_the_pools_sessions_and_follow_its_password() {
     let (pool, name) = (tenant_pool(&fixture).await, &fixture.topic);
     let consumer = Consumer::with_pool("notes", &pool)
         .handle(async |tx, _: Received<OrderPlaced>| {
-            let record = "INSERT INTO seen SELECT current_user, current_setting('transaction_isolation'), count(*) FROM secret";
+            let record = "INSERT INTO seen SELECT current_user, \
+                          current_setting('transaction_isolation'), count(*) FROM secret";
             tx.execute(record).await?;
             Ok(())
         })

@@ -17,9 +17,8 @@ pub(crate) fn erasure_preview(who: &Principal) -> Action {
         word: "preview",
         name: "Preview an erasure",
         effect: "Counts the events and held records of an aggregate or a tenant. \
-                 Nothing is deleted until a second operator \
-                 approves. The audit log is permanent, \
-                 so keep personal data out of the reason."
+                 Nothing is deleted until a second operator approves. \
+                 The audit log is permanent, so keep personal data out of the reason."
             .to_owned(),
         unavailable: missing(who, NEEDED),
         destructive: true,

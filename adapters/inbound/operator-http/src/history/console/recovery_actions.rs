@@ -64,8 +64,8 @@ pub(crate) fn republish_preview(who: &Principal) -> Action {
         word: "republish",
         name: "Preview a republish",
         effect: "Sends delivered events again with the same ids and bytes, \
-                 for each aggregate from its first matching event \
-                 through its latest. You see a preview before anything is sent."
+                 for each aggregate from its first matching event through its latest. \
+                 You see a preview before anything is sent."
             .to_owned(),
         unavailable: missing(who, &[Permission::Dispose]),
         path: "/republications".to_owned(),

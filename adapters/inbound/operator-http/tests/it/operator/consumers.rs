@@ -51,7 +51,8 @@ async fn responses_need_the_payload_permission_and_are_audited() {
 async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the_outbox() {
     with_database(async |database| {
         database.hold_record(1).await;
-        let plain = "UPDATE countersign.inbox_hold SET record_value = '{}', contract_id = NULL, payload_version = NULL";
+        let plain = "UPDATE countersign.inbox_hold \
+                     SET record_value = '{}', contract_id = NULL, payload_version = NULL";
         database.execute(&format!("{plain}; {ANSWERED}")).await.unwrap();
         let details = async || database.read("/inbox").await["records"][0]["details"].take();
         let latest = json!([{ "at": "2026-01-31T03:01:00Z", "status": 422, "reason": "answered 422", "excerpt": null }]);
@@ -59,7 +60,8 @@ async fn a_held_record_without_headers_takes_its_aggregate_and_contract_from_the
         let page = get_page(&database.operator("ada"), "/console/inbox").await;
         assert!(!page.contains("/console/events/e-1"), "{page}");
 
-        let append = "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id => 'e-1')";
+        let append = "SELECT countersign.append('shop.order.placed', 'a', '{}'::text, event_id \
+                      => 'e-1')";
         database.execute(append).await.unwrap();
         assert_eq!(
             details().await,

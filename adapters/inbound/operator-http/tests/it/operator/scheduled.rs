@@ -35,11 +35,16 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         let (_, found) = call(&acme, get(&format!("{BASE}{by_key}"))).await;
         assert_eq!(found["events"], json!([database.read(&format!("/scheduled/{own}")).await]));
 
-        assert_eq!(call(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"], "NOT_FOUND");
+        assert_eq!(
+            call(&acme, get(&format!("{BASE}/scheduled/{other}"))).await.1["code"],
+            "NOT_FOUND"
+        );
         assert_eq!(act(&acme, &other, "payload").await["code"], "NOT_FOUND");
         assert_eq!(act(&acme, &other, "send-now").await["code"], "BEYOND_ROLE");
         let reader = database.role(&[Permission::Read], None);
-        for (action, permission) in [("payload", "outbox:payload"), ("send-now", "outbox:disposition")] {
+        for (action, permission) in
+            [("payload", "outbox:payload"), ("send-now", "outbox:disposition")]
+        {
             assert_eq!(act(&reader, &own, action).await["permission"], permission);
         }
         let blind = database.role(&[Permission::Dispose, Permission::Destroy], None);
@@ -48,13 +53,19 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
         }
         assert_eq!(act(&acme, &own, "payload").await["payload"], PAYLOAD);
         let audited = database.audited("read_payload").await;
-        assert!(matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))), "{audited:?}");
+        assert!(
+            matches!(&audited[..], [row] if row.starts_with(&format!("grace {own} "))),
+            "{audited:?}"
+        );
 
         act(&database.operator("ada"), &own, "send-now").await;
         let audit = database.read("/audit").await.to_string();
         assert!(audit.contains("send_scheduled_now"), "{audit}");
         assert!(!audit.contains("example.org") && !audit.contains("hunter2"), "{audit}");
-        let unaudited = format!("SET ROLE countersign_operator; DO $$ BEGIN ASSERT countersign.scheduled_document('{own}') IS NULL; END $$");
+        let unaudited = format!(
+            "SET ROLE countersign_operator; DO $$ BEGIN ASSERT \
+             countersign.scheduled_document('{own}') IS NULL; END $$"
+        );
         database.execute(&unaudited).await.unwrap();
     })
     .await;
@@ -63,13 +74,19 @@ async fn a_key_and_a_payload_are_visible_only_within_a_role_and_never_audited() 
 #[tokio::test]
 async fn send_now_keeps_the_envelope_and_is_refused_for_a_due_sent_or_suspended_event() {
     with_database(async |database| {
-        let (sent, suspended) = (schedule(database, "acme").await, schedule(database, "globex").await);
+        let (sent, suspended) =
+            (schedule(database, "acme").await, schedule(database, "globex").await);
         let router = database.operator("ada");
         let envelopes = async |table| {
-            let read = format!("SELECT event_id || envelope_bytes::text FROM countersign.{table} ORDER BY event_id <> '{sent}'");
+            let read = format!(
+                "SELECT event_id || envelope_bytes::text FROM countersign.{table} \
+                 ORDER BY event_id <> '{sent}'"
+            );
             database.texts(&read).await
         };
-        let offered = async |id| get_page(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"");
+        let offered = async |id| {
+            get_page(&router, &format!("/console/scheduled/{id}")).await.contains("/send-now\"")
+        };
         let before = envelopes("outbox_scheduled").await;
         assert!(offered(&sent).await);
         assert_eq!(act(&router, &sent, "send-now").await["contract"], "shop.order.placed.v1");

@@ -108,12 +108,12 @@ impl PolledRows for PostgresStore {
                 // The queued rows are still in the table, pending, where the poller finds them.
                 let record = if raised {
                     "INSERT INTO countersign.outbox_adoption (name, state, mapping) \
-                             VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')"
+                         VALUES ($1::jsonb ->> 'table', 'HOLDING', $1::jsonb -> 'mapping')"
                 } else {
                     "WITH queued AS (DELETE FROM countersign.outbox_adopted_row \
-                              WHERE adoption = $1::jsonb ->> 'table') \
-                              DELETE FROM countersign.outbox_adoption \
-                              WHERE name = $1::jsonb ->> 'table'"
+                          WHERE adoption = $1::jsonb ->> 'table') \
+                          DELETE FROM countersign.outbox_adoption \
+                          WHERE name = $1::jsonb ->> 'table'"
                 };
                 tx.execute(of_plan(record, plan)).await?;
             }

@@ -140,7 +140,8 @@ impl PostgresStore {
     ) -> Result<bool, StoreError> {
         self.run_for(deadline, async |mut tx| {
             // Every relay polls here, and a refused statement would be an error in the server's log.
-            let allowed = "SELECT WHERE has_function_privilege('countersign.advance_erasure(text)', 'EXECUTE')";
+            let allowed = "SELECT WHERE \
+                           has_function_privilege('countersign.advance_erasure(text)', 'EXECUTE')";
             if !tx.exists(sqlx::query(allowed)).await? {
                 tx.commit().await?;
                 let missing = "the database user lacks the role countersign_operator";
